@@ -1,4 +1,4 @@
-"""The strictest providers accept every schema that the Python SDK sends."""
+"""The Python SDK sends a type's whole constraint, and the node adapts it for strict providers."""
 
 import json
 from dataclasses import dataclass
@@ -12,11 +12,13 @@ from jsonschema import Draft202012Validator
 
 from sandbox.builtin import FOLDER
 from sandbox.builtin.assistant import settings
+from sandbox.capabilities.inference.prompt import Prompt, ToolDefinition
+from sandbox.models.provider_schemas import with_accepted_schemas
 from tests.sandbox.scripted_model import Model
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 from tests.strict_providers import Refused, check_schema
 
-PROVIDERS = ("openai", "gemini", "kimi")
+MODELS = {"openai": "gpt-4.1", "gemini": "gemini-3-flash", "kimi": "kimi-k3"}
 Color = StrEnum("Color", ["red", "blue"])
 Level = IntEnum("Level", ["low", "high"])
 
@@ -40,9 +42,9 @@ CASES = [
     (Literal["a"] | None, ["a", None], ["b"]),
     (Annotated[int | None, "in euros"], [1, None], ["1"]),
     (Annotated[int | str, "an ID"] | None, [1, "a", None], [1.5]),
-    (Any, [None, 1.5, "a", [[1], {"a": []}], {"a": [[[1]]]}], []),
+    (Any, [None, 1.5, "a", [[1], {"a": []}], {"a": [[[1]]]}, [[[[[1]]]]]], []),
     (Annotated[Any, "anything"], [1], []),
-    (list, [[], [1, "a", [None]]], [{}]),
+    (list, [[], [1, "a", [None]], [[[[[1]]]]]], [{}]),
     (list[Any], [[1, {}]], [1]),
     (list[Literal[1, 2]], [[1, 2]], [[3]]),
     (dict, [{"a": [1]}], [[]]),
@@ -50,6 +52,7 @@ CASES = [
     (dict[str, Literal["a"]], [{"k": "a"}], [{"k": "b"}]),
     (Order, [{"size": "small", "extras": [1]}], [{"size": "tiny", "extras": []}]),
 ]
+KEYWORDS = st.sampled_from(["type", "enum", "items", "anyOf", "properties", "description"])
 TYPES = st.recursive(
     st.sampled_from([str, int, float, bool, *(kind for kind, _, _ in CASES)]),
     lambda inner: (
@@ -62,9 +65,17 @@ TYPES = st.recursive(
 )
 
 
+def sent_to(model, schema, host="gateway.example"):
+    """Return what `model` receives for `schema`, as a tool's and as the answer's."""
+    prompt = Prompt(messages=(), tools=(ToolDefinition("take", "", schema),), schema=schema)
+    sent = with_accepted_schemas(prompt, model, host)
+    assert sent.tools[0].schema == sent.schema
+    return sent.schema
+
+
 def check_everywhere(schema):
-    for provider in PROVIDERS:
-        check_schema(provider, schema)
+    for provider, model in MODELS.items():
+        check_schema(provider, sent_to(model, schema))
 
 
 def function_taking(kind):
@@ -105,8 +116,9 @@ def test_tool_accepts_exactly_the_values_of_its_type(guest, kind, accepted, refu
     run(guest, model, tools=[function_taking(kind)])
     expected = [True] * len(accepted) + [False] * len(refused)
     assert [result == "taken" for result in model.results] == expected
-    offered = Draft202012Validator(model.prompts[0]["tools"][0]["inputSchema"])
-    assert all(offered.is_valid({"value": value}) for value in accepted)
+    for name in ("qwen3", MODELS["kimi"]):
+        offered = Draft202012Validator(sent_to(name, model.prompts[0]["tools"][0]["inputSchema"]))
+        assert [offered.is_valid({"value": value}) for value in (*accepted, *refused)] == expected
 
 
 def test_tool_and_answer_of_any_type_have_schemas_for_every_provider(guest):
@@ -121,11 +133,53 @@ def test_tool_and_answer_of_any_type_have_schemas_for_every_provider(guest):
     check()
 
 
-def test_choices_that_an_enum_cannot_list_are_described_and_enforced(guest):
+def test_choices_that_gemini_cannot_list_are_described_and_enforced(guest):
     model = Model(['{"answer": 3}', '{"answer": 2}'])
     assert run(guest, model, returns=Annotated[Literal[1, 2], "stars"]) == 2
     described = {"type": "integer", "description": "stars (one of 1, 2)"}
-    assert model.prompts[0]["schema"]["properties"]["answer"] == described
+    assert (
+        sent_to(MODELS["gemini"], model.prompts[0]["schema"])["properties"]["answer"] == described
+    )
+
+
+@pytest.mark.parametrize(
+    ("model", "host", "keeps_enum"),
+    [
+        ("gemini-2.5-pro", "gateway.example", False),
+        ("google/gemini-3-flash", "openrouter.ai", False),
+        ("gemma-4", "generativelanguage.googleapis.com", False),
+        ("gemma-4", "127.0.0.1", True),
+        ("qwen3-gemini-distill", "127.0.0.1", True),
+        ("k3", "api.kimi.com", True),
+    ],
+)
+def test_only_gemini_loses_numeric_choices(model, host, keeps_enum):
+    assert ("enum" in sent_to(model, {"type": "integer", "enum": [1, 2]}, host)) == keeps_enum
+
+
+def test_schema_that_gemini_accepts_is_unchanged():
+    """Properties and default values may have the names of keywords."""
+    properties = {
+        "items": {},
+        "type": {"type": "integer", "enum": ["1", "2"]},
+        "enum": {"type": "object", "default": {"type": "a", "enum": [1], "items": {}}},
+    }
+    schema = {"type": "object", "properties": properties}
+    assert json.dumps(sent_to(MODELS["gemini"], schema)) == json.dumps(schema)
+
+
+@given(
+    st.recursive(
+        st.none() | st.booleans() | st.integers() | st.sampled_from(["", "array"]),
+        lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYWORDS, inner, max_size=4),
+        max_leaves=8,
+    )
+)
+def test_malformed_schema_is_adapted_without_an_error_and_is_not_modified(schema):
+    before = json.dumps(schema)
+    for model in MODELS.values():
+        sent_to(model, schema)
+    assert json.dumps(schema) == before
 
 
 def test_enum_class_is_refused_when_the_tool_is_made(guest):

@@ -78,6 +78,7 @@ from sandbox.models.provider_refusals import (
     safe_reason,
     says_too_long,
 )
+from sandbox.models.provider_schemas import with_accepted_schemas
 from sandbox.models.traits import ModelTraits
 from sandbox.pacing import alarm
 from sandbox.pacing.drain import queued_for
@@ -465,6 +466,8 @@ class Router:
         if halt.why is None:
             async with halt.watched(), queued_for(state.turns):
                 with share.charged():
+                    model = state.spec.like or state.spec.model
+                    prompt = with_accepted_schemas(prompt, model, state.spec.base_url.host)
                     context = self._context(agent, state, route, prompt, sent)
                     if state.spec.node:
                         borrowed = BorrowedPrompt(context, prompt, self.open_stream)

@@ -1,6 +1,6 @@
 """Derive JSON schemas from Python types, and validate and convert values against them.
 
-`schema_of` describes a type exactly, for validation. `portable` rewrites that schema for a model.
+`schema_of` describes a type, for validation. `portable` writes the same constraint for a model.
 """
 
 import json
@@ -32,7 +32,7 @@ _TYPES: dict[str, tuple[Callable[[Any], bool], str]] = {
     "object": (lambda value: isinstance(value, dict), "an object"),
     "null": (lambda value: value is None, "null"),
 }
-_ANY_ARRAY_DEPTH = 2  # enough for a table
+_ANY_ARRAY_DEPTH = 2  # levels of arrays whose items have types; enough for a table
 
 
 def schema_of(kind: Any) -> Json:
@@ -82,11 +82,11 @@ def object_schema(kinds: dict[str, Any], needed: list[str]) -> Json:
 
 
 def portable(schema: Json) -> Json:
-    """Rewrite a result of `schema_of` or `object_schema` so that every provider accepts it.
+    """Rewrite a result of `schema_of` or `object_schema` with explicit types.
 
-    Gemini and Kimi reject a whole request if a subschema has no `type`, and OpenAI does if an array
-    has no `items`. Gemini also allows only non-empty strings in `enum`, and nothing beside `anyOf`.
-    The result can only approximate some types, so validate values against the original schema.
+    The result allows exactly the same values. Many providers reject a whole request if a subschema
+    has no `type`, if an array has no `items`, or if `anyOf` has a sibling. Any rewriting that would
+    lose a constraint is left to the node, which knows the provider.
     """
     options = _typed_options(schema)
     return options[0] if len(options) == 1 else {"anyOf": options}
@@ -122,30 +122,23 @@ def _with_portable_members(schema: Json) -> Json:
 
 
 def _enum_options(values: list[Any]) -> list[Json]:
-    """Return one schema per type among `values`. Those that `enum` cannot list are described."""
+    """Return one schema per type among `values`."""
     by_type: dict[str, list[Any]] = {}
     for value in json.loads(json.dumps(values)):  # turns members of an IntEnum into integers
         by_type.setdefault(_PLAIN[type(value)], []).append(value)
-    options: list[Json] = []
-    for kind, choices in by_type.items():
-        if kind == "null":
-            options.append({"type": kind})
-        elif kind == "string" and all(choices):
-            options.append({"type": kind, "enum": choices})
-        else:
-            listed = ", ".join(json.dumps(choice, ensure_ascii=False) for choice in choices)
-            options.append({"type": kind, "description": f"one of {listed}"})
-    return options
+    return [
+        {"type": kind} if kind == "null" else {"type": kind, "enum": choices}
+        for kind, choices in by_type.items()
+    ]
 
 
 def _any_options(depth: int) -> list[Json]:
-    """Return the alternatives for any JSON value, with arrays nested up to `depth` levels."""
+    """Return the alternatives for any JSON value. Below `depth` arrays, the items have no type."""
     options: list[Json] = [
         {"type": kind} for kind in ("string", "number", "boolean", "object", "null")
     ]
-    if depth:
-        options.append({"type": "array", "items": {"anyOf": _any_options(depth - 1)}})
-    return options
+    items = {"anyOf": _any_options(depth - 1)} if depth else {}
+    return [*options, {"type": "array", "items": items}]
 
 
 def problem_in(value: Any, schema: Json, name: str) -> str | None:

@@ -9,7 +9,9 @@ import json
 import os
 import signal
 from functools import partial
+from importlib import import_module
 from pathlib import Path
+from typing import Any, Literal
 
 import pytest
 import trio
@@ -28,6 +30,7 @@ from tests.akshi_mesh.features.inference.routes import route_at, spec_of
 from tests.akshi_mesh.features.inference.side_loop import loop_with_side_process
 from tests.akshi_mesh.http.world import NoSecrets, OneSecret, answer, saying, serving
 from tests.promises.world import children, proc_status, wait_until
+from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
 pytestmark = pytest.mark.slow(first=True)
 
@@ -115,6 +118,23 @@ def test_strict_provider_case_passes_with_protocol_only_route(models, case):
     routers = []
     assert models.problem(case, router_for) is None
     assert not any(router.states["it"].workarounds for router in routers)
+
+
+@pytest.mark.parametrize(("provider", "model"), [*ALL, ("kimi", "kimi-k3")])
+def test_schema_keeps_its_choices_unless_the_provider_refuses_them(models, guest, provider, model):
+    def rate(stars: Literal[1, 2], mood: Literal["", "glad"], details: Any):
+        pass
+
+    schema = import_module("akshi_assistant").tool_of(rate).schema
+    tools = [{"name": "rate", "description": "Rate it.", "inputSchema": schema}]
+    if provider == "kimi":
+        router = models.router(route_at(models.providers.url(provider), "openai", model))
+    else:
+        router = models.of(provider, model)
+    for table in ({"tools": tools}, {"schema": schema}):
+        models.ask(router, SKY | table)
+        sent = json.dumps(models.body).replace(" ", "")
+        assert ("[1,2]" in sent, "oneof1,2" in sent) == ("gemini" not in model, "gemini" in model)
 
 
 @pytest.mark.parametrize(("provider", "model"), ALL)

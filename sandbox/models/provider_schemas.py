@@ -1,0 +1,68 @@
+"""Adapt a prompt's JSON schemas for the providers that accept only a subset of JSON Schema.
+
+Gemini and Kimi reject a whole request because of one keyword. Only those keywords are rewritten,
+and every other provider receives the schemas as the agent wrote them.
+"""
+
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from sandbox.capabilities.inference.prompt import Prompt
+from sandbox.formats import guest_json
+
+Rewrite = Callable[[dict[str, Any]], None]  # changes one subschema in place
+
+_GEMINI_MODEL: Final = re.compile(r"(^|[/:])gemini\b")
+_GEMINI_HOST: Final = "generativelanguage.googleapis.com"
+_KIMI: Final = re.compile("kimi|moonshot")
+_NOT_ARRAYS: Final = ("string", "number", "boolean", "object", "null")
+
+
+def with_accepted_schemas(prompt: Prompt, model: str, host: str) -> Prompt:
+    """Return `prompt` with schemas that `model` accepts. A gateway is known by the model's name."""
+    if host == _GEMINI_HOST or _GEMINI_MODEL.search(model.lower()):
+        rewrite = _for_gemini
+    elif _KIMI.search(f"{model.lower()} {host}"):
+        rewrite = _for_kimi
+    else:
+        return prompt
+    tools = tuple(replace(tool, schema=_rewritten(tool.schema, rewrite)) for tool in prompt.tools)
+    return replace(prompt, tools=tools, schema=_rewritten(prompt.schema, rewrite))
+
+
+def _rewritten(schema: Any, rewrite: Rewrite) -> Any:
+    """Return a copy of `schema` with `rewrite` applied to each subschema, however malformed."""
+    if isinstance(schema, list):
+        return [_rewritten(option, rewrite) for option in schema]
+    if not isinstance(schema, dict):
+        return schema
+    copy = dict(schema)
+    for key in copy.keys() & {"items", "additionalProperties", "anyOf"}:
+        copy[key] = _rewritten(copy[key], rewrite)
+    for key in copy.keys() & {"properties", "$defs"}:
+        if isinstance(copy[key], dict):
+            copy[key] = {name: _rewritten(member, rewrite) for name, member in copy[key].items()}
+    rewrite(copy)
+    return copy
+
+
+def _for_kimi(schema: dict[str, Any]) -> None:
+    """Omit an empty `items`, which allows anything either way."""
+    if schema.get("items") == {}:
+        del schema["items"]
+
+
+def _for_gemini(schema: dict[str, Any]) -> None:
+    """Give `items` a type, and describe choices unless they are all non-empty strings."""
+    if schema.get("items") == {}:
+        schema["items"] = {"anyOf": [{"type": kind} for kind in _NOT_ARRAYS]}
+    choices = schema.get("enum")
+    if "type" not in schema or not isinstance(choices, list):
+        return
+    if any(choice == "" or isinstance(choice, int | float) for choice in choices):
+        del schema["enum"]
+        listed = f"one of {', '.join(map(guest_json.write, choices))}"
+        about = schema.get("description")
+        schema["description"] = f"{about} ({listed})" if about else listed
