@@ -71,8 +71,9 @@ class CommandHooks:
         self.offer_first_model: Hook[[Session], None] = Hook(lambda _session: None)
         # Asks for the settings of a first assistant, and adds it.
         self.set_up_assistant: Hook[[Session], None] = Hook()
-        # Asks for a budget for each assistant that has none, if its model is paid.
-        self.offer_budget: Hook[[Session], None] = Hook()
+        # Asks for a budget for each assistant that has none, if its model is paid. The flag says
+        # whether Enter accepts a suggested amount.
+        self.offer_budget: Hook[[Session, bool], None] = Hook()
         # Offers to connect a messenger to the assistant.
         self.offer_messenger: Hook[[Session], None] = Hook(lambda _session: None)
         # Restarts the node, after a command changed a setting that cannot be reloaded.

@@ -96,13 +96,13 @@ class Node:
         self.python = python
         self._behind_ns = 0 if since_ms is None else time.time_ns() - since_ms * 1_000_000
 
-    def _words(self, *words):
+    def argv(self, *words):
         return [self.python, "-I", "-c", _MAIN, str(self._behind_ns), *words, "--home", self.home]
 
     def run(self, *argv, typed="", env=None):
         env = os.environ | (env or {})
         return subprocess.run(
-            self._words(*argv), input=typed, capture_output=True, text=True, env=env, check=False
+            self.argv(*argv), input=typed, capture_output=True, text=True, env=env, check=False
         )
 
     def command(self, *words, typed="", env=None):
@@ -122,7 +122,7 @@ class Node:
         """Run the node, and end it as a service manager does."""
         log = self.home.with_suffix(".log")
         with log.open("w") as out:
-            process = subprocess.Popen(self._words("run", *argv), stdout=out, stderr=out)
+            process = subprocess.Popen(self.argv("run", *argv), stdout=out, stderr=out)
         try:
             wait_for(lambda: "ready in" in log.read_text() or process.poll() is not None)
             assert process.poll() is None, log.read_text()

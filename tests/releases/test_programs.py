@@ -24,8 +24,8 @@ QUIET_S = 0.2  # replaces the 10 s after which a stream starts without content
 class QuickNode(Node):
     """A node of the work tree whose streams wait only `QUIET_S`."""
 
-    def _words(self, *words):
-        python, isolated, flag, main, *rest = super()._words(*words)
+    def argv(self, *words):
+        python, isolated, flag, main, *rest = super().argv(*words)
         if words[0] == "run":
             main = f"from sandbox.pacing import keep_alive; keep_alive.QUIET_S = {QUIET_S}\n{main}"
         return [python, isolated, flag, main, *rest]

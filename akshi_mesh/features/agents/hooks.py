@@ -67,7 +67,7 @@ def _set_up_assistant(session: Session) -> None:
     set_up_assistant(session)
 
 
-def _offer_budget(session: Session) -> None:
+def _offer_budget(session: Session, suggests_amount: bool) -> None:
     from akshi_mesh.features.agents.commands.assistant_budget import offer_budget
 
-    offer_budget(session)
+    offer_budget(session, suggests_amount)

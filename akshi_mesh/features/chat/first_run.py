@@ -95,7 +95,7 @@ def _complete_assistant(session: Session) -> None:
 
     if not session.call(inference.routes):
         command_hooks().offer_first_model(session)
-    command_hooks().offer_budget(session)
+    command_hooks().offer_budget(session, True)
 
 
 def _offer_node(session: Session, *, is_new: bool) -> None:

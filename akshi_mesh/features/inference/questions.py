@@ -59,12 +59,22 @@ def add(session: Session, new: NewRoute) -> None:
     if add_followed(session, new):
         return
     added = add_route(session, new)
-    is_watched = sys.stdin.isatty() and sys.stdout.isatty() and not (session.as_json or new.yes)
     _print_added(session, added)
-    if added.budget and is_watched:
+    if added.budget and _was_dialog(session, new, added):
         with suppress(click.Abort):  # the model was added regardless
-            command_hooks().offer_budget(session)
+            command_hooks().offer_budget(session, False)
     _note_budgets(session, added)
+
+
+def _was_dialog(session: Session, new: NewRoute, added: AddedRoute) -> bool:
+    """Return whether the user was asked for the prices or the key of the paid model `added`.
+
+    A complete command line must end without a question, even in a terminal.
+    """
+    is_watched = sys.stdin.isatty() and sys.stdout.isatty() and not (session.as_json or new.yes)
+    has_prices = bool(new.settings.keys() & PRICES.keys())
+    has_key = bool(new.no_key or new.key_env) or added.route["provider"] == "ollama"
+    return is_watched and "node" not in added.route and not (has_prices and has_key)
 
 
 def add_route(session: Session, new: NewRoute) -> AddedRoute:

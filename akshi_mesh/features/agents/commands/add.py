@@ -144,7 +144,7 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
     if sys.stdin.isatty():
         allowed = _asked(Path(choices.name), wanted, allowed, choices.name)
     if budget is None and Capability.INFERENCE in allowed.keys() - named:
-        budget = asked_budget(session)
+        budget = asked_budget(session, is_dialog=True)
     return from_here(session, _texts(allowed)), budget
 
 
@@ -282,7 +282,8 @@ def write_allowed(
     budget = choices.budget
     rights = from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
-        budget = asked_budget(session)  # a script that passed --cap inference is not prompted
+        # A script that passed --cap inference is not prompted.
+        budget = asked_budget(session, is_dialog=True)
     with noting_compilation():
         done = session.call(
             operations.add_file,

@@ -57,16 +57,21 @@ def deny(
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
 
 
-def asked_budget(session: Session) -> str | None:
-    """Prompt for a new agent's budget, if there is a terminal and the node has a paid model."""
-    currency = _currency(session, ConfigEdit(config_path(session)))
+def asked_budget(session: Session, *, is_dialog: bool) -> str | None:
+    """Prompt for a new agent's budget, if there is a terminal and the node has a paid model.
+
+    Followed models count only in a command that asks other questions too (`is_dialog`), because
+    scripts that were written for release 0.6 expect no question about them.
+    """
+    currency = _currency(session, ConfigEdit(config_path(session)), with_followed=is_dialog)
     if currency is None or not sys.stdin.isatty():
         return None
-    return prompt_for_budget(currency, is_needed=False)
+    question = f"How much may the agent spend on models a day, such as 2.00{currency}"
+    return prompt_for_budget(question, currency, default="none")
 
 
-def prompt_for_budget(currency: str, *, is_needed: bool, who: str = "the assistant") -> str | None:
-    """Prompt for a daily budget. Enter means none, unless the agent's own model is paid."""
+def prompt_for_budget(question: str, currency: str, *, default: str) -> str | None:
+    """Prompt for a daily budget. Return None for the answer "none"."""
 
     def read(typed: str) -> str:
         typed = typed.strip()
@@ -77,10 +82,6 @@ def prompt_for_budget(currency: str, *, is_needed: bool, who: str = "the assista
         except UsageError as wrong:
             raise click.BadParameter(str(wrong)) from wrong
 
-    question = f"How much may the agent spend on models a day, such as 2.00{currency}"
-    if is_needed:
-        question = f"The model is paid. How much may {who} spend a day, or none"
-    default = f"2.00{currency}" if is_needed else "none"
     answer: str = click.prompt(question, default=default, value_proc=read, err=True)
     return None if answer == "none" else answer
 
@@ -103,11 +104,11 @@ def config_path(session: Session) -> Path:
     return config_file(config, session.home)
 
 
-def _currency(session: Session, edit: ConfigEdit) -> str | None:
+def _currency(session: Session, edit: ConfigEdit, *, with_followed: bool = True) -> str | None:
     """Return the currency of the first model that has a price."""
     routes = list(edit.get(("router", "routes"), []))
     # Followed models are not in the file.
-    if has("inference", "operations") and edit.get(("router", "follow")):
+    if has("inference", "operations") and with_followed and edit.get(("router", "follow")):
         from akshi_mesh.features.inference import operations as inference
 
         routes += [asdict(route) for route in session.call(inference.routes) if route.price_in]
@@ -118,7 +119,7 @@ def _currency(session: Session, edit: ConfigEdit) -> str | None:
     return None
 
 
-def offer_to_devices(session: Session, name: str) -> None:
+def offer_to_devices(session: Session, name: str, *, default: bool = True) -> None:
     """Offer to grant the owner's other devices a daily budget for using the agent `name`.
 
     Devices that already have a budget are skipped. Without one, the agent cannot make paid calls
@@ -144,7 +145,7 @@ def offer_to_devices(session: Session, name: str) -> None:
         )
         is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
         if is_interactive and click.confirm(
-            f"Let {device} spend {amount}?", default=True, err=True
+            f"Let {device} spend {amount}?", default=default, err=True
         ):
             session.call(trust.add, device, spend=amount)
         else:

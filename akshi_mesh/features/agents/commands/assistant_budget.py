@@ -1,11 +1,15 @@
-"""Ask for the budget that an assistant needs in order to call a paid model."""
+"""Ask for the budget that a built-in agent needs in order to call a paid model."""
 
 from typing import TYPE_CHECKING
 
 from akshi_mesh.cli.session import Session
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.commands.allow import offer_to_devices, prompt_for_budget
+from akshi_mesh.features.agents.commands.allow import (
+    asked_budget,
+    offer_to_devices,
+    prompt_for_budget,
+)
 from sandbox.builtin import ASSISTANT
 from sandbox.rules.budget import Money
 
@@ -25,23 +29,33 @@ def model_of(session: Session, name: str) -> "RouteInfo | None":
     return None
 
 
-def is_paid(session: Session, model: str) -> bool:
-    route = model_of(session, model)
-    return route is not None and route.price_in is not None
-
-
-def ask_budget(session: Session, model: str) -> str | None:
-    """Ask for a budget if `model` is paid. Enter accepts a suggested amount."""
+def ask_budget(
+    session: Session, model: str, *, who: str = "the assistant", suggests_amount: bool = True
+) -> str | None:
+    """Ask for a budget if `model` is paid. Enter accepts a suggested amount, or else means none."""
     route = model_of(session, model)
     if route is None or route.price_in is None:
         return None
-    return prompt_for_budget(Money.parse_written(route.price_in).currency, is_needed=True)
+    currency = Money.parse_written(route.price_in).currency
+    question = f"The model is paid. How much may {who} spend a day, or none"
+    return prompt_for_budget(
+        question, currency, default=f"2.00{currency}" if suggests_amount else "none"
+    )
 
 
-def offer_budget(session: Session) -> None:
+def ask_new_agent_budget(session: Session, model: str, *, who: str) -> str | None:
+    """Ask for a budget in the dialog of `agents add`, even if only another model is paid."""
+    route = model_of(session, model)
+    if route is None or route.price_in is None:
+        return asked_budget(session, is_dialog=True)
+    return ask_budget(session, model, who=who)
+
+
+def offer_budget(session: Session, suggests_amount: bool) -> None:
     """Ask for a budget for each built-in assistant that cannot pay for its model."""
     for spec in session.last_config().agents:
-        is_unfunded = spec.builtin == ASSISTANT and spec.spend is None
-        if is_unfunded and (budget := ask_budget(session, spec.model)):
+        if spec.builtin != ASSISTANT or spec.spend is not None:
+            continue
+        if budget := ask_budget(session, spec.model, suggests_amount=suggests_amount):
             session.call(operations.allow, spec.name, budget=budget)
-            offer_to_devices(session, spec.name)
+            offer_to_devices(session, spec.name, default=suggests_amount)

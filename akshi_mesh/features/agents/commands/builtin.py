@@ -23,7 +23,7 @@ from akshi_mesh.features.agents.commands.allow import (
     config_path,
     note_missing_model,
 )
-from akshi_mesh.features.agents.commands.assistant_budget import ask_budget, is_paid
+from akshi_mesh.features.agents.commands.assistant_budget import ask_new_agent_budget
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import from_here, read_allowed, spec_of
 from akshi_mesh.presentation.escape import escape_text
@@ -91,7 +91,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
         if Capability.FILESYSTEM in needs and not folders:
             folders = (_asked_folder(session, builtin),)
             documents.confirm_model(session, name)
-            budget = budget or documents.ask_budget(session, name)
+            budget = budget or ask_new_agent_budget(session, "", who=name)
         elif needs and not budget:
             budget = _asked_budget(session, builtin, choices.model or "")
     with noting_compilation():
@@ -121,9 +121,9 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
 
 
 def _asked_budget(session: Session, builtin: str, model: str) -> str | None:
-    if builtin == ASSISTANT and is_watched(session) and is_paid(session, model):
-        return ask_budget(session, model)
-    return asked_budget(session)
+    if builtin == ASSISTANT and is_watched(session):
+        return ask_new_agent_budget(session, model, who="the assistant")
+    return asked_budget(session, is_dialog=False)
 
 
 def _describe(session: Session, builtin: str, choices: Choices, folders: Sequence[str]) -> None:

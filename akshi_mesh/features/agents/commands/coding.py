@@ -85,7 +85,7 @@ def write_coding_agent(
             hosts = allowed.get(Capability.HTTP_FETCH, ())
             allowed[Capability.HTTP_FETCH] = (*hosts, *map(str, indexes.rules))
             start = _with_indexes(start, folder, indexes)
-        choices = replace(choices, budget=choices.budget or asked_budget(session))
+        choices = replace(choices, budget=choices.budget or asked_budget(session, is_dialog=False))
         choices = replace(choices, allow=(*choices.allow, Capability.INFERENCE))
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=start)
         undo.pop_all()

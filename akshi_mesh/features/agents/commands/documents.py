@@ -9,12 +9,10 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import has
-from akshi_mesh.features.agents.commands.allow import asked_budget, prompt_for_budget
 from akshi_mesh.features.agents.commands.assistant_budget import model_of
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.builtin import ASSISTANT, DOCUMENTS
 from sandbox.formats.hints import run_on
-from sandbox.rules.budget import Money
 
 if has("devices", "operations"):
     from akshi_mesh.features.devices import operations as devices
@@ -31,14 +29,6 @@ def confirm_model(session: Session, name: str) -> None:
     if readers and not click.confirm(f"Send passages of your documents to {readers}?", err=True):
         hint = "to keep them on this machine: akshi-node models add ollama --default"
         raise UsageError(f"{name} was not added", hint=hint)
-
-
-def ask_budget(session: Session, name: str) -> str | None:
-    """Ask for a budget if the node has a paid model. Enter grants one if the agent will use it."""
-    model = model_of(session, "")
-    if model and model.price_in and (price := Money.parse_written(model.price_in)).micro:
-        return prompt_for_budget(price.currency, is_needed=True, who=name)
-    return asked_budget(session)
 
 
 def note_readers(session: Session) -> None:

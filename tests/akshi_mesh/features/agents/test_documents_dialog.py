@@ -1,12 +1,15 @@
 """The dialog of `agents add documents`, on a stopped node."""
 
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
+from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.inference.followed.dialog import offer_models
+from akshi_mesh.features.inference.operations import RouteInfo, routes
 from akshi_mesh.program.main import main
+from identity.keys import SigningKey
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, serving
 from tests.obedient_model import ROUTE
@@ -68,6 +71,21 @@ def test_script_is_told_who_gets_the_passages_and_is_not_asked(directory):
     added = node.must("agents", "add", "documents", "--cap", f"filesystem:{directory / 'papers'}")
     assert "passages of your documents go to the model local" in added.err
     assert ConfigEdit(node.home / "runtime.toml").check().agent("documents").spend is None
+
+
+def test_complete_command_asks_nothing_although_a_followed_model_is_paid(directory, capsys):
+    follow = f'[[router.follow]]\nname = "server"\nnode = "{SigningKey(bytes(32)).did}"\n'
+    home = ["--home", str(world.node(directory, "ann", follow).home)]
+    paid = RouteInfo("server.big", "openai", "big", "", "", False, False, "1EUR", "2EUR", 1, (), "")
+    call = Session.call
+
+    def with_paid_model(session, operation, *arguments, **options):
+        return [paid] if operation is routes else call(session, operation, *arguments, **options)
+
+    folder = f"filesystem:{directory / 'papers'}"
+    with terminal(), patch.object(Session, "call", with_paid_model):
+        assert main(["agents", "add", "documents", "--cap", folder, *home]) == 0
+    assert "agents allow documents --budget 2.00EUR" in capsys.readouterr().err
 
 
 def test_last_hint_lets_the_local_assistant_ask_the_agent(directory):

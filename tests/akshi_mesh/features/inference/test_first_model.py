@@ -193,13 +193,47 @@ def test_assistant_gets_no_folder_if_the_owner_declines_notes(session):
     assert not (session.home.path.parent / "akshi-notes").exists()
 
 
-@pytest.mark.parametrize("is_model_first", [True, False])
-def test_enter_gives_the_assistant_a_budget_for_its_paid_model(servers, session, is_model_first):
+def test_enter_gives_a_new_assistant_a_budget_for_its_paid_model(servers, session):
     model = ("models", "add", "ollama", "--url", servers.url, "--model", "m", "--no-test", *PRICES)
-    commands = [model, ("agents", "add", "assistant")]
-    for arguments in commands if is_model_first else reversed(commands):
-        run(session, arguments, *[""] * 5)
+    run(session, model)
+    run(session, ("agents", "add", "assistant"), *[""] * 5)
     assert str(session.config().agent("assistant").spend.daily) == "2.00EUR"
+
+
+@pytest.mark.parametrize(
+    "provider", [("ollama",), ("openai", "--no-key"), ("openai", "--key-env", "SOME_KEY")]
+)
+def test_complete_models_add_asks_nothing_and_prints_the_budget_command(
+    servers, session, capsys, provider
+):
+    assert world.typed(session.home.path, "agents", "add", "assistant").code == 0
+    model = ("--url", servers.url, "--model", "m", "--no-test", "--default", *PRICES)
+    run(session, ("models", "add", *provider, *model))
+    assert "agents allow assistant --budget 2.00EUR" in capsys.readouterr().err
+    assert session.config().agent("assistant").spend is None
+
+
+@pytest.mark.parametrize(("answer", "daily"), [("", None), ("3.00USD", "3.00USD")])
+@pytest.mark.parametrize("asked", ["prices", "key"])
+def test_models_add_dialog_grants_only_a_typed_budget(session, asked, answer, daily):
+    assert world.typed(session.home.path, "agents", "add", "assistant").code == 0
+    words = ("models", "add", "http://127.0.0.1:1/v1", "--model", "gpt-4.1", "--no-test")
+    if asked == "prices":
+        run(session, (*words, "--no-key"), "1USD", "2USD", answer)
+    else:
+        with patch("getpass.getpass", return_value=""):
+            run(session, (*words, "--price-in", "1USD", "--price-out", "2USD"), answer)
+    spend = session.config().agent("assistant").spend
+    assert (spend and str(spend.daily)) == daily
+
+
+def test_enter_in_models_add_gives_another_device_no_allowance(session, capsys):
+    assert world.typed(session.home.path, "agents", "add", "assistant").code == 0
+    device = Mock(approves=True, petname="laptop", scope=Mock(spend=None))
+    words = ("models", "add", "http://127.0.0.1:1/v1", "--model", "gpt-4.1", "--no-test")
+    with patch("identity.files.load_trust", return_value=[device]):
+        run(session, (*words, "--no-key"), "1USD", "2USD", "3.00USD", "")
+    assert "trust add laptop" in capsys.readouterr().err
 
 
 def test_script_gives_the_assistant_no_budget(servers, session):
