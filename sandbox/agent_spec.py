@@ -18,6 +18,7 @@ from sandbox.formats.a2a.profile import SKILLS_MAX, Profile, Skill
 from sandbox.pacing.rate import Rate
 from sandbox.rules import skill_pins
 from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.assistant_profile import SWITCHES, AssistantProfile, Edition, profile_of
 from sandbox.rules.budget import SpendPolicy
 from sandbox.rules.defaults import HASHED_IF_SET, Defaults, ReleaseDefaults, defaults_of
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
@@ -371,7 +372,7 @@ class AgentSpec:
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
     model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
-    # More settings of the built-in assistant; see docs/reference/runtime-toml.md.
+    # More settings of the built-in assistant. Read the switches and the edition from `behaviors`.
     timezone: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
     tool_history: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     summarize: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
@@ -382,7 +383,7 @@ class AgentSpec:
     memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     shared_memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     # Selects all tools and prompts of a release. None selects release 0.6.
-    edition: Literal["0.7"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
+    edition: Edition | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     # Those of `filesystem_allowed` in which the owner's tasks may write notes.
     filesystem_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
@@ -470,9 +471,10 @@ class AgentSpec:
         return bool(self.source) and not (self.command or self.builtin or self.url)
 
     @property
-    def hides_private_facts(self) -> bool:
-        """Whether `remember` and `forget` reveal nothing about private facts, unlike in 0.6."""
-        return bool(self.edition) or self.is_own_python
+    def behaviors(self) -> AssistantProfile:
+        """What `edition` and the assistant's switches select."""
+        switches = {key: getattr(self, key) for key in SWITCHES}
+        return profile_of(self.edition, switches, is_own_python=self.is_own_python)
 
     @property
     def reaches_private_data(self) -> bool:
@@ -652,10 +654,8 @@ class AgentSpec:
             raise self._malformed("pinned_skills", why)
 
     def _check_builtin(self) -> None:
-        switches = ["tool_history", "hide_reasoning", "long_jobs", "grant_tools", "memory"]
-        switches += ("summarize", "show_steps", "shared_memory")
         shared = ("model", "hide_reasoning", "edition")
-        for key in ("instructions", "model", "edition", *switches):
+        for key in ("instructions", "model", "edition", *SWITCHES):
             is_for_research = self.builtin == RESEARCH and key in shared
             is_for_own_agent = self.is_own_python and key in ("memory", "shared_memory")
             applies = self.builtin == ASSISTANT or is_for_research or is_for_own_agent

@@ -34,7 +34,7 @@ def note_writable(given: operations.RightsGiven) -> None:
     spec = ConfigEdit(Path(given.file)).check().agent(given.agent)
     output.note(f"anyone who can read the folder can read what {spec.name} writes there")
     output.note(f"labels are on for {spec.name}, so a write after untrusted text needs approval")
-    if spec.builtin == ASSISTANT and not spec.edition:
+    if spec.builtin == ASSISTANT and not spec.behaviors.has_note_tools:
         output.note(f"{spec.name} has the tools of release 0.6, which cannot write")
         output.hint(f'set edition = "0.7" for {spec.name} in {given.file}, then: akshi-node reload')
     elif spec.builtin and spec.builtin != ASSISTANT:
@@ -80,8 +80,8 @@ def _note_pinned(session: Session, given: operations.RightsGiven) -> None:
         output.note(escape_text(f"{pin.address} {about}"))
     targets = read_allowed(given.allow).get(Capability.A2A, ())
     specs = ConfigEdit(Path(given.file)).check().agents if targets else ()
-    asker = next((spec for spec in specs if spec.name == given.agent and spec.grant_tools), None)
-    if asker is None:
+    asker = next((spec for spec in specs if spec.name == given.agent), None)
+    if asker is None or not asker.behaviors.grant_tools:
         return
     has_own_tool = {PYTHON_ADDRESS, *(f"self/{spec.name}" for spec in specs if spec.world)}
     missing = {warning.right.partition(":")[2] for warning in given.warnings}

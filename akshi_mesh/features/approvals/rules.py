@@ -124,7 +124,8 @@ def documents_rule(node: "NodeContext", info: ApprovalInfo) -> str:
     """Return the rule for an assistant's question to one of the owner's documents agents, or ""."""
     spec = node.agents.get(info["agent"])
     objection = info.get("objection")
-    if not (spec and spec.edition and objection and info["function"] == SendTask.name):
+    is_exempt = spec is not None and spec.behaviors.exempts_documents_agents
+    if not (is_exempt and objection and info["function"] == SendTask.name):
         return ""
     did, _, agent = scope_of(info).removeprefix("send ").partition("/")
     if not node.ports.labels or not node.ports.labels.is_own_documents_agent(did, agent):

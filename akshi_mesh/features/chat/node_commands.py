@@ -255,7 +255,7 @@ class NodeCommands:
 
     def _list_facts(self, word: str) -> CommandReply:
         name = self.spec.name
-        if not self.spec.memory:
+        if not self.spec.behaviors.memory:
             hint = f"akshi-node memory on {name}" if self.spec.builtin == ASSISTANT else ""
             return CommandReply(f"Memory is off for {name}.", hint)
         # Devices may share a fact.
@@ -289,7 +289,7 @@ class NodeCommands:
         for number in copies:
             await self.node.call(memory.remove, number)
         lines = [f"Forgot: {self._quoted(wanted)}"]
-        if self.spec.hides_private_facts and any(
+        if self.spec.behaviors.hides_private_facts and any(
             is_private for _, text, is_private in facts if text == wanted
         ):
             lines.append(memory.STILL_IN_CONVERSATIONS)

@@ -118,7 +118,7 @@ class RecallService:
     async def _catch_up(self) -> bool:
         """Index the latest changes and a slice of the backlog. Return whether any of it remains."""
         async with self._lock:
-            agents = [spec.name for spec in self._node.config.agents if spec.memory]
+            agents = [spec.name for spec in self._node.config.agents if spec.behaviors.memory]
             devices = self._devices() if agents else set()
             shelves = {Shelf(agent, device) for agent in agents for device in devices}
             is_compared = shelves == self._shelves

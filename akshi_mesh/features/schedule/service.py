@@ -327,7 +327,9 @@ def build(node: NodeContext) -> ScheduleService:
         has_labels=labels.has_labels,
         clock=now,
         announce=node.hooks.announce_problem,
-        has_edition=lambda name: name in node.agents and bool(node.agents[name].edition),
+        has_quiet_watchers=lambda name: (
+            name in node.agents and node.agents[name].behaviors.has_quiet_watchers
+        ),
     )
     configured = ConfiguredSchedules(
         runs,

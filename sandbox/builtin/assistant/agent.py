@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import akshi
 from akshi_assistant import tool_of
+from akshi_assistant.profile import Profile, profile_of
+from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.grants import Grants
 
-from sandbox.builtin.assistant import context, settings
+from sandbox.builtin.assistant import settings
 
 PYTHON_MS = 300_000  # timeout for one run, including queueing and the first start
 TURNS_MAX = 250  # without `long_jobs`
@@ -45,8 +47,8 @@ def run_python(code: str) -> str:
 _RUN_PYTHON = tool_of(run_python, title=lambda _: "ran Python")
 
 
-def _grants() -> Grants:
-    if not (settings.GRANT_TOOLS or (settings.EDITION and settings.MEMORY)):
+def _grants(profile: Profile) -> Grants:
+    if not (settings.GRANT_TOOLS or (settings.MEMORY and profile.has_memory_tools)):
         return Grants()
     grants = Grants.of_task(settings.EDITION)
     if settings.GRANT_TOOLS:
@@ -55,14 +57,15 @@ def _grants() -> Grants:
 
 
 def answer(task: akshi.Task) -> str:
+    profile = profile_of(settings.EDITION)
     try:
         servers = [server["name"] for server in akshi.mcp.list_tools("*")[0]]
     except akshi.Fault:  # the sender may not use tools here
         servers = []
     tools = [_RUN_PYTHON] if settings.PYTHON else []
-    if settings.EDITION:
+    if not profile.has_legacy_tools:
         tools = [replace(tool, description=_SHORT_PYTHON) for tool in tools]
-    grants = _grants()
+    grants = _grants(profile)
     tools += grants.tools()
     notes = ""
     for name in servers:
@@ -73,14 +76,14 @@ def answer(task: akshi.Task) -> str:
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"
     instructions = [settings.INSTRUCTIONS]
-    if settings.EDITION:
+    if profile.has_fixed_prompt:
         instructions.append(_ABOUT)
     elif settings.HAS_DATE:
-        instructions.append(context.date())
-    if settings.MEMORY and not settings.EDITION:
+        instructions.append(release_0_6.date())
+    if settings.MEMORY and not profile.has_memory_tools:
         try:
-            instructions.append(context.facts())
-            tools += context.memory_tools()
+            instructions.append(release_0_6.facts())
+            tools += release_0_6.memory_tools()
         except akshi.Fault as fault:  # This sender may not use the memory.
             if fault.code == "cancelled":
                 raise

@@ -3,7 +3,9 @@
 import time
 
 import akshi
-from akshi_assistant.tools.web import SOURCES_HEADING, LinkedPageReader, PageReader
+from akshi_assistant.profile import profile_of
+from akshi_assistant.tools.release_0_6 import SOURCES_HEADING, PageReader
+from akshi_assistant.tools.web import LinkedPageReader
 
 from sandbox.builtin.research import search, settings
 
@@ -38,7 +40,7 @@ class Searches:
 
 def answer(task: akshi.Task) -> str:
     searches = Searches()
-    pages = LinkedPageReader() if settings.EDITION else PageReader()
+    pages = PageReader() if profile_of(settings.EDITION).has_legacy_tools else LinkedPageReader()
     # The date is in UTC, because the owner's time zone hints at their location.
     today = time.strftime("%Y-%m-%d", time.gmtime(akshi.task.now() // 1_000))
     researcher = akshi.Assistant(

@@ -46,7 +46,7 @@ class ReadGrants(AssistantCall):
             "skills": await skills.descriptions(context),
             "has_schedules": may_schedule(context),
             "is_watcher": may_pause(context),
-            "has_memory": context.agent.memory and _may_use(context, Use(Capability.DATABASE)),
+            "has_memory": _may_remember(context),
             "research": _research(context),
             "agents": agents,
             "documents": own_documents,
@@ -85,6 +85,10 @@ def _web_agent(context: CallContext, address: str) -> AgentSpec | None:
     labels = context.ports.labels
     spec = labels.spec_of(name) if labels is not None and node == SELF else None
     return spec if spec is not None and spec.world else None
+
+
+def _may_remember(context: CallContext) -> bool:
+    return context.agent.behaviors.memory and _may_use(context, Use(Capability.DATABASE))
 
 
 def _research(context: CallContext) -> str:

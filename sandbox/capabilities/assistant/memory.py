@@ -27,7 +27,7 @@ class _MemoryCall(AssistantCall):
     capability = Capability.DATABASE
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
-        if not agent.memory:
+        if not agent.behaviors.memory:
             return Deny(FaultCode.NOT_ALLOWED, f"memory is turned off for agent {agent.name}")
         return Allow()
 
@@ -89,7 +89,7 @@ class _ChangeMemory(_MemoryCall):
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         # Without scopes, no allow rule matches. One would let injected text become a trusted fact.
         # Ordinary facts reach tasks without a label, so even deleting one can carry private data.
-        reach = Reach.SENDS if agent.hides_private_facts else Reach.CHANGES
+        reach = Reach.SENDS if agent.behaviors.hides_private_facts else Reach.CHANGES
         return Flow(exit=Egress(reach, MEMORY))
 
 
@@ -102,7 +102,8 @@ class RememberFact(_ChangeMemory):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = assistant_of(context)
-        remember = port.remember_by_kind if context.agent.hides_private_facts else port.remember
+        is_by_kind = context.agent.behaviors.hides_private_facts
+        remember = port.remember_by_kind if is_by_kind else port.remember
         remember(context.task, self.text, call_number=context.number)
         return json_response(None)
 
@@ -127,7 +128,7 @@ class ForgetFact(_ChangeMemory):
     past_tense = "deleted a fact"
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        if context.agent.hides_private_facts:
+        if context.agent.behaviors.hides_private_facts:
             return json_response(assistant_of(context).forget_by_words(context.task, self.text))
         assistant_of(context).forget(context.task, self.text)
         return json_response(None)

@@ -61,7 +61,7 @@ class WriteRequest:
     new: str = ""
     typed: str = ""
     mask: Mask | None = None
-    has_edition: bool = False
+    has_wide_exceptions: bool = False
     is_steered: bool = False
 
 
@@ -199,7 +199,7 @@ class _WriteCall(HostCall):
             self.new,
             context.typed_text,
             mask=secrets_mask(context),
-            has_edition=bool(context.agent.edition),
+            has_wide_exceptions=context.agent.behaviors.has_wide_note_exceptions,
             is_steered=_is_steered(context),
         )
         context.charge(THREAD_MS)

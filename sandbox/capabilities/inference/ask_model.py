@@ -193,14 +193,14 @@ class AskModel(CallWithoutTarget):
         if answered.takeover and self.prompt.model is None and context.ports.confirmations:
             context.ports.confirmations.note_takeover(context.task, answered.takeover)
         answer = answered.json
-        if context.agent.hide_reasoning and not self.prompt.embed:
+        if context.agent.behaviors.hide_reasoning and not self.prompt.embed:
             answer = _without_reasoning(context, json.loads(answer), "".join(streamed))
         if self._accepts_text_calls(context):
             answer = with_text_calls(answer, {tool.name for tool in self.prompt.tools})
         return answer
 
     def _accepts_text_calls(self, context: CallContext) -> bool:
-        return bool(context.agent.edition and self.prompt.tools)
+        return context.agent.behaviors.accepts_text_calls and bool(self.prompt.tools)
 
     @contextmanager
     def _streaming(self, context: CallContext, target: str) -> Iterator[list[str]]:
@@ -213,7 +213,7 @@ class AskModel(CallWithoutTarget):
             yield streamed
             return
         think_filter = None
-        if context.agent.hide_reasoning and context.ports.models is not None:
+        if context.agent.behaviors.hide_reasoning and context.ports.models is not None:
             is_untagged = target in context.ports.models.untagged_reasoners
             think_filter = ThinkFilter(expects_lone_close=is_untagged)
 

@@ -81,12 +81,12 @@ def _assistant_settings(assistant: AgentSpec) -> str:
         "MODEL": assistant.model,
         "PYTHON": builtin.PYTHON_ADDRESS if has_python else "",
         "HAS_DATE": bool(assistant.timezone),
-        "TOOL_HISTORY": assistant.tool_history,
-        "SUMMARIZE": assistant.summarize,
-        "SHOW_STEPS": assistant.show_steps,
-        "LONG_JOBS": assistant.long_jobs,
-        "GRANT_TOOLS": assistant.grant_tools,
-        "MEMORY": assistant.memory,
+        "TOOL_HISTORY": assistant.behaviors.tool_history,
+        "SUMMARIZE": assistant.behaviors.summarize,
+        "SHOW_STEPS": assistant.behaviors.show_steps,
+        "LONG_JOBS": assistant.behaviors.long_jobs,
+        "GRANT_TOOLS": assistant.behaviors.grant_tools,
+        "MEMORY": assistant.behaviors.memory,
         "EDITION": assistant.edition,
     }
     return _assignments(values)

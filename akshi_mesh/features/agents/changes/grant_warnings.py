@@ -36,7 +36,7 @@ def warnings_for(
             right = f"{Capability.A2A}:{target}"
             warnings.append(GrantWarning(f"{right} has no effect yet: {why}", hint, right))
     spec = next(spec for spec in agents if spec.name == name)
-    has_tools = spec.builtin == ASSISTANT or spec.grant_tools
+    has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
     gives_tool = allowed.keys() & {Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A}
     if has_tools and gives_tool and spec.labels is None and (ways := set(_ways_out(spec, agents))):
         places = " and ".join(sorted(ways))

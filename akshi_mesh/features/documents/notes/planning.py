@@ -79,7 +79,7 @@ class Planner:
             removed = bare(splice.removed)
             added = bare(splice.added)
             exception = int(not self.used and rules.is_tick(removed, added))
-            if request.has_edition:
+            if request.has_wide_exceptions:
                 ticks = rules.typed_ticks(removed, added, Path(file.below).stem, request.typed)
             if ticks and self.used + ticks <= rules.OWN_LINES_MAX:
                 exception = ticks
@@ -106,7 +106,7 @@ class Planner:
         lines = text.split("\n")
         if self.used + len(lines) > rules.OWN_LINES_MAX:
             return []
-        may_respell = request.has_edition and request.is_steered
+        may_respell = request.has_wide_exceptions and request.is_steered
         if may_respell and not rules.are_own_lines(lines, request.typed):
             # A model corrects typos, but the node cannot tell a correction from an alteration.
             lines = rules.as_typed(text, request.typed).split("\n")
@@ -132,7 +132,7 @@ class Planner:
 
 
 def _is_own_name(name: str, request: WriteRequest) -> bool:
-    is_joined = request.has_edition and rules.is_two_passages(name, request.typed)
+    is_joined = request.has_wide_exceptions and rules.is_two_passages(name, request.typed)
     return is_joined or rules.is_own_words(name, request.typed)
 
 

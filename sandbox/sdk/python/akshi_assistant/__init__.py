@@ -22,6 +22,7 @@ from akshi_assistant.messages import SHORT_CHARS, message_of, unread_notice, use
 from akshi_assistant.node import Reporter
 from akshi_assistant.preambles import RULES as _PREAMBLE_RULES
 from akshi_assistant.preambles import Preambles
+from akshi_assistant.profile import profile_of
 from akshi_assistant.prompt import IMAGE_CHARS_MAX, IMAGES_MAX, Prompt
 from akshi_assistant.record import TurnRecord
 from akshi_assistant.request_images import RequestImages
@@ -67,7 +68,6 @@ __all__ = [
 ]
 KEPT_CHARS_MAX = 4_000  # per task or answer stored in the journal
 EXCHANGES_MAX = 10  # earlier exchanges to recall from the journal
-_EMPTY_REPLIES_MAX = 2  # a model that ignores one reminder ignores the later ones too
 PAGE = 1_000  # journal entries per read
 _OVERLAPS = default_of("overlaps", today=True)
 _READS_ATTACHMENTS = default_of("reads_attachments", today=True)
@@ -146,10 +146,9 @@ class Assistant:
                 cache it, and the run ends after two empty replies. Each message starts with its
                 time if the agent has a `timezone`, and with the facts of `granted_tools`.
         """
-        check_edition(edition)
-        self._edition = edition
+        self._profile = profile_of(edition)
         self._instructions = f"{instructions}\n\n{_RULES}" if tools else instructions
-        if edition:
+        if self._profile.has_fixed_prompt:
             self._instructions = f"{instructions}\n\n{_FIXED_RULES}"
         self._tools = [
             tool if isinstance(tool, Tool | ToolSource) else tool_of(tool) for tool in tools
@@ -173,7 +172,7 @@ class Assistant:
             max_tokens=max_tokens,
             max_cost=max_cost,
             summarizes=summarize,
-            max_empty_replies=_EMPTY_REPLIES_MAX if edition else None,
+            max_empty_replies=self._profile.max_empty_replies,
         )
 
     def run(self, task: Task | str) -> Any:
@@ -203,7 +202,7 @@ class Assistant:
             self._tools,
             ask_user=ask_user_tool(reads_attachments=reads) if self._asks_back else None,
             overlaps=self._overlaps,
-            has_edition=bool(self._edition),
+            profile=self._profile,
             reporter=reporter,
             record=TurnRecord() if self._keeps_tool_history and isinstance(task, Task) else None,
         )
@@ -214,7 +213,9 @@ class Assistant:
             reporter.tell(unread_notice(parts))
         attachments = Attachments(parts, history) if reads else Attachments([])
         instructions = self._instructions + tools.instructions
-        preambles = Preambles(reporter, has_facts=tools.shows_facts) if self._edition else None
+        preambles = None
+        if self._profile.has_fixed_prompt:
+            preambles = Preambles(reporter, has_facts=tools.shows_facts)
         prompt = Prompt(
             instructions, tools.definitions, conversation, asked, attachments, preambles=preambles
         )
@@ -248,8 +249,7 @@ class Assistant:
 
 def check_edition(edition: str | None) -> None:
     """Raise ValueError if this SDK does not have the tools and prompts of `edition`."""
-    if edition not in (None, "0.7"):
-        raise ValueError(f'unknown edition {edition!r}; expected "0.7" or None')
+    profile_of(edition)
 
 
 def _keep(tag: str, exchange: Json) -> None:

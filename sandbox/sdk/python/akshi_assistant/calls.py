@@ -10,6 +10,7 @@ from itertools import groupby
 
 import akshi
 from akshi_assistant.node import Reporter
+from akshi_assistant.profile import DEFAULT, Profile
 from akshi_assistant.record import TurnRecord
 from akshi_assistant.tools.base import (
     CanceledBeforeCall,
@@ -64,7 +65,7 @@ class ToolRunner:
         *,
         ask_user: Tool | None,
         overlaps: bool,
-        has_edition: bool = False,
+        profile: Profile = DEFAULT,
         reporter: Reporter,
         record: TurnRecord | None,
     ) -> None:
@@ -84,7 +85,7 @@ class ToolRunner:
         paragraphs = dict.fromkeys(tool.instructions for tool in self._tools.values())
         self.instructions = "".join(f"\n\n{text}" for text in paragraphs if text)
         self._overlaps = overlaps
-        self._has_edition = has_edition
+        self._profile = profile
         self._reporter = reporter
         self._record = record
         self._same: Counter[str] = Counter()
@@ -128,7 +129,7 @@ class ToolRunner:
     def _may_overlap(self, call: _Call) -> bool:
         """Return whether a call may run beside its neighbors, which could then miss its effect."""
         takes_action = self._tools[call.request.name].is_atomic
-        return self._overlaps and not (self._has_edition and takes_action)
+        return self._overlaps and not (self._profile.orders_actions and takes_action)
 
     def _prepare(self, request: ToolCall, at: int) -> _Call:
         call = _Call(request, at)
@@ -175,7 +176,7 @@ class ToolRunner:
             if is_canceled or isinstance(failure, GiveUp):
                 raise
             explanation = _explained(name, failure)
-            if self._has_edition and isinstance(failure, NotCalled):
+            if self._profile.asks_for_retry and isinstance(failure, NotCalled):
                 explanation += f" {_RETRY}"
             self._end(call, Shown(explanation, []), "failed")
             return

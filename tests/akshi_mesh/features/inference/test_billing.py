@@ -11,6 +11,7 @@ import pytest
 
 from akshi_mesh.features.inference import billing
 from akshi_mesh.features.inference.billing import CountedPrompts
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.request_size import TOKENS_AN_IMAGE, RequestSize
 from sandbox.rules.budget import INFERENCE, Account, Cost, Headroom, Money, SpendPolicy, refusal
@@ -297,7 +298,7 @@ async def test_request_is_not_sent_if_price_rose_since_reservation():
         _, call = call_of("chat", body)
         context = SimpleNamespace(
             reserved=far.router.route("ann", call.prompt).ceiling,
-            agent=SimpleNamespace(hide_reasoning=False, edition=None),
+            agent=AgentSpec("ann", ""),
             task=SimpleNamespace(agent="ann"),
             ports=SimpleNamespace(models=far.router, conversations=None, schedules=None),
             paying=nullcontext,

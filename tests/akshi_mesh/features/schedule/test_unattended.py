@@ -82,7 +82,7 @@ def test_kept_urls_exempt_only_what_the_typed_text_did():
 
 
 @pytest.mark.parametrize(
-    ("fields", "has_edition", "reports_state"),
+    ("fields", "is_quiet", "reports_state"),
     [
         ({"is_by_agent": True, "typed_urls": ""}, True, False),
         ({"is_by_agent": True}, True, True),  # a watcher of release 0.6
@@ -90,10 +90,8 @@ def test_kept_urls_exempt_only_what_the_typed_text_did():
         ({}, False, True),
     ],
 )
-def test_new_watcher_is_not_told_to_report_the_current_state(
-    node, fields, has_edition, reports_state
-):
-    node.runs.has_edition = lambda _agent: has_edition
+def test_new_watcher_is_not_told_to_report_the_current_state(node, fields, is_quiet, reports_state):
+    node.runs.has_quiet_watchers = lambda _agent: is_quiet
     add(node, "watch", HOURLY, **fields)
     briefing = json.loads(node.texts[start_run(node)])[-1]["text"]
     assert ("current state" in briefing, "condition" in briefing) == (

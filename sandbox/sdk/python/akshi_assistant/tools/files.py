@@ -13,17 +13,18 @@ from typing import TYPE_CHECKING
 import akshi
 from akshi_assistant.files import remote, search, tables
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
+from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
+from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, read_file
 from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
-from akshi_values import Document, Json
+from akshi_values import Json
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
+else:  # earlier releases had the names of `release_0_6` in this module
+    __getattr__ = partial(getattr, release_0_6)
 
-PART_CHARS = 12_000  # about 3,000 tokens, so that several parts fit into a local model's window
-LISTED_MAX = 200  # directory entries per call
-_NOTES_MAX = 5
 ATTACHED_MAX = 32  # half of the parts that a message may have
 ATTACHED_BYTES_MAX = 128 << 20  # the node's limit for one message
 _TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")  # but not <ann@example.org>
@@ -32,33 +33,16 @@ _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the file tools that the task's folders and documents agents allow."""
+    if grants.profile.has_legacy_tools:
+        return release_0_6.file_tools(grants)
     offered = []
     if grants.folders:
-        description = f"{_LIST_FILES.description} Yours: {', '.join(grants.folders)}"
-        read = _READ_ANY_FILE(grants) if grants.edition else _READ_FILE
-        offered += [replace(_LIST_FILES, description=description), read]
-    if grants.edition and (grants.folders or grants.documents):
+        offered += [release_0_6.listing_tool(grants), _READ_ANY_FILE(grants)]
+    if grants.folders or grants.documents:
         offered += [tool(grants) for tool in _WITH_GRANTS]
-    if grants.edition and (offered or grants.is_owner):
+    if offered or grants.is_owner:
         offered.append(_SEND_DRAFT)
     return offered
-
-
-def list_files(path: str, after: str = "") -> str:
-    """List a folder."""
-    entries, cursor = akshi.filesystem.list_files(absolute(path), after=after, limit=LISTED_MAX)
-    lines = [
-        f"{entry.name}/" if entry.kind == "directory" else f"{entry.name} ({entry.bytes} bytes)"
-        for entry in entries
-    ]
-    if cursor is not None:
-        lines.append(f"(There are more. Continue with after={cursor!r}.)")
-    return "\n".join(lines) or "(The folder is empty.)"
-
-
-def read_file(path: str, part: int = 1) -> str:
-    """Read a text, PDF or office file."""
-    return document_part(absolute(path), part)
 
 
 def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
@@ -200,8 +184,6 @@ def _with_grants(
     )
 
 
-_LIST_FILES = tool_of(list_files, title=lambda arguments: f"listed {arguments['path']}")
-_READ_FILE = tool_of(read_file, title=lambda arguments: f"read {arguments['path']}")
 _READ_ANY_FILE = _with_grants(_read_file, "read", is_trusted=False)
 _SEND_DRAFT = replace(tool_of(send_draft, title=lambda _: "attached a draft"), is_trusted=True)
 _WITH_GRANTS = (
@@ -209,39 +191,3 @@ _WITH_GRANTS = (
     _with_grants(_send_file, "attached"),
     _with_grants(_total_table, "totaled"),
 )
-
-
-def document_part(
-    file: str | Json,
-    part: int,
-    read: Callable[..., Document] | None = None,
-    cut: Callable[[str, int], str] | None = None,
-) -> str:
-    """Extract one part of a document's text, with notes on anything that could not be read.
-
-    `file` is a path or a file part. Only as much of the document is parsed as the part needs.
-    `read` replaces `akshi.files.text`, and `cut` replaces `text_part`.
-    """
-    whole = Document([], [], "", "")
-    notes: dict[str, None] = {}
-    after: str | None = ""
-    chars = 0
-    while after is not None and chars <= part * PART_CHARS:
-        batch = (read or akshi.files.text)(file, after=after)
-        whole.sections.extend(batch.sections)
-        notes |= dict.fromkeys(f"(Not read: {note})" for note in batch.notes)
-        chars += sum(len(section.text) for section in batch.sections)
-        after = batch.next
-    text = (cut or text_part)(whole.text, part) or "(It has no text.)"
-    return "\n".join([text, *list(notes)[:_NOTES_MAX]])
-
-
-def text_part(text: str, part: int, part_chars: int = PART_CHARS) -> str:
-    """Return part number `part` of `text`, and tell the model if another part follows."""
-    start = (part - 1) * part_chars
-    if part < 1 or (part > 1 and start >= len(text)):
-        raise NotCalled(f"there is no part {part}; the parts start at 1 and end where one says so")
-    shown = text[start : start + part_chars]
-    if len(text) > start + part_chars:
-        return f"{shown}\n(The text continues in part {part + 1}.)"
-    return shown if part == 1 else f"{shown}\n(This is the last part.)"

@@ -10,8 +10,10 @@ because they are part of every prompt, and local models have small context windo
 from dataclasses import dataclass, field, fields, replace
 
 from akshi_assistant.node import call_node
+from akshi_assistant.profile import Profile, profile_of
 from akshi_assistant.tools import agents, files, memory, notes, recall, schedules, skills, web
 from akshi_assistant.tools.base import Tool
+from akshi_assistant.tools.release_0_6 import SOURCES_HEADING
 from akshi_values import Json
 
 # Each module has a function `tools(grants)`, which makes no host calls. It should build its tools
@@ -65,6 +67,11 @@ class Grants:
         granted = {key: value for key, value in answer.items() if key in known}
         return cls(**granted, edition=edition)
 
+    @property
+    def profile(self) -> Profile:
+        """The behaviors of `edition`."""
+        return profile_of(self.edition)
+
     def tools(self) -> list[Tool]:
         """Return the tools for these grants."""
         return [_offered(tool) for family in FAMILIES for tool in family.tools(self)]
@@ -74,7 +81,7 @@ class Grants:
         if not self.sources or any(url in answer for url in self.sources):
             return ""
         lines = [f"- {url}" for url in dict.fromkeys(self.sources)]
-        return web.SOURCES_HEADING + "\n".join(lines)
+        return SOURCES_HEADING + "\n".join(lines)
 
 
 def _offered(tool: Tool) -> Tool:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return `remember` and `forget`, if the task may use the memory."""
-    return list(_TOOLS) if grants.edition and grants.has_memory else []
+    return list(_TOOLS) if grants.profile.has_memory_tools and grants.has_memory else []
 
 
 def remember(fact: str, private: Annotated[bool, "only if the user says so"] = False) -> str:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the note tools, if the task may write to a directory."""
-    return _TOOLS if grants.edition and grants.writable else []
+    return _TOOLS if grants.profile.has_note_tools and grants.writable else []
 
 
 def append_note(path: Annotated[str, "the note's name"], text: str) -> str:

@@ -1,4 +1,4 @@
-"""The schedule tools since edition 0.7, which have one job each.
+"""The tools for reminders, scheduled tasks and watchers, which have one job each.
 
 The docstrings of the tool functions are sent to the model. They contain no example values, because
 small models copy them.

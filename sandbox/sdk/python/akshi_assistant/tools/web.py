@@ -12,88 +12,51 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import quote, unquote, urljoin, urlsplit
+from urllib.parse import urljoin
 
 import akshi
-from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, Tool, tool_of
-from akshi_assistant.tools.files import PART_CHARS, document_part, text_part
-from akshi_schema import object_schema, problem_in
+from akshi_assistant.tools import release_0_6
+from akshi_assistant.tools.base import Tool
+from akshi_assistant.tools.release_0_6 import (
+    PART_CHARS,
+    PageReader,
+    checked_url,
+    document_part,
+    file_of,
+    sendable,
+    text_part,
+)
 from akshi_values import Document, Json, Response
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
+else:  # earlier releases had the names of `release_0_6` in this module
+    __getattr__ = partial(getattr, release_0_6)
 
-SOURCES_HEADING = "\n\nSources:\n"  # ends a research result, followed by one `- URL` per line
-HOSTS_SHOWN_MAX = 12  # in the tool's description
 ERROR_CHARS_MAX = 600  # of an error response's text; its cause comes first
 REQUESTS_MAX = 4  # per page, for the redirects that the node leaves to the agent
 _CONTENT_CHARS_MIN = 1_000  # with less, the menus are probably what the model needs
 _END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"  # the reader's headings
 _RESEARCH = (
-    "Research a question on the web. Prefer this to read_page. Any website may see the question: "
-    "make it short and self-contained, without private details. Cite the sources in your answer."
-)
-_RESEARCH_NEWS = (  # with an edition
     "Search the web, only for current information that you cannot know. Any website may see the "
     "question, so leave out private details. Cite the sources."
 )
-_HTML = ("text/html", "application/xhtml+xml")
-# The node answers requests for these hosts itself, and some of them change what it has stored.
-_RESERVED_URL = r"\w+://([^/?]*[.@])?akshi\.internal\.?(:\d*)?([/?]|$)"
-_BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the web tools that the task may use."""
-    found = []
+    if grants.profile.has_legacy_tools:
+        return release_0_6.web_tools(grants)
     # With the whole web, the node follows all redirects but those to or from a private endpoint.
-    hosts_to_follow = () if grants.has_web else grants.hosts
-    reader = LinkedPageReader(hosts_to_follow) if grants.edition else PageReader()
-    tool = _READ_LINKED_PAGE if grants.edition else _READ_PAGE
-    tool = replace(tool, call=lambda arguments: reader.tool().call(arguments))
-    if grants.has_web:
-        found.append(tool)
-    elif grants.hosts:
-        more = ", …" if len(grants.hosts) > HOSTS_SHOWN_MAX else ""
-        hosts = ", ".join(grants.hosts[:HOSTS_SHOWN_MAX]) + more
-        found.append(replace(tool, description=f"{tool.description} Only from: {hosts}"))
+    reader = LinkedPageReader(() if grants.has_web else grants.hosts)
+    offered = release_0_6.page_tools(grants, _READ_PAGE, reader)
     if grants.research:
-        schema = object_schema({"question": str}, ["question"])
-        call = partial(_research, grants, schema)
-        about = _RESEARCH_NEWS if grants.edition else _RESEARCH
-        tool = Tool("research", about, schema, call, title=_research_title)
-        found.append(replace(tool, starts_first=bool(grants.edition)))
-    return found
-
-
-class PageReader:
-    """Reads web pages for one task. Each page is fetched once, however many parts it has."""
-
-    def __init__(self) -> None:
-        self._files: dict[str, Json] = {}
-        self.urls: list[str] = []  # of the pages that were read, after redirects
-
-    def tool(self) -> Tool:
-        """Return the `read_page` tool."""
-        return tool_of(self.read_page, title=lambda arguments: f"read {arguments['url']}")
-
-    def read_page(self, url: str, part: int = 1) -> str:
-        """Read a web page or an online PDF."""
-        url = _page_url(url)
-        if url not in self._files:
-            # The request has no headers, so that a URL that the user typed needs no approval.
-            response = akshi.http.fetch(url)
-            if 300 <= response.status < 400 and "location" in response.headers:
-                return f"The page has moved to {response.headers['location']}"
-            if not 200 <= response.status < 300:
-                return f"Not read: the server answered with HTTP {response.status}."
-            self._files[url] = _file_of(response)
-            self.urls.append(response.url)
-        return document_part(self._files[url], part)
+        offered.append(replace(release_0_6.research_tool(grants, _RESEARCH), starts_first=True))
+    return offered
 
 
 class LinkedPageReader(PageReader):
-    """The reader of edition 0.7, whose pages start with their content and keep their links.
+    """Reads web pages with their content first, and with their links.
 
     `hosts` are the granted URL prefixes, to which it follows a redirect with a new request.
     """
@@ -105,14 +68,14 @@ class LinkedPageReader(PageReader):
 
     def read_page(self, url: str, part: int = 1) -> str:
         """Read a web page or an online PDF. Use it whenever you have the URL."""
-        url = _page_url(url)
+        url = checked_url(url)
         if url not in self._files:
             response = self._fetch(url)
             if moved := _moved_to(response):
                 return f"The page has moved to {moved}"
             if not 200 <= response.status < 300:
                 return _error_of(response)
-            self._files[url] = _file_of(response)
+            self._files[url] = file_of(response)
             self._readers[url] = partial(_page_text, response.url)
             self.urls.append(response.url)
         return document_part(self._files[url], part, self._readers[url], _page_part)
@@ -125,13 +88,12 @@ class LinkedPageReader(PageReader):
             # This only saves a refused request. The gate checks the new URL like any other.
             if not any(fnmatchcase(place, f"{prefix}/*") for prefix in self._hosts):
                 break
-            url = _page_url(moved)
+            url = checked_url(moved)
         return response
 
 
 # Deriving a tool from a signature is slow, so a task only does that if its model reads a page.
-_READ_PAGE = PageReader().tool()
-_READ_LINKED_PAGE = LinkedPageReader().tool()
+_READ_PAGE = LinkedPageReader().tool()
 
 
 def _moved_to(response: Response) -> str:
@@ -139,7 +101,7 @@ def _moved_to(response: Response) -> str:
     if not (300 <= response.status < 400 and "location" in response.headers):
         return ""
     try:
-        return _sendable(urljoin(response.url, response.headers["location"]))
+        return sendable(urljoin(response.url, response.headers["location"]))
     except ValueError:
         return ""
 
@@ -163,60 +125,6 @@ def _page_part(text: str, part: int) -> str:
 
 def _error_of(response: Response) -> str:
     failure = f"Not read: the server answered with HTTP {response.status}."
-    text = _page_text(response.url, _file_of(response)).text if response.body else ""
+    text = _page_text(response.url, file_of(response)).text if response.body else ""
     more = "…" if len(text) > ERROR_CHARS_MAX else ""
     return f"{failure} It said:\n{text[:ERROR_CHARS_MAX]}{more}" if text else failure
-
-
-def _page_url(url: str) -> str:
-    url = _sendable(url)
-    if re.match(_RESERVED_URL, url, re.IGNORECASE):
-        raise NotCalled("this address is reserved for the node, and is not a web page")
-    return url
-
-
-def _sendable(url: str) -> str:
-    """Convert a URL as people write it to the strict form that the node accepts."""
-    url = url.strip().partition("#")[0]
-    found = re.fullmatch(r"(\w+://)?([^/?]*)(.*)", url, re.DOTALL)
-    assert found is not None, "every group of the pattern may be empty"
-    scheme, host, rest = found.groups()
-    path, mark, query = re.sub(r"%(?![0-9A-Fa-f]{2})", "%25", rest).partition("?")
-    safe = "%/:@!$&'()*+,;="
-    return f"{scheme or 'https://'}{host}{quote(path, safe)}{mark}{quote(query, safe + '?[]')}"
-
-
-def _file_of(response: Response) -> Json:
-    """Wrap a response in a file part for the jailed document reader."""
-    media_type, _, parameters = response.headers.get("content-type", "").lower().partition(";")
-    if media_type.strip() not in _HTML:
-        name = unquote(urlsplit(response.url).path.rpartition("/")[2])
-        return dict(akshi.files.part(response.body, name, media_type.strip()))
-    body = response.body
-    charset = re.search(r"charset=\"?([\w-]{1,40})", parameters)
-    if charset and not body.startswith(_BYTE_ORDER_MARKS):  # the header overrides the page's own
-        body = f'<meta charset="{charset[1]}">'.encode() + body
-    return dict(akshi.files.part(body, "page.html", "text/html"))
-
-
-def _research_title(arguments: Json) -> str:
-    return f"researched “{arguments['question']}”"
-
-
-def _research(grants: "Grants", schema: Json, arguments: Json) -> Result:
-    if problem := problem_in(arguments, schema, "research"):
-        raise NotCalled(problem)
-    task_id = akshi.a2a.send(grants.research, " ".join(arguments["question"].split()))
-
-    def result() -> str:
-        while (ended := akshi.a2a.wait([task_id], AGENT_TIMEOUT_MS)) is None:
-            if not akshi.a2a.is_at_work(task_id):
-                akshi.a2a.cancel(task_id)
-                return "The research did not start in time."
-        if not ended.completed:
-            return f"The research failed. Tell the user why: {ended.why}"
-        _, heading, listed = ended.text.rpartition(SOURCES_HEADING)
-        grants.sources.extend(re.findall(r"^- (\S+)$", listed, re.MULTILINE) if heading else ())
-        return ended.text
-
-    return result
