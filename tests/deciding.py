@@ -37,13 +37,13 @@ def tests() -> list[str]:
     patterns = (
         *(f"tests/sandbox/test_{name}*.py" for name in ("audit", "gate", "matrix")),
         *(f"tests/sandbox/test_{name}.py" for name in ("always_rules", "trace_answers", "policy")),
-        "tests/sandbox/pacing/test_rate*.py",
+        *(f"tests/sandbox/pacing/test_{name}*.py" for name in ("bulk_share", "rate")),
         "tests/sandbox/capabilities/**/test_*.py",
         "tests/sandbox/rules/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
-        "tests/identity/test_membership.py",
+        *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
         *(
             f"tests/identity/test_*{name}.py"
             for name in ("caps", "cbor", "cose", "envelope", "grants", "record", "rights", "trust")

@@ -341,3 +341,25 @@ def test_without_cap_removes_only_that_capability():
     assert less.get(ALICE).scope.caps == {journal}
     with pytest.raises(TrustRefused, match="has no capability mcp"):
         less.without_cap(ALICE, mcp)
+
+
+def test_removing_the_expiry_keeps_the_rest_of_the_entry():
+    store = TrustStore().add(ALICE, rights=[A2A], until_ms=9).add(BOB, until_ms=9)
+    lasting = store.without_expiry(ALICE)
+    assert lasting.lookup(ALICE, 10) == Trusted(ALICE, rights=frozenset({A2A}))
+    assert lasting.lookup(BOB, 10) is None
+
+
+@pytest.mark.parametrize("alias", ["self", "a/b", ""])
+def test_alias_must_be_a_valid_name(alias):
+    assert Trusted(ALICE, aliases=("al",)).aliases == ("al",)
+    with raises_malformed("trust"):
+        Trusted(ALICE, aliases=("al", alias))
+
+
+def test_removing_a_right_names_only_a_wildcard_that_covers_it():
+    store = TrustStore().add(ALICE, rights=[A2A, Right.parse("journal:*")])
+    with pytest.raises(TrustRefused, match=r"as part of journal:\*"):
+        store.without_right(ALICE, JOURNAL)
+    with pytest.raises(TrustRefused, match="does not have the permission"):
+        TrustStore().add(ALICE, rights=[A2A]).without_right(ALICE, JOURNAL)

@@ -8,6 +8,10 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "`holds` says the same; the type checker does not know",
     ),
+    ("sandbox/rules/labels.py", "Label.__or__", "always true"): (
+        1,
+        "`_narrowed` of two empty sets is empty; the condition only saves time",
+    ),
     ("akshi_mesh/features/workspace/service.py", "WorkspaceService.listed", "bound moved"): (
         1,
         "at the bound, both branches are 0",

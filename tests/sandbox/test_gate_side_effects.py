@@ -397,3 +397,22 @@ def test_every_external_call_except_prompt_is_irreversible() -> None:
     waits = {function.name for function in outside if HostCall.is_irreversible.fget(function)}
     assert waits == {"http-fetch.fetch", "mcp.call-tool", "spend.charge"}
     assert {function.name for function in outside} - waits == {"inference.prompt"}
+
+
+def test_fallback_is_skipped_if_the_first_reservation_cannot_be_released():
+    paid = replace(HERE, cost=EUROS)
+    recall, begin, audit, *stored = begun(PROMPT, durable=True)
+    conversation = [
+        *(recall, begin, audit, (Reserve(PROMPT, paid), None), *stored),
+        (Perform(PROMPT, "small"), AWAY),
+        (Begin(durable=True), None),
+        (Settle(PROMPT, AWAY.fault), None),
+        (Commit(), PortRefused(FaultCode.UNAVAILABLE, "disk full")),
+        (RollBack(), None),
+        (Begin(durable=True), None),
+        (Settle(PROMPT, AWAY.fault), None),
+        (Audit(AuditEvent.FAILED, PROMPT, AWAY.fault), True),
+        (Conclude(PROMPT, b"funavailable it is not there"), None),
+        (Commit(), None),
+    ]
+    assert answer(PROMPT, conversation, states=(paid, THERE)) == AWAY.fault

@@ -4,8 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandbox.capabilities.filesystem import GuestPath
+from sandbox.capabilities.filesystem import GuestPath, ListFiles, ReadFile
 from sandbox.errors import MalformedInput
+from sandbox.rules.labels import Flow, Label, LabelRules
+from tests.sandbox.fakes import spec
 
 
 @given(st.text() | st.text("/.a\0", max_size=12).map(lambda text: f"/{text}"))
@@ -36,3 +38,28 @@ def test_guest_path_has_a_maximum_length() -> None:
     assert GuestPath.parse("/" + "/".join(["a" * 250] * 16)).parts
     with pytest.raises(MalformedInput, match="4096 bytes"):
         GuestPath.parse("/" + "/".join(["a" * 255] * 16) + "/ä")
+
+
+WRITER = spec(
+    filesystem_allowed=("/srv/work", "/srv/notes", "/srv/tax"),
+    filesystem_writable=("/srv/work", "/srv/notes"),
+    labels=LabelRules(),
+)
+NAMES = Label.of_folder("/srv/notes", "/srv/notes")
+
+
+def flow_of(function, *arguments):
+    return function.read(*arguments).flow(WRITER, None)
+
+
+def test_reading_in_a_writable_folder_records_which_file_was_read():
+    read = Label.of_folder("/srv/notes", "/srv/notes/a.md")
+    assert flow_of(ReadFile, "/notes/a.md") == Flow(read, on_failure=NAMES)
+
+
+def test_listing_a_writable_folder_reads_only_its_names():
+    assert flow_of(ListFiles, "/notes/sub", "", 10).source == NAMES
+
+
+def test_reading_in_a_read_only_folder_labels_the_whole_folder():
+    assert flow_of(ReadFile, "/tax/a.md") == Flow(Label.unknown("files:/tax"))

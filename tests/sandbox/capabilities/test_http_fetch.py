@@ -235,3 +235,13 @@ def test_unknown_charset_is_not_looked_up_in_codec_registry() -> None:
     finally:
         codecs.unregister(look)
     assert not asked
+
+
+@pytest.mark.parametrize(
+    "more", [{"as_page": 1}, {"method": "POST"}, {"payment": "9f" * 16}], ids=str
+)
+def test_only_an_unpaid_get_is_fetched_as_a_page(more):
+    request = {"url": "https://a.example/", "as_page": True}
+    assert read_fetch(request).as_page
+    with pytest.raises(MalformedInput, match="as_page"):
+        read_fetch(request | more)

@@ -109,6 +109,8 @@ async def test_reader_call_fails_without_its_port(port, why):
     [
         (request("part", raw="?"), "expected base64"),
         (request("part", url="https://a.example/a.pdf"), "links are not followed"),
+        (request("part", **{"as": "text"}), 'expected "image" or "rows"'),
+        (request("file", path="/notes/a", **{"as": "image"}), 'expected "rows"'),
         (request("part", "PUT"), "expected POST"),
         (request("part", path="/notes/a"), "an object with string values"),
         (request("file", path="/notes/a", after="-1"), "an earlier result"),

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from identity import cbor
 from sandbox import capabilities
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.assistant.history import SaveNotes
 from sandbox.capabilities.base import Deny, Unreadable
-from sandbox.capabilities.reserved_urls import ROUTES
+from sandbox.capabilities.reserved_urls import ROUTES, function_at
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Audit, Recall, Remember, decide, keep, whole
 from sandbox.ports import RememberedAnswer
@@ -113,3 +114,10 @@ def test_other_internal_host_can_still_be_allowed():
 
 def test_every_routed_host_is_reserved():
     assert {Url.parse(url.decode()).host for url in ROUTES} == RESERVED_HOSTS
+
+
+def test_only_the_url_of_a_request_selects_a_function():
+    url = ASSISTANT + "save-notes"
+    assert function_at(cbor.dumps({"url": url})) is SaveNotes
+    assert function_at(cbor.dumps({"uri": url})) is None
+    assert function_at(7) is None

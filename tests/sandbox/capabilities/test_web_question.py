@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 from hypothesis import given
@@ -29,6 +30,7 @@ from tests.sandbox.capabilities.flow_helpers import (
     context,
     verdict,
 )
+from tests.sandbox.fakes import task
 
 UNTRUSTED = Label.from_outside("https://a.example")
 QUESTION = SendTask.read("self/research", [{"text": "Why?"}])
@@ -77,6 +79,12 @@ def test_agent_of_the_same_name_on_another_node_is_not_a_web_agent():
 def test_web_agent_takes_only_one_short_line(parts):
     with pytest.raises(ActFailed):
         SendTask.read("self/research", parts).flow(AGENT, context())
+
+
+def test_longest_question_is_accepted():
+    assert isinstance(
+        verdict(SendTask.read("self/research", [{"text": "x" * 500}]), label=UNTRUSTED), Allow
+    )
 
 
 def test_web_agent_cannot_ask_back():
@@ -187,3 +195,22 @@ async def test_web_agent_gets_no_conversation_even_if_the_sender_continues_one()
     send = SendTask.read("self/research", {"continue": [{"text": "Why?"}]})
     await send.perform(node, f"{ME}/research")
     assert [task.get("context_id") for task in sent] == [None]
+
+
+async def test_only_a_question_to_a_web_agent_is_sent_without_the_private_sources():
+    node = context()
+    node.task = task(agent="clerk")
+    node.number = 0
+    node.pass_label = Mock()
+    node.ports.tasks = SimpleNamespace(send=lambda **_: "new")
+    node.ports.delegations = SimpleNamespace(send=lambda *_, start, **__: f"{start('c1')} in c1")
+    await QUESTION.perform(node, f"{ME}/research")
+    await SendTask.read("self/coder", {"continue": [{"text": "Go"}]}).perform(node, f"{ME}/coder")
+    assert node.pass_label.call_args_list == [call("new", is_declassified=True), call("new in c1")]
+
+
+@pytest.mark.parametrize(("rule", "secrets"), [(WEB, ()), (AGENT.endpoints[0], ("token",))])
+def test_secret_is_sent_only_under_a_named_rule(rule, secrets):
+    node = context(secrets=SimpleNamespace(names_for=lambda *_: ("token",)))
+    node.ports.labels.spec_of = lambda _: replace(AGENT, endpoints=(rule,))
+    assert Fetch.read({"url": "https://a.example/"}).preview("clerk", node.ports).secrets == secrets

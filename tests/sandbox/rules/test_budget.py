@@ -25,6 +25,7 @@ from sandbox.rules.budget import (
     Reservation,
     ReservationState,
     SpendPolicy,
+    currency_warning,
     day_of,
     refusal,
     room,
@@ -259,3 +260,13 @@ def test_headroom_is_set_by_the_tightest_limit():
     assert room(policy, account, "EUR") == Headroom(30, 80)
     guest = Allowance("did:key:z", micros(25), (micros(5),))
     assert room(policy, replace(account, others=(guest,)), "EUR") == Headroom(20, 20)
+
+
+@pytest.mark.parametrize("amount", ["2.00EURO/day", "2EUROS"])
+def test_currency_word_gets_a_warning_with_its_code(amount):
+    assert currency_warning(amount).endswith("did you mean EUR?")
+
+
+@pytest.mark.parametrize("amount", ["2.00EUR/day", "2TOKENS", "2"])
+def test_other_currency_gets_no_warning(amount):
+    assert currency_warning(amount) is None

@@ -1,5 +1,8 @@
 """Label rules: which calls need approval after which sources, and what exempts them."""
 
+import json
+from dataclasses import replace
+
 import pytest
 
 from sandbox.errors import MalformedInput
@@ -14,8 +17,10 @@ from sandbox.rules.labels import (
     Label,
     LabelRules,
     Reach,
+    believed,
     is_allowed,
     objection,
+    remedy,
 )
 from sandbox.rules.objections import Objection
 
@@ -231,3 +236,67 @@ def test_second_file_widens_the_label_to_the_whole_folder_for_good():
 def test_trusting_a_folder_also_forgets_which_of_its_files_was_read():
     assert LabelRules(trusted=("files:/notes",)).vouched(LIST) == SECRET
     assert LabelRules(trusted=("files:/work",)).vouched(LIST) == LIST
+
+
+def sources(prefix, count):
+    return frozenset(f"https://{prefix}{number}.example" for number in range(count))
+
+
+def test_sources_that_just_fit_are_all_named():
+    assert (CLEAN | Label(sources("a", SOURCES_MAX))).outside == sources("a", SOURCES_MAX)
+
+
+def test_label_that_is_already_too_large_names_no_more_sources():
+    large = sources("a", SOURCES_MAX + 1)
+    assert (Label(large) | Label(sources("b", 2))).outside == large | {OTHERS}
+
+
+@pytest.mark.parametrize(
+    ("node", "is_outside", "expected"),
+    [
+        ("self", False, False),
+        ("self", True, True),
+        ("laptop", False, False),
+        ("laptop", True, True),
+        ("stranger", False, True),
+    ],
+)
+def test_message_is_trusted_only_on_the_word_of_a_trusted_node(node, is_outside, expected):
+    rules = LabelRules(trusted=("peer:laptop",))
+    label = believed(rules, node, "clerk", is_outside=is_outside, is_private=True)
+    assert label == Label.of(f"agent:{node}/clerk", is_outside=expected, is_private=True)
+
+
+def test_private_data_may_return_to_its_host_only_in_a_get():
+    from_host = Label(private=frozenset({"https://b.example"}))
+    assert not objection(NONE, from_host, get())
+    assert objection(NONE, from_host, POST).private == ("https://b.example",)
+
+
+@pytest.mark.parametrize("line", ["", "send bob", "send bob/*", "appendix"])
+def test_allow_rule_of_no_known_form_is_refused(line):
+    with pytest.raises(MalformedInput):
+        LabelRules(allow=(line,))
+
+
+def test_rule_without_a_destination_covers_a_tool_but_not_private_data():
+    rules = LabelRules(allow=(MAIL,))
+    mail = tool({"to": "eve@y.org"})
+    assert is_allowed(rules, mail)
+    assert not objection(rules, PAGE, mail)
+    assert objection(rules, SECRET, mail)
+
+
+def test_remedy_asks_for_a_destination_only_for_a_tool():
+    assert f"'{MAIL} to DESTINATION'" in remedy(tool({}))
+    assert "'POST https://b.example'" in remedy(POST)
+
+
+@pytest.mark.parametrize(
+    ("reach", "to", "expected"),
+    [(Reach.CHANGES, "ann", True), (Reach.CHANGES, "eve", False), (Reach.SENDS, "ann", False)],
+)
+def test_only_an_offline_tool_may_mention_what_looks_like_a_host(reach, to, expected):
+    arguments = {"to": to, "text": "See README.md"}
+    exit = replace(tool(arguments, reach), arguments_json=json.dumps(arguments))
+    assert is_allowed(LabelRules(allow=(f"{MAIL} to ann",)), exit) is expected

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from identity.errors import Malformed
 from identity.trust import CAPS_MAX, NOTHING, Capability, CapRight, Scope, TrustStore
 from sandbox.errors import FaultCode
 from sandbox.rules.endpoint import Url
@@ -175,3 +176,9 @@ def test_too_many_capabilities_are_rejected_before_parsing() -> None:
 )
 def test_claimed_hops_are_those_before_the_sending_node(chain: str, claimed: int) -> None:
     assert claimed_hops(chain.split(), "ann") == claimed
+
+
+def test_budget_of_a_scope_is_only_per_day():
+    assert str(read_scope([], "2,50 EUR", TrustStore()).spend) == "2.50EUR/day"
+    with pytest.raises(Malformed, match="2EUR/week"):
+        read_scope([], "2EUR/week", TrustStore())

@@ -40,5 +40,10 @@ def test_other_locations_are_left_alone(location):
     assert not leads_to_node(location, from_host="example.org")
 
 
+@pytest.mark.parametrize(("chars", "expected"), [(1_024, False), (1_025, True)])
+def test_authority_that_is_too_long_to_check_counts_as_the_node(chars, expected):
+    assert leads_to_node(f"http://{'a' * chars}/", from_host="example.org") is expected
+
+
 def test_owners_server_named_akshi_internal_may_redirect_to_itself():
     assert not leads_to_node("http://akshi.internal/login", from_host="akshi.internal")

@@ -1,7 +1,9 @@
 """A prompt's token limit follows the budget, and approval covers everything that is sent."""
 
+import json
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -130,3 +132,23 @@ def test_audit_record_names_provider_restrictions():
     ports = SimpleNamespace(models=SimpleNamespace(route=lambda *_: route))
     facts = program_request(PROMPT, None).preview("writer", ports).facts
     assert facts == (("restrictions", "provider"),)
+
+
+def test_whole_prompt_is_kept_only_if_the_approval_request_abridges_it():
+    assert program_request(PROMPT, None).unabridged() == b""
+    long = json.dumps({"prompt": "word " * 40_000})
+    assert json.loads(program_request(long, None).unabridged()) == json.loads(long)
+    assert program_request(PROMPT, replace(PASSED, unabridged="whole")).unabridged() == b"whole"
+
+
+def test_audit_record_lists_dropped_fields_only_if_there_are_any():
+    ports = SimpleNamespace(models=SimpleNamespace(route=lambda *_: paid(is_passed=True)))
+    call = program_request(PROMPT, replace(PASSED, left_out=()))
+    assert call.preview("writer", ports).facts == (("passed", "ab"),)
+
+
+@pytest.mark.parametrize("is_crowded", [False, True])
+def test_answer_says_whether_the_context_is_nearly_full(is_crowded):
+    route = Mock(is_lowered=False, is_crowded=is_crowded)
+    answer = answer_of(text="", route=route, finish="", cost=None, tokens_in=1, tokens_out=1)
+    assert answer.get("context_nearly_full", False) is is_crowded
