@@ -31,15 +31,18 @@ def question_in(parts_json: str) -> str:
         ActFailed: The message is not one short line of text.
     """
     match json.loads(parts_json):
-        case [{"text": str(text), **others}] if not others:
-            # Runs of spaces are hard to see in an approval request, and could encode data.
-            if 0 < len(text) <= QUESTION_CHARS_MAX and text == " ".join(text.split()):
-                return text
+        case [{"text": str(text), **others}] if not others and _is_short_line(text):
+            return text
     raise ActFailed(
         FaultCode.INVALID,
         f"a web agent takes one line of 1 to {QUESTION_CHARS_MAX} characters, with single spaces "
         "and without files, data or metadata",
     )
+
+
+def _is_short_line(text: str) -> bool:
+    # Runs of spaces are hard to see in an approval request, and could encode data.
+    return 0 < len(text) <= QUESTION_CHARS_MAX and text == " ".join(text.split())
 
 
 def exact_rule(agent: str, question: str) -> str:

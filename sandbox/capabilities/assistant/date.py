@@ -6,7 +6,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.base import AssistantCall, assistant_of, json_response
 from sandbox.capabilities.base import Allow, CallContext, Deny, Effect, NodeState, no_flow
 from sandbox.errors import FaultCode
-from sandbox.rules.time_zone import LOCAL, describe_date, describe_time
+from sandbox.rules.time_zone import describe_date, describe_time
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,4 +57,4 @@ class ReadMessageTimes(AssistantCall):
 def _zone_of(context: CallContext) -> str:
     schedules = context.ports.schedules
     terms = schedules.terms_of(context.task.id) if schedules else None
-    return (terms.timezone if terms else "") or context.agent.timezone or LOCAL
+    return (terms.timezone if terms else "") or context.agent.timezone

@@ -42,7 +42,7 @@ def own_agents(context: CallContext, addresses: Iterable[str]) -> list[str]:
             key = Did.parse(node).public_key if node.startswith("did:") else b""
             if node == context.me or (devices is not None and devices.role_of(key)):
                 found.append(address)
-    return found if found and may_get_files(context) else []
+    return found if may_get_files(context) else []
 
 
 def have_rules(context: CallContext, addresses: Iterable[str]) -> bool:

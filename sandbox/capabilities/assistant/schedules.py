@@ -28,7 +28,6 @@ from sandbox.errors import Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.rules.destinations import urls_in
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
-from sandbox.rules.time_zone import LOCAL
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, TaskRun
@@ -255,8 +254,7 @@ class ListSchedules(NamingCall):
         return Flow(_port(context.ports).label_of_listing(context.task))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        timezone = context.agent.timezone or LOCAL
-        return json_response(_port(context.ports).listing(context.task, timezone))
+        return json_response(_port(context.ports).listing(context.task, context.agent.timezone))
 
 
 @dataclass(frozen=True, slots=True)
