@@ -32,7 +32,8 @@ from akshi_mesh.features.task import service as task
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.trust import service as trust
 from akshi_mesh.features.trust.effects import TrustEffects, build_effects
-from akshi_mesh.features.trust.permissions import PeerPolicy, WorkPermissions
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
+from akshi_mesh.features.trust.permissions import WorkPermissions
 from akshi_mesh.http.fetcher import Fetcher
 from akshi_mesh.maintenance import Maintenance, watch_clock
 from akshi_mesh.process.home import Home

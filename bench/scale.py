@@ -23,8 +23,8 @@ from typing import NamedTuple
 import trio
 
 from akshi_mesh.features.fleet.accounts import login_key
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.members import MemberBook
-from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import subject_name

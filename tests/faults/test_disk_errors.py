@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from akshi_mesh.features.agents.running.attempts import Attempts
-from akshi_mesh.features.trust.permissions import TrustManager
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.router import CommitWindow
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.errors import DialFailed
@@ -298,7 +298,7 @@ def test_failed_trust_write_leaves_trust_unchanged(
     def full(home: Path, store: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("akshi_mesh.features.trust.permissions.save_trust", full)
+    monkeypatch.setattr("akshi_mesh.features.trust.manager.save_trust", full)
     with pytest.raises(StoreFull, match="no space left"):
         book.replace(book.store.add(ALICE.public_key))
     assert book.lookup(ALICE.public_key) is None

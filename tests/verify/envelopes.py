@@ -4,7 +4,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from akshi_mesh.features.trust.permissions import PeerPolicy, TrustManager
+from akshi_mesh.features.trust.manager import TrustManager
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from identity import envelope
 from identity.attestation import seal_revocation
 from identity.envelope import Kind
@@ -13,13 +14,7 @@ from identity.trust import Right, TrustStore
 from sync.clock import Moment
 from sync.messages import ENVELOPE
 from sync.tasks.events import AgentReady, AttemptEnded
-from sync.tasks.messages import (
-    Completed,
-    Disposition,
-    Receipt,
-    ReceiptBody,
-    text_parts,
-)
+from sync.tasks.messages import Completed, Disposition, Receipt, ReceiptBody, text_parts
 from sync.tasks.receiver import TaskReceiver
 from tests.verify.model import CodeFault, Model, ModelFault
 from tests.verify.nodes import (

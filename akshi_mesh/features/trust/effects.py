@@ -17,7 +17,8 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.trust.fleet_links import FLEET, FleetLinks
-from akshi_mesh.features.trust.permissions import Grants, PeerPolicy, TrustManager
+from akshi_mesh.features.trust.manager import Grants, TrustManager
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from akshi_mesh.features.trust.service import keep
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms

@@ -20,8 +20,8 @@ from typing import Annotated, ClassVar, Final
 import structlog
 import trio
 
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.members import MemberBook
-from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import BrokerMessage, subject_name

@@ -29,7 +29,7 @@ from sync.errors import StorageUnavailable
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.trust.permissions import TrustManager
+    from akshi_mesh.features.trust.manager import TrustManager
 
 log = structlog.get_logger()
 

@@ -10,8 +10,8 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.trust import members
+from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo
-from akshi_mesh.features.trust.permissions import Grants, TrustManager
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.address import Address

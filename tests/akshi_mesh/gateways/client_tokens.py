@@ -9,7 +9,7 @@ import trio
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.service import ClientService
-from akshi_mesh.features.trust.permissions import TrustManager
+from akshi_mesh.features.trust.manager import TrustManager
 from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight

@@ -2,8 +2,9 @@
 
 from akshi_mesh.features.journal.keepers import KeeperPolicy
 from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.members import MemberBook
-from akshi_mesh.features.trust.permissions import PeerPolicy, TrustManager
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from akshi_mesh.process.home import Home
 from identity.attestation import attest
 from identity.cid import wasm_cid

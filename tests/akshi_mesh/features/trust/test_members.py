@@ -11,7 +11,7 @@ from akshi_mesh.features.trust import members
 from akshi_mesh.features.trust.effects import TrustEffects
 from akshi_mesh.features.trust.fleet_links import FleetEvent, ListRank
 from akshi_mesh.features.trust.members import SHARES
-from akshi_mesh.features.trust.permissions import PeerPolicy
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from akshi_mesh.features.trust.service import trust_changes
 from akshi_mesh.transport.errors import HandshakeFailed
 from akshi_mesh.transport.handshake import Card, Response

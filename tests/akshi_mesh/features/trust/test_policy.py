@@ -12,7 +12,9 @@ from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.service import SHARE_MAX, SIDE_MAX, GrantStore
 from akshi_mesh.features.trust.effects import Revocations
-from akshi_mesh.features.trust.permissions import PeerPolicy, TrustManager, WorkPermissions
+from akshi_mesh.features.trust.manager import TrustManager
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
+from akshi_mesh.features.trust.permissions import WorkPermissions
 from akshi_mesh.features.trust.service import TABLES as REVOCATIONS
 from identity.files import create_node_key
 from identity.grants import Grant, make_grant

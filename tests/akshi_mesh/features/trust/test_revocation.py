@@ -9,14 +9,13 @@ from unittest.mock import Mock
 import pytest
 import trio.testing
 
-from akshi_mesh.features.trust import permissions
 from akshi_mesh.features.trust.effects import (
     INDIRECT_REVOCATIONS_MAX,
     PAGE,
     Revocations,
     TrustEffects,
 )
-from akshi_mesh.features.trust.permissions import TrustManager
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.service import TABLES, TrustService, keep
 from identity.errors import KeyFileError
 from identity.files import create_node_key
@@ -101,7 +100,7 @@ def test_revocation_holds_although_the_trust_file_cannot_be_written(
         raise KeyFileError(str(home), "lets others in") if why is None else OSError(why, "no")
 
     with monkeypatch.context() as patch:
-        patch.setattr(permissions, "save_trust", refuses)
+        patch.setattr("akshi_mesh.features.trust.manager.save_trust", refuses)
         with pytest.raises(StorageUnavailable):
             revocations.take(LOST, b"proof")
         assert book.lookup(LOST) is None

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.audit.reader import AuditReader
-from akshi_mesh.features.trust.permissions import TrustManager
+from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.service import noting
 from identity.files import create_node_key
 from identity.keys import SigningKey

@@ -1,0 +1,447 @@
+"""Combines the three sources of trust, and saves changes to the trust file.
+
+A node gets permissions from its entry in the trust file, from a signed grant that it has presented,
+and from the rules for its tags if it is a fleet member.
+"""
+
+import shlex
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import lru_cache, reduce
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, Protocol
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.context.trusted_nodes import KnownMember
+from akshi_mesh.process.disk_reserve import DiskReserve
+from identity.errors import KeyFileError
+from identity.files import load_trust, save_trust
+from identity.grants import Grant, GrantHop
+from identity.keys import Did
+from identity.trust import EVERY_MEMBER, NOTHING, Fleet, Right, Scope, TagLine, Trusted, TrustStore
+from sync.clock import latest_ms
+from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
+from sync.hook import Hook
+
+if TYPE_CHECKING:  # commands on a stopped node do not need these modules
+    from akshi_mesh.features.trust.members import MemberBook
+
+Listener = Callable[[TrustStore, TrustStore], None]
+
+
+class Grants(Protocol):
+    """The store of grants (signed permissions) that peers have presented to this node."""
+
+    @property
+    def shown(self) -> Mapping[bytes, Grant]:
+        """The latest grant that each peer presented, by the peer's key, even if no longer valid."""
+
+    def of(self, holder: bytes, store: TrustStore, now_ms: int) -> Grant | None: ...
+
+    def first_holder(self, holder: bytes) -> bytes: ...
+
+    def knows(self, key: bytes) -> bool: ...
+
+    def is_direct_grantee(self, key: bytes) -> bool: ...
+
+    def withdraw_key(self, key: bytes) -> bool: ...
+
+    def withdraw_origin(self, key: bytes) -> bool: ...
+
+    def invalid_presented_grants(self, store: TrustStore, now_ms: int) -> list[Grant]: ...
+
+    def honoured(self, store: TrustStore, now_ms: int) -> Iterator[Grant]: ...
+
+    def drop(self, side: Literal["shown"], grant: Grant) -> None: ...
+
+    def purge(self, now_ms: int) -> None: ...
+
+
+class TrustManager:
+    """Tracks which nodes are trusted, and what they may do.
+
+    Each change is on disk before it takes effect. Listeners are then called with the old and new
+    store.
+
+    Expiry is checked against the latest time seen so far, so a small backward clock step does not
+    revive expired trust. Only the correction of a clock that was far ahead does.
+
+    Methods that take an `agent` and an `act` apply to the model of that name if `act` is
+    "inference".
+    """
+
+    members: "MemberBook"  # set by the builder; only used if the store has fleets
+
+    def __init__(
+        self,
+        home: Path,
+        *,
+        now_ms: Callable[[], int],
+        stored_ms: int = 0,
+        grants: Grants | None = None,
+    ) -> None:
+        self._home = home
+        self._clock_ms = now_ms
+        self._high_ms = stored_ms
+        self.grants = grants
+        self._store = load_trust(home)
+        self._listeners: list[Listener] = []
+        self._checks: list[Listener] = []
+        self._preceding: list[Listener] = []
+        self.reserve: DiskReserve | None = None  # space to save a change on a full disk
+        self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
+        # Returns the restricted devices through which a device joined the owner's group.
+        self.limiting_devices: Hook[[bytes], Sequence[bytes]] = Hook(lambda _key: ())
+
+    @property
+    def store(self) -> TrustStore:
+        return self._store
+
+    def lookup(self, public_key: bytes) -> Trusted | None:
+        """Return a node's combined current permissions, or None if it is not trusted."""
+        now_ms = self.now_ms()
+        trusted = self._entry(public_key, now_ms)
+        if grant := self._presented_grant(public_key, now_ms):
+            trusted = _joined(trusted, public_key, grant.last, grant.until_ms)
+        if member := self._member(public_key):
+            line = _merge_rules(self._tag_rules(public_key))
+            trusted = _joined(trusted, public_key, line, member.until_ms)
+        return trusted
+
+    def _entry(self, key: bytes, now_ms: int) -> Trusted | None:
+        """Return a node's trust file entry if it is currently valid."""
+        entry = self._store.lookup(key, now_ms)
+        return None if entry and entry.as_member and not self._member(key) else entry
+
+    def _member(self, key: bytes) -> KnownMember | None:
+        return self.members.get(key) if self._store.fleets else None
+
+    def _tag_rules(
+        self, key: bytes, agent: str | None = None, act: str = "a2a"
+    ) -> tuple[TagLine, ...]:
+        """Return the permission rules that apply to a fleet member through its tags.
+
+        With `agent`, return only the rules that allow tasks to that agent.
+        """
+        member = self._member(key)
+        if member is None:
+            return ()
+        lines = self._store.fleets[member.fleet].lines_for(member.tags)
+        return tuple(line for line in lines if agent is None or line.covers(act, agent))
+
+    def may_dial(self, public_key: bytes) -> bool:
+        """Return whether a node is trusted, or could still prove to be a fleet member."""
+        store = self._store
+        if self.is_trusted(public_key):
+            return True
+        if not store.fleets or public_key in store.fleets or store.is_revoked(public_key):
+            return False
+        return not self.members.is_revoked(public_key)
+
+    def may_renew(self, public_key: bytes) -> bool:
+        """Return whether a node's fleet membership has expired but was not revoked."""
+        last = self.members.last_of(public_key) if self._store.fleets else None
+        if last is None or last.fleet not in self._store.fleets:
+            return False
+        return last.until_ms <= self.now_ms() and not self.members.is_revoked(public_key)
+
+    def name_of(self, public_key: bytes) -> str:
+        """Return the petname of a node, else `NAME@FLEET` for a member, else its DID."""
+        entry = self._store.get(public_key)
+        fleets = self._store.fleets
+        if fleets and not (entry and entry.petname):
+            member = self.members.last_of(public_key)
+            if member is not None and member.fleet in fleets:
+                return fleets[member.fleet].name_of(member.name)
+        return self._store.name_of(public_key)
+
+    def tags_of(self, public_key: bytes) -> frozenset[str]:
+        """Return a node's tags, both from its fleet membership and from its trust file entry."""
+        entry = self._entry(public_key, self.now_ms())
+        member = self._member(public_key)
+        return frozenset().union(*(source.tags for source in (entry, member) if source))
+
+    def own_tags(self) -> frozenset[str]:
+        return self.members.own_tags() if self._store.fleets else frozenset()
+
+    def tagged(self, tag: str) -> list[bytes]:
+        """Return the sorted keys of the other nodes known to have `tag`."""
+        labelled = (key for key in self._store.labelled(tag) if self.has_entry(key))
+        return sorted({*labelled, *(self.members.tagged(tag) if self._store.fleets else ())})
+
+    def command_for(self, public_key: bytes, agent: str | None = None) -> str:
+        """Return the `trust add` command prefix for extending a node's permissions on `agent`.
+
+        For a fleet member it selects a tag, preferring one that already allows `agent`.
+        """
+        member = self._member(public_key)
+        has_own = self.has_entry(public_key) and (
+            agent is None
+            or self._allowing(public_key, agent)[0]
+            or not self._tag_rules(public_key, agent)
+        )
+        if member is None or has_own:
+            return f"akshi-node trust add {Did(public_key)}"
+        allowing = [line.tag for line in self._tag_rules(public_key, agent)] if agent else []
+        tag = max(allowing) if allowing else min(member.tags, default=EVERY_MEMBER)
+        return self.command_of(self._store.fleets[member.fleet], tag)
+
+    def command_of(self, fleet: Fleet, tag: str) -> str:
+        """Return the start of the `trust add` command that gives permissions to a fleet's `tag`.
+
+        The command is shown to peers, so it never uses the owner's private name for the fleet.
+        """
+        own = self.members.own
+        is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
+        return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
+
+    def shared_amount(
+        self, public_key: bytes, agent: str, act: str = "a2a"
+    ) -> tuple[Fleet, TagLine] | None:
+        """Return the fleet and tag rule whose shared budget pays for a member's use of `agent`.
+
+        Return None if the node is not a fleet member, has no budget, or uses its own budget.
+        """
+        member = self._member(public_key)
+        scope = self.scope(public_key, agent, act)
+        if member is None or scope is None or scope.spend is None:
+            return None
+        entry, grant = self._allowing(public_key, agent, act)
+        own_sources = (entry, grant and grant.last)
+        if any(source and source.scope.spend == scope.spend for source in own_sources):
+            return None
+        line = next(
+            rule
+            for rule in self._tag_rules(public_key, agent, act)
+            if rule.scope.spend == scope.spend
+        )
+        return self._store.fleets[member.fleet], line
+
+    def find(self, who: str) -> bytes:
+        """Resolve a DID, petname or NAME@FLEET to a public key.
+
+        Raises:
+            NotFound: no node has that name.
+            Malformed: `who` starts with "did:" but is not a valid DID.
+        """
+        if who.startswith("did:"):
+            return Did.parse(who).public_key
+        name, _, of = who.partition("@")
+        fleet = self._store.find_fleet(of)
+        if member := fleet and self.members.named(fleet.key, name):
+            return member.key
+        trusted = self._store.by_petname(who)
+        if trusted is None:
+            raise NotFound(f"no trusted node is named {who!r}", hint="akshi-node trust list")
+        return trusted.public_key
+
+    def scope(self, public_key: bytes, agent: str | None = None, act: str = "a2a") -> Scope | None:
+        """Return the capability scope for a node's tasks to `agent`, or None if it may send none.
+
+        A trust entry, grant or tag rule only contributes its scope to the agents that it allows
+        itself. Combining them therefore never gives an agent a capability that no single source
+        allows for it. If `agent` is None, all sources count.
+        """
+        entry, grant = self._allowing(public_key, agent, act)
+        scopes = [source.scope for source in (entry, grant and grant.last) if source]
+        lines = self._tag_rules(public_key, agent, act)
+        if lines or (agent is None and self._member(public_key)):
+            scopes.append(_merge_rules(lines).scope)
+        return reduce(Scope.join, scopes) if scopes else None
+
+    def budget_delegations(
+        self, public_key: bytes, agent: str, act: str = "a2a"
+    ) -> tuple[GrantHop, ...]:
+        """Return the delegations through which a node got its budget for using `agent`.
+
+        A budget can be passed on through a chain of signed grants. The result is that chain without
+        its last link, which is the grant to the node itself. It is empty if the budget was not
+        delegated.
+        """
+        entry, grant = self._allowing(public_key, agent, act)
+        if grant is None or grant.last.scope.spend is None:
+            return ()
+        if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
+            return ()  # its trust entry has at least that budget
+        if self.shared_amount(public_key, agent, act):
+            return ()  # its fleet tag has a larger budget
+        return grant.links[:-1]
+
+    def entry_allows(self, public_key: bytes, agent: str) -> bool:
+        """Return whether the trust file lets a node send tasks to `agent`."""
+        return bool(self._allowing(public_key, agent)[0] or self._tag_rules(public_key, agent))
+
+    def _allowing(
+        self, key: bytes, agent: str | None, act: str = "a2a"
+    ) -> tuple[Trusted | None, Grant | None]:
+        """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
+
+        If `agent` is None, any valid entry or grant is returned.
+        """
+        now_ms = self.now_ms()
+        entry = self._entry(key, now_ms)
+        grant = self._presented_grant(key, now_ms)
+        if agent is not None:
+            if entry and not _allows(entry.rights, agent, act):
+                entry = None
+            if grant and not _allows(grant.last.rights, agent, act):
+                grant = None
+        return entry, grant
+
+    def sponsor_of(self, public_key: bytes) -> bytes:
+        """Return the key whose quotas `public_key` counts against.
+
+        A grant holder shares its quotas with all its delegates; otherwise it could multiply them by
+        delegating to new keys. For the same reason, a fleet's members share a fixed number of
+        quotas, and a device shares those of the restricted device that added it.
+        """
+        if self._store.get(public_key) is not None:
+            limiting = self.limiting_devices(public_key)
+            return limiting[-1] if limiting else public_key
+        first = self.grants.first_holder(public_key) if self.grants else public_key
+        if self._store.fleets and self._store.get(first) is None:
+            return self.members.sponsor_of(first)
+        return first
+
+    def now_ms(self) -> int:
+        """Return the time used for expiry checks, which ignores small backward clock steps."""
+        self._high_ms = latest_ms(self._clock_ms(), self._high_ms)
+        return self._high_ms
+
+    def _presented_grant(self, public_key: bytes, now_ms: int) -> Grant | None:
+        if self.grants is None or public_key not in self.grants.shown:
+            return None
+        return self.grants.of(public_key, self._store, now_ms)
+
+    def is_trusted(self, public_key: bytes) -> bool:
+        """Return whether a node is trusted now."""
+        return self.lookup(public_key) is not None
+
+    def has_entry(self, public_key: bytes) -> bool:
+        """Return whether a node has a valid trust file entry, ignoring any grants."""
+        return self._entry(public_key, self.now_ms()) is not None
+
+    def is_own_device(self, public_key: bytes) -> bool:
+        """Return whether a node has a valid trust entry that marks it as the owner's device."""
+        entry = self._entry(public_key, self.now_ms())
+        return entry is not None and entry.approves
+
+    def covers(self, public_key: bytes, act: str, target: str) -> bool:
+        trusted = self.lookup(public_key)
+        return trusted is not None and trusted.covers(act, target)
+
+    def names(self, public_key: bytes, right: Right) -> bool:
+        """Return whether the owner explicitly gave a node `right`, rather than via a wildcard.
+
+        For a delegated grant, every link in the chain must list `right` exactly. Otherwise the
+        holder of a wildcard could delegate a specific name that the owner never chose.
+        """
+        now_ms = self.now_ms()
+        entry = self._entry(public_key, now_ms)
+        grant = self._presented_grant(public_key, now_ms)
+        if any(
+            source and right in source.rights for source in (entry, *self._tag_rules(public_key))
+        ):
+            return True
+        return grant is not None and all(right in hop.rights for hop in grant.links)
+
+    def named_rights(self) -> Iterator[Right]:
+        """Yield every explicitly given permission, even if its holder has not connected yet."""
+        lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
+        grants = self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
+        for source in (*self._store, *lines, *(grant.links[0] for grant in grants)):
+            yield from source.rights
+
+    def listen(self, listener: Listener) -> None:
+        self._listeners.append(listener)
+
+    def precede(self, listener: Listener, *, is_check: bool = False) -> None:
+        """Register `listener` to be called before each trust change is written.
+
+        If it raises, the change is aborted. With `is_check`, it runs before the other listeners,
+        which may have side effects such as writing the audit log.
+        """
+        (self._checks if is_check else self._preceding).append(listener)
+
+    def check(self, store: TrustStore) -> None:
+        """Run the registered checks on `store` without saving it. Raises if one refuses it."""
+        for check in self._checks:
+            check(self._store, store)
+
+    def replace(self, store: TrustStore) -> None:
+        """Durably replace the trust store, then notify the listeners.
+
+        Raises:
+            StoreFull, StoreReadOnly, StoreUnreadable: the write failed, and nothing was changed.
+        """
+        if store == self._store:
+            return
+        before = self._store
+        self.check(store)
+        for listener in self._preceding:
+            listener(before, store)
+        try:
+            self._save(store)
+        except StoreFull:
+            if self.reserve is None:
+                raise
+            with self.reserve.lent():
+                self._save(store)
+        self._adopt(store)
+
+    def _adopt(self, store: TrustStore) -> None:
+        before = self._store
+        self._store = store
+        for listener in self._listeners:
+            listener(before, store)
+
+    def _save(self, store: TrustStore) -> None:
+        try:
+            save_trust(self._home, store)
+        except KeyFileError as failure:
+            # Convert the error: an identity error would be blamed on the peer that sent the
+            # revocation.
+            raise StoreReadOnly(str(self._home), str(failure)) from failure
+        except OSError as failure:
+            raise store_error(str(self._home), failure) from failure
+
+    def revoke(self, public_key: bytes) -> bool:
+        """Apply a verified key revocation. Return False if it was already known.
+
+        Raises:
+            StorageUnavailable: the write failed; the revocation applies until this process exits.
+        """
+        if public_key in self._store.revoked:
+            return False
+        after = self._store.revoke(public_key)
+        try:
+            self.replace(after)
+        except StorageUnavailable:
+            self._adopt(after)
+            raise
+        return True
+
+
+@lru_cache(maxsize=1_024)
+def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
+    """Merge several fleet tags' rules into one with all their permissions and capabilities."""
+    rights = frozenset().union(*(line.rights for line in lines))
+    return TagLine(
+        EVERY_MEMBER, rights, reduce(Scope.join, (line.scope for line in lines), NOTHING)
+    )
+
+
+def _joined(
+    trusted: Trusted | None, key: bytes, more: GrantHop | TagLine, until_ms: int
+) -> Trusted:
+    """Add the permissions in `more` to `trusted`, or to a new entry that lasts until `until_ms`."""
+    if trusted is None:
+        return Trusted(key, None, None, more.rights, until_ms, more.scope)
+    rights = trusted.rights | more.rights
+    scope = trusted.scope.join(more.scope)
+    return replace(trusted, rights=rights, scope=scope)
+
+
+def _allows(rights: Collection[Right], target: str, act: str) -> bool:
+    """Return True if `rights` allow `act` on the agent or model `target`."""
+    return any(right.covers(act, target) for right in rights)

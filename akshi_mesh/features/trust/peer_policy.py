@@ -1,0 +1,91 @@
+"""Answers the task and journal engines' questions about a peer's permissions.
+
+The engines ask whether a peer may send tasks to an agent, whether it may share a journal, and
+whether an author's entries are stored.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from akshi_mesh.features.trust.manager import TrustManager
+from identity.trust import Right
+from sandbox.formats.hints import run_on
+from sync.tasks.messages import REFUSED_RIGHT
+
+if TYPE_CHECKING:  # commands on a stopped node do not need these modules
+    from akshi_mesh.config.model import JournalConfig
+    from sandbox.agent_spec import AgentSpec
+
+
+class PeerPolicy:
+    """Decides which peers may send tasks (`TaskPolicy`) and share journals (`Policy`)."""
+
+    def __init__(
+        self,
+        agents: Mapping[str, "AgentSpec"],
+        *,
+        journals: Iterable["JournalConfig"],
+        me: bytes,
+        trust: TrustManager,
+    ) -> None:
+        self._me = me
+        self._trust = trust
+        self._agents = agents
+        self.task_slots: Callable[[str], int] = lambda _agent: 0  # until agents have a supervisor
+        self.share(journals)
+
+    def share(self, journals: Iterable["JournalConfig"]) -> None:
+        """Replace the configured journals. Callers must also call `journals_changed`."""
+        scopes = {journal.name: journal.scope for journal in journals}
+        self._mesh = frozenset(name for name, scope in scopes.items() if scope == "mesh")
+        self._local = frozenset(name for name, scope in scopes.items() if scope == "local")
+
+    def may_task(self, peer: bytes, agent: str) -> str | None:
+        """Return None if `peer` may send tasks to `agent`, else the reason.
+
+        Permissions are checked first, so that the names of agents stay private.
+        """
+        if peer != self._me and not self._trust.covers(peer, "a2a", agent):
+            command = f"{self._trust.command_for(peer)} --allow a2a:{agent}"
+            return (
+                f"{REFUSED_RIGHT}a2a:{agent}; if the agent exists, {run_on('its node')} {command}"
+            )
+        if agent not in self._agents:
+            return f"no agent {agent!r} on this node"
+        return None
+
+    def builtin_of(self, agent: str) -> str:
+        return self._agents[agent].builtin
+
+    def may_renew(self, peer: bytes) -> bool:
+        return self._trust.may_renew(peer)
+
+    def slots(self, agent: str) -> int:
+        return self.task_slots(agent) if agent in self._agents else 0
+
+    def sponsor_of(self, peer: bytes) -> bytes:
+        return self._trust.sponsor_of(peer)
+
+    def mesh_journals(self) -> Collection[str]:
+        """Return the names of the journals that this node may share with peers.
+
+        A journal qualifies if its configured scope is "mesh", or if a peer's permission names it
+        without a wildcard and its scope is not "local". Data flow checks rely on the result
+        including every journal that `may_sync` allows.
+        """
+        rights = self._trust.named_rights()
+        named = {right.glob for right in rights if right.act == "journal" and "*" not in right.glob}
+        return (self._mesh | named) - self._local
+
+    def may_sync(self, peer: bytes, journal: str) -> bool:
+        """Return whether `peer` may share `journal`.
+
+        A pattern such as ``journal:*`` only covers journals that the configuration shares.
+        Otherwise it would expose every journal that is created later.
+        """
+        if journal in self._mesh:
+            return self._trust.covers(peer, "journal", journal)
+        return journal not in self._local and self._trust.names(peer, Right("journal", journal))
+
+    def author_admitted(self, journal: str, node: bytes) -> bool:
+        return node == self._me or self.may_sync(node, journal)
