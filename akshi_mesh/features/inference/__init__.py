@@ -2,7 +2,8 @@
 
 A configured model is called a route. Start with `router.py`.
 
-    router.py        sends a prompt to its route, retries when safe, and records the cost
+    router.py        sends a prompt to its route, and records the cost
+    retries.py       retries a prompt when that is safe
     exchange.py      one request to a provider, and its response
     side_process.py  runs `side/`, a helper process in which pydantic-ai handles provider APIs
     providers.py     the providers that the node knows by name

@@ -10,7 +10,7 @@ import trio
 from akshi_mesh.features.inference import ollama
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, is_embedding_model
-from akshi_mesh.features.inference.router import HTTP_LOADING
+from akshi_mesh.features.inference.retries import HTTP_LOADING
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.models import traits
 from sandbox.rules.endpoint import Url

@@ -1,83 +1,55 @@
 """The node's `ModelPort`, which sends prompts to models.
 
-    route    select the model from the prompt, the agent's profile or the default, and return
-             the maximum cost
-    prompt   scan for secrets ─▶ circuit breaker ─▶ send ─▶ read the stream ─▶ redact secrets
-
-A request is only retried if the provider has certainly not processed it: after a failed connection,
-after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
-after the first byte is sent has the code `unknown`, since the provider may charge for it.
-
-Agents only see the error messages of local models and peers. A remote provider might echo part of
-an API key, which redaction would miss. The owner sees all messages.
+route    select the model from the prompt, the agent's profile or the default, and return
+         the maximum cost
+prompt   scan for secrets ─▶ circuit breaker ─▶ send ─▶ read the stream ─▶ redact secrets
 """
 
 import math
 import secrets as randomness
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial, reduce
 from typing import Final
 
 import structlog
 import trio
 
-from akshi_mesh.features.inference.billing import Billing
+from akshi_mesh.features.inference.answers import Clean, redacted_answer
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
-from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, PromptContext
-from akshi_mesh.features.inference.limits import lower_limit, route_for
-from akshi_mesh.features.inference.passing import (
-    may_rebuild_request,
-    needs_cache_breakpoints,
-    passed_to,
-)
+from akshi_mesh.features.inference.exchange import PromptContext
+from akshi_mesh.features.inference.limits import route_for
+from akshi_mesh.features.inference.passing import needs_cache_breakpoints, passed_to
 from akshi_mesh.features.inference.relay import PassedExchange
 from akshi_mesh.features.inference.remote.borrower import BorrowedPrompt
 from akshi_mesh.features.inference.remote.wire import OpenStream, refuse_while_stopped
-from akshi_mesh.features.inference.routes import PLAIN, RESPONSES, RouterSpec, RouteSpec
-from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
-from akshi_mesh.features.inference.text_stream import TextStream, text_before_stop, utf8_chunks
-from akshi_mesh.features.inference.timeouts import SILENCE_S
-from akshi_mesh.features.inference.traits import RouteTraits
-from akshi_mesh.http.client import CertificateRejected, RequestContext
+from akshi_mesh.features.inference.retries import (
+    HTTP_WRONG_KEY,
+    ProviderUnreachable,
+    RetryLoop,
+    record_limit,
+    unanswered,
+)
+from akshi_mesh.features.inference.route_state import PAUSE_S, Breaker, RouteState
+from akshi_mesh.features.inference.routes import PLAIN, RouterSpec, RouteSpec
+from akshi_mesh.features.inference.side_process import SideProcess
+from akshi_mesh.features.inference.text_stream import TextStream, utf8_chunks
+from akshi_mesh.http.client import RequestContext
 from akshi_mesh.http.fetcher import without_secrets
 from sandbox.capabilities.confirmations import ModelTakeover
-from sandbox.capabilities.inference.answer import (
-    AskedCall,
-    ModelAnswer,
-    answer_of,
-    answer_of_vectors,
-)
+from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.ask_model import on_text
-from sandbox.capabilities.inference.prompt import Prompt, Table
+from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import TOKENS_USUAL, Route
-from sandbox.errors import (
-    ActFailed,
-    FaultCode,
-    ModelRefused,
-    PortRefused,
-    RequestFailed,
-    first_of,
-    refusals_as_unknown,
-)
-from sandbox.formats import guest_json, long_json
-from sandbox.formats.original import Original
+from sandbox.errors import ActFailed, FaultCode, ModelRefused, first_of, refusals_as_unknown
+from sandbox.formats import guest_json
 from sandbox.models.provider_answers import PartialAnswer
 from sandbox.models.provider_bodies import NONCE_BYTES, without_images
 from sandbox.models.provider_history import adapted, family_of
-from sandbox.models.provider_refusals import (
-    TOO_LONG,
-    AnswerFailed,
-    ErrorBody,
-    ProviderRefused,
-    redact_possible_keys,
-    safe_reason,
-    says_too_long,
-)
 from sandbox.models.provider_schemas import with_accepted_schemas
 from sandbox.models.traits import ModelTraits
 from sandbox.pacing import alarm
@@ -85,123 +57,22 @@ from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
-from sandbox.rules.budget import Headroom, Money
+from sandbox.rules.budget import Headroom
 from sandbox.rules.secrets import Redactor
 
 log = structlog.get_logger()
 
-FAILURES_MAX: Final = 5
-PAUSE_S: Final = 30.0
-PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
-LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
 # Time spent on a model's responses before yielding to the event loop, which has its own cost. A
 # model cannot multiply this, because only agents control the number of prompts.
 STRETCH_MS: Final = 2.0
 IDLE_TIME_PROMPTS_MIN: Final = 16
-WORDS_CHARS_MAX: Final = 300
 NO_PROFILES: Final[Mapping[str, RouteProfile]] = {}
-HTTP_WRONG_KEY: Final = 401  # the message echoes part of the key, so it is never shown
-HTTP_FORBIDDEN: Final = 403
-HTTP_LOADING: Final = 503  # llama.cpp returns this until the model is loaded
-HTTP_SERVER_ERROR: Final = 500
-# The prompt itself is invalid, usually because it is too long. Other prompts may still work.
-_WRONG_PROMPT: Final = {400, 413, 422}
-_TRY_AGAIN: Final = {429, 503, 529}  # 529: Anthropic is overloaded
 _CAUSES: Final = {
     HTTP_WRONG_KEY: "rejected the API key",
     429: "has hit a rate limit or quota",
     503: "is overloaded or still loading",
     529: "is overloaded",
 }
-
-
-class ProviderUnreachable(ActFailed):
-    """No connection to a provider could be made. `cause` is "certificate" or "connection"."""
-
-    def __init__(self, why: str, failure: RequestFailed) -> None:
-        super().__init__(FaultCode.UNAVAILABLE, why)
-        self.cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
-
-
-class Breaker:
-    """A circuit breaker that pauses an agent's requests to a provider after repeated failures.
-
-    closed ──5 failures in a row──▶ open ──30 s──▶ one trial ──success──▶ closed
-                                     ▲─────failure─────┘
-    """
-
-    def __init__(self) -> None:
-        self._failures = 0
-        self._open_until = 0.0
-        self.last_failure: ActFailed | None = None
-        self.outage_id = ""  # identifies the failures since the last success
-
-    def is_open(self, now_s: float) -> bool:
-        """Return whether the circuit breaker blocks a request made at `now_s`.
-
-        After the breaker trips, it lets one trial request through every PAUSE_S seconds. A result
-        of False uses up that trial.
-        """
-        if self._failures < FAILURES_MAX:
-            return False
-        if now_s < self._open_until:
-            return True
-        self._open_until = now_s + PAUSE_S  # other requests wait for the result of the trial
-        return False
-
-    @property
-    def has_failed(self) -> bool:
-        return self._failures > 0
-
-    @property
-    def is_probing(self) -> bool:
-        """Whether the circuit breaker has tripped, so the next request it allows is a probe."""
-        return self._failures >= FAILURES_MAX
-
-    def end_trial(self) -> None:
-        """Let the next request through the circuit breaker without waiting for another pause.
-
-        Call this when a trial request has ended without a failure that counts against the provider.
-        """
-        self._open_until = 0.0
-
-    def succeeded(self) -> None:
-        self._failures = 0
-
-    def failed(self, now_s: float, failure: ActFailed) -> None:
-        self.last_failure = failure.with_traceback(None)
-        if not self._failures:
-            self.outage_id = randomness.token_hex(8)
-        self._failures += 1
-        self._open_until = now_s + PAUSE_S
-
-
-@dataclass(slots=True)
-class RouteState:
-    """The runtime state of one configured model (a route).
-
-    Attributes:
-        turns: limits the number of concurrent prompts.
-        workarounds: request changes that made the provider accept what it had rejected.
-        problem: the provider's last error message, for the owner; cleared on success.
-        share: the route's share of event loop time.
-        billing: the provider's token counts and charges.
-        traits: the model metadata that the server reported.
-    """
-
-    spec: RouteSpec
-    turns: trio.CapacityLimiter
-    workarounds: set[str] = field(default_factory=set)
-    problem: str = ""
-    share: LoopShare | None = None
-    billing: Billing = field(default_factory=Billing)
-    traits: RouteTraits = field(default_factory=RouteTraits)
-
-    def report(self, problem: str) -> None:
-        """Record a failure for the owner, and log it unless it is a repeat."""
-        if problem != self.problem:
-            self.problem = problem
-            log.warning("inference.refused", model=self.spec.name, why=problem)
 
 
 class Router:
@@ -462,7 +333,7 @@ class Router:
         halt = _Halt(allowed)
         received = None
         borrowed = None
-        _record_limit(prompt.original, route)
+        record_limit(prompt.original, route)
         if halt.why is None:
             async with halt.watched(), queued_for(state.turns):
                 with share.charged():
@@ -473,13 +344,13 @@ class Router:
                         borrowed = BorrowedPrompt(context, prompt, self.open_stream)
                         received = await _ask_peer(borrowed, state, clean)
                         route = borrowed.route
-                        _record_limit(prompt.original, route)
+                        record_limit(prompt.original, route)
                     else:
-                        attempts = _Attempts(context, state, self.side, clean, prompt.original)
-                        received = await attempts.run()
-                        route = attempts.route
+                        retries = RetryLoop(context, state, self.side, clean, prompt.original)
+                        received = await retries.run()
+                        route = retries.route
         if received is None:
-            raise _lost(route.name, sent, halt.why)
+            raise unanswered(route.name, sent, halt.why)
         state.problem = ""
         with refusals_as_unknown(), share.charged():
             cost = (
@@ -487,7 +358,7 @@ class Router:
                 if borrowed
                 else state.billing.cost(state.spec, route, received.counts)
             )
-            return await _answer(route, prompt, received, cost, clean)
+            return await redacted_answer(route, prompt, received, cost, clean)
 
     def _context(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
@@ -538,9 +409,6 @@ class Router:
         return data.decode()
 
 
-Clean = Callable[[str], Awaitable[str]]  # removes secrets
-
-
 async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
     """Send a prompt to a peer's model, and return the response.
 
@@ -553,224 +421,6 @@ async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -
             failure.why = await clean(failure.why)
         state.report(failure.why)
         raise
-
-
-class _Attempts:
-    """The retry loop for one prompt. It only retries requests that were certainly not processed."""
-
-    def __init__(
-        self,
-        context: PromptContext,
-        state: RouteState,
-        side: SideProcess,
-        clean: Clean,
-        original: Original | None,
-    ) -> None:
-        self._first_route = context.route
-        self._original = original
-        self._context = context
-        self._state = state
-        self._side = side
-        self._clean = clean
-        self._spec = context.spec
-        self._pauses: Iterator[float] = iter(PAUSES_S)
-        is_limited = math.isfinite(self._spec.timeout_s)
-        timeout_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
-        self._retry_deadline = trio.current_time() + timeout_s
-
-    @property
-    def route(self) -> Route:
-        """The model route used for the last attempt. Retries may have lowered its token limit."""
-        return self._context.route
-
-    async def run(self) -> PartialAnswer:
-        """Return the complete response, retrying where that is safe. Raises ActFailed."""
-        workarounds = set(self._state.workarounds)
-        name = self._spec.name
-        sent = self._context.sent
-        while True:
-            exchange = Exchange(self._context, workarounds, self._side)
-            try:
-                await exchange.run()
-            except ProviderRefused as refused:
-                status = refused.refusal.facts.status
-                # A server error may come after billable work. Any other rejection is free.
-                sent.has_left = status >= HTTP_SERVER_ERROR and status not in _TRY_AGAIN
-                if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
-                    workarounds.add(workaround)
-                    continue
-                if other := self._retry_context(refused.refusal):
-                    self._context = other
-                    sent.has_left = False
-                    _record_limit(self._original, other.route)
-                    continue
-                if (pause_s := self._pause_after(refused.refusal)) is None:
-                    raise await self._failure(refused.refusal) from None
-            except RequestFailed as failure:
-                if isinstance(failure, AnswerFailed):
-                    await self._report_failure("an error in the response", failure.words)
-                if (stopped := sent.still_allowed()) or sent.has_left:
-                    raise _lost(name, sent, stopped) from failure
-                if (pause_s := next(self._pauses, None)) is None:
-                    is_own = isinstance(failure, SideProcessLost)
-                    why = failure.why if is_own else "its provider cannot be reached"
-                    await self._report_failure(why, "" if is_own else failure.why)
-                    if is_own:
-                        raise ActFailed(FaultCode.UNAVAILABLE, f"model {name}: {why}") from failure
-                    raise ProviderUnreachable(f"model {name}: {why}", failure) from failure
-            else:
-                return self._complete(exchange)
-            await trio.sleep(pause_s)
-
-    def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return the context for retrying a request that the provider rejected, or None to give up.
-
-        The retry either has a lower token limit or, if the caller's original API request was
-        forwarded unchanged, uses a request that this node builds from the parsed prompt.
-        """
-        context = self._context
-        passage = self._context.passage
-        if lower := lower_limit(self.route, refusal):
-            return replace(context, route=lower)
-        if (
-            passage is None
-            or passage.original.problem
-            or not may_rebuild_request(self._spec, refusal)
-        ):
-            return None
-        log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
-        return replace(context, passage=None, route=self._first_route)
-
-    def _complete(self, exchange: Exchange) -> PartialAnswer:
-        spec = self._spec
-        sent = self._context.sent
-        if exchange.received.is_complete:
-            if learned := exchange.workarounds - self._state.workarounds:
-                log.info("inference.mended", model=spec.name, mends=sorted(learned))
-                self._state.workarounds |= learned
-            return exchange.received
-        if not exchange.is_late:
-            raise _lost(spec.name, sent, sent.still_allowed())
-        why = f"model {spec.name} {exchange.timeouts.why}"
-        raise ActFailed(FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE, why)
-
-    def _pause_after(self, refusal: ErrorBody) -> float | None:
-        """Return the delay before the next attempt, or None to give up."""
-        facts = refusal.facts
-        left_s = self._retry_deadline - trio.current_time()
-        if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
-            return None
-        is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
-        pause_s = LOADING_PAUSE_S if is_loading else next(self._pauses, None)
-        wanted_s = facts.retry_after_s or 0.0
-        return None if pause_s is None or wanted_s > max(left_s, 0) else max(pause_s, wanted_s)
-
-    async def _failure(self, refusal: ErrorBody) -> ActFailed:
-        spec = self._spec
-        facts = refusal.facts
-        known = ", ".join(filter(None, (facts.code, facts.param)))
-        outcome = f"returned {facts.status}"
-        words = cleaned = await self._report_failure(
-            f"{outcome} ({known})" if known else outcome,
-            "" if facts.status == HTTP_WRONG_KEY else refusal.words,
-        )
-        is_unexplained = facts.status in _WRONG_PROMPT and not facts.code
-        if not spec.is_local and is_unexplained and (reason := safe_reason(words)):
-            words = f"{reason} ({known})" if known else reason
-        elif not spec.is_local or facts.status == HTTP_FORBIDDEN or not words:
-            words = known
-        elif refusal.is_code_quoted or facts.param or facts.code == TOO_LONG:
-            words += f" ({known})"
-        if facts.status == HTTP_LOADING and spec.is_local:
-            why = f"model {spec.name}: it is still being loaded, or overloaded"
-        else:
-            why = f"the provider of model {spec.name} {outcome}" + (f": {words}" if words else "")
-        if self._lacks_path(refusal) and self._original is not None:
-            why = f"{self._original.problem}, and model {spec.name} does not support this API"
-            return ActFailed(FaultCode.INVALID, why)
-        if self._context.sent.has_left:  # the provider may have done billable work
-            return ActFailed(FaultCode.UNKNOWN, why)
-        code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
-        if says_too_long(cleaned):
-            facts = replace(facts, words=redact_possible_keys(cleaned))
-        return ModelRefused(code, why, facts)
-
-    def _lacks_path(self, refusal: ErrorBody) -> bool:
-        """Return whether the error `refusal` means that the server lacks OpenAI's Responses API.
-
-        This is only True if a caller's Responses API request was forwarded to the server unchanged.
-        """
-        passage = self._context.passage
-        facts = refusal.facts
-        is_responses = passage is not None and passage.request.api == RESPONSES
-        return is_responses and facts.status in NO_SUCH_PATH and not facts.code
-
-    async def _report_failure(self, what: str, words: str) -> str:
-        """Log a failed model request, and store it as the model's last error for the owner to see.
-
-        `what` describes the failure, and `words` is the provider's error message. Return `words`,
-        truncated and with secrets redacted.
-        """
-        try:
-            # Truncate after redacting, so that no partial secret remains.
-            words = (await self._clean(words))[:WORDS_CHARS_MAX]
-        except PortRefused:  # withhold the message, but keep the original error code
-            words = ""
-        self._state.report(f"{what}: {words}" if words else what)
-        return words
-
-
-async def _answer(
-    route: Route, prompt: Prompt, received: PartialAnswer, cost: Money | None, clean: Clean
-) -> ModelAnswer:
-    """Build the response for the agent, with secrets redacted."""
-    counts = received.counts
-    if prompt.embed:
-        vectors = [await clean(vector) for vector in received.vectors]
-        answer = answer_of_vectors(vectors, route=route, tokens_in=counts.tokens_in, cost=cost)
-        return ModelAnswer(await long_json.write(answer), cost)
-    if received.passed is not None:
-        answer = answer_of(
-            text="",
-            route=route,
-            finish="",
-            cost=cost,
-            tokens_in=counts.tokens_in,
-            tokens_out=counts.tokens_out,
-        )
-        return ModelAnswer(await long_json.write(answer | {"passed": received.passed}), cost)
-    # Not every provider supports disabling parallel tool calls.
-    asked = received.tool_calls[: 1 if prompt.parallel_tool_calls is False else None]
-    answer = answer_of(
-        text=text_before_stop(await clean(received.text), prompt.stop),
-        route=route,
-        tokens_in=counts.tokens_in,
-        tokens_out=counts.tokens_out,
-        tokens_cached=counts.cached,
-        finish=await clean(received.finish),
-        cost=cost,
-        tool_calls=[await _clean_call(call, clean) for call in asked] if prompt.tools else None,
-        reasoning=await clean(received.reasoning),
-        extra=await _if_clean(received.extra, clean),
-        refusal=await clean("".join(received.declined)),
-    )
-    return ModelAnswer(await long_json.write(answer), cost)
-
-
-async def _clean_call(call: AskedCall, clean: Clean) -> AskedCall:
-    id, name, arguments = [await clean(text) for text in (call.id, call.name, call.arguments)]
-    return AskedCall(id, name, arguments, await _if_clean(call.extra, clean))
-
-
-async def _if_clean(extra: Table | None, clean: Clean) -> Table | None:
-    """Return the provider metadata `extra`, or None if it contains a secret.
-
-    The metadata is opaque, so the secret cannot be redacted from it.
-    """
-    if extra is None:
-        return None
-    text = guest_json.write(extra)
-    return extra if await clean(text) == text else None
 
 
 class _Halt:
@@ -797,11 +447,6 @@ class _Halt:
         scope.cancel()
 
 
-def _record_limit(original: Original | None, route: Route) -> None:
-    if original is not None:
-        original.lowered_to = route.max_tokens if route.is_lowered else None
-
-
 def _cause_of(failure: ActFailed | None) -> str:
     """Complete "the model ..." with the reason for a failure, without the provider's own text."""
     if isinstance(failure, ModelRefused):
@@ -820,11 +465,3 @@ def _paused(name: str, last: ActFailed | None) -> ActFailed:
     if last is not None:
         why += ": " + last.why.removeprefix(f"model {name}: ")
     return ActFailed(FaultCode.UNAVAILABLE, why)
-
-
-def _lost(name: str, sent: RequestContext, stopped: str | None) -> ActFailed:
-    if not sent.has_left:
-        code = FaultCode.CANCELLED if stopped else FaultCode.UNAVAILABLE
-        return ActFailed(code, stopped or f"model {name} cannot be reached")
-    why = f"the request to model {name} was sent, but the response was lost"
-    return ActFailed(FaultCode.UNKNOWN, f"{stopped}: {why}" if stopped else why)

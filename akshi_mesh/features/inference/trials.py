@@ -21,12 +21,8 @@ from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import NO_PRICES
 from akshi_mesh.features.inference.providers import PROVIDERS, plain_name
-from akshi_mesh.features.inference.router import (
-    HTTP_LOADING,
-    LOADING_PAUSE_S,
-    ProviderUnreachable,
-    Router,
-)
+from akshi_mesh.features.inference.retries import HTTP_LOADING, LOADING_PAUSE_S, ProviderUnreachable
+from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from sandbox.capabilities.inference.parsing import read_prompt

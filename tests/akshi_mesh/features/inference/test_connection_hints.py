@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from akshi_mesh.features.inference import ollama, router
+from akshi_mesh.features.inference import ollama, retries
 from akshi_mesh.http import client
 from akshi_mesh.program.main import main
 from sandbox.errors import RequestFailed
@@ -15,7 +15,7 @@ from sandbox.runtimes.native.loopback.certificates import Authority
 @pytest.fixture
 def run(tmp_path, monkeypatch, capsys):
     """Return a function that runs a command in a new home, and returns its stderr."""
-    monkeypatch.setattr(router, "PAUSES_S", ())
+    monkeypatch.setattr(retries, "PAUSES_S", ())
 
     def run(*words):
         main([*words, "--home", str(tmp_path / "home")])

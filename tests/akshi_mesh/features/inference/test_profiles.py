@@ -6,9 +6,10 @@ from dataclasses import replace
 import pytest
 import trio
 
-from akshi_mesh.features.inference import router as module
+from akshi_mesh.features.inference import retries
 from akshi_mesh.features.inference.config import RouteProfile
-from akshi_mesh.features.inference.router import PAUSE_S, Router
+from akshi_mesh.features.inference.route_state import PAUSE_S
+from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from sandbox.agents.attempt import Attempt
 from sandbox.capabilities.inference.answer import ModelAnswer
@@ -54,7 +55,7 @@ async def test_profile_applies_only_to_its_agent_when_no_model_is_named() -> Non
 async def test_unavailable_model_is_skipped_temporarily(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    monkeypatch.setattr(module, "PAUSES_S", ())
+    monkeypatch.setattr(retries, "PAUSES_S", ())
     router = router_of(PROFILE)
 
     async def refuse(*_: object) -> None:
@@ -96,7 +97,7 @@ async def test_an_expensive_prompt_goes_to_the_fallback() -> None:
 async def test_failed_prompt_uses_fallback_only_with_budget(
     monkeypatch: pytest.MonkeyPatch, has_budget: bool
 ) -> None:
-    monkeypatch.setattr(module, "PAUSES_S", ())
+    monkeypatch.setattr(retries, "PAUSES_S", ())
     async with serving(saying(HELLO)) as server:
         big = replace(BIG, base_url=Url.parse(server.url))
         router = Router(RouterSpec(), NoSecrets())
@@ -122,7 +123,7 @@ async def test_failed_prompt_uses_fallback_only_with_budget(
     [
         (ModelRefused(FaultCode.UNAVAILABLE, "sk-1", ProviderRefusal(401)), "key (HTTP 401)"),
         (ModelRefused(FaultCode.UNAVAILABLE, "sk-1", ProviderRefusal(429)), "quota (HTTP 429)"),
-        (module.ProviderUnreachable("sk-1", None), "is unreachable"),
+        (retries.ProviderUnreachable("sk-1", None), "is unreachable"),
     ],
 )
 async def test_answer_of_the_fallback_names_the_outage(monkeypatch, autojump_clock, failure, why):

@@ -10,9 +10,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from akshi_mesh.features.inference import router as module
+from akshi_mesh.features.inference import retries
 from akshi_mesh.features.inference.billing import PLAUSIBLE_FACTOR
-from akshi_mesh.features.inference.router import FAILURES_MAX, Router
+from akshi_mesh.features.inference.route_state import FAILURES_MAX
+from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from sandbox.capabilities.inference.parsing import read_prompt
 from sandbox.capabilities.inference.route import Price, Route
@@ -50,7 +51,7 @@ from tests.sandbox.fakes import arrived
 
 @pytest.fixture
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PAUSES_S", (0.0, 0.0))
+    monkeypatch.setattr(retries, "PAUSES_S", (0.0, 0.0))
 
 
 async def test_openai_compatible_request_and_response_round_trip() -> None:
@@ -192,11 +193,11 @@ async def test_prompt_that_may_have_been_charged_is_unknown_and_never_repeated(
 async def test_loading_local_model_is_retried_until_timeout(
     no_pauses: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOADING_PAUSE_S", 0.0)
+    monkeypatch.setattr(retries, "LOADING_PAUSE_S", 0.0)
     loading = answer(b'{"error": {"message": "Loading model"}}', status="503 Service Unavailable")
     async with serving(saying(*[loading] * 20, HELLO)) as server:
         assert json.loads((await ask(router_of(server))).json)["text"] == "hello"
-    monkeypatch.setattr(module, "LOADING_PAUSE_S", 5.0)  # longer than the route's timeout
+    monkeypatch.setattr(retries, "LOADING_PAUSE_S", 5.0)  # longer than the route's timeout
     async with serving(saying(*[loading] * 5)) as server:
         failure = await failure_of(router_of(server, timeout_s=5.0))
         assert failure.code is FaultCode.UNAVAILABLE
@@ -227,7 +228,7 @@ async def test_local_model_error_text_reaches_agent(error: object) -> None:
 @pytest.mark.parametrize("status", ["400 Bad Request", "401 Unauthorized", "302 Found"])
 async def test_provider_error_text_is_redacted(status: str) -> None:
     """No part of the secret remains, even where the text is truncated."""
-    text = "x" * (module.WORDS_CHARS_MAX - len(KEY) // 2) + KEY
+    text = "x" * (retries.WORDS_CHARS_MAX - len(KEY) // 2) + KEY
     body = json.dumps({"error": {"message": text}}).encode()
     refusal = answer(body, "Location: http://127.0.0.1:1/", status=status)
     async with serving(saying(refusal)) as server:

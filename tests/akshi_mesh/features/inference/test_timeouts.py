@@ -8,21 +8,14 @@ import pytest
 import trio
 
 from akshi_mesh.features.inference.config import RouteConfig, RouterConfig
-from akshi_mesh.features.inference.router import FAILURES_MAX, PAUSE_S
+from akshi_mesh.features.inference.route_state import FAILURES_MAX, PAUSE_S
 from akshi_mesh.features.inference.routes import RouterSpec
 from akshi_mesh.features.inference.timeouts import Timeouts
 from sandbox.errors import FaultCode
 from sandbox.pacing import alarm
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
-from tests.akshi_mesh.features.inference.routers import (
-    HELLO,
-    HI,
-    ask,
-    delta,
-    failure_of,
-    router_of,
-)
+from tests.akshi_mesh.features.inference.routers import HELLO, HI, ask, delta, failure_of, router_of
 from tests.akshi_mesh.http.world import answer, serving, silent
 
 WORD = b'data: {"choices": [{"delta": {"content": "la"}}]}\n\n'

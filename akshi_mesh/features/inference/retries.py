@@ -1,0 +1,251 @@
+"""Sends one prompt to a provider, retries where that is safe, and explains a final failure.
+
+A request is only retried if the provider has certainly not processed it: after a failed connection,
+after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
+after the first byte is sent has the code `unknown`, since the provider may charge for it.
+
+Agents only see the error messages of local models and peers. A remote provider might echo part of
+an API key, which redaction would miss. The owner sees all messages.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+import structlog
+import trio
+
+from akshi_mesh.features.inference.answers import Clean
+from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, PromptContext
+from akshi_mesh.features.inference.limits import lower_limit
+from akshi_mesh.features.inference.passing import may_rebuild_request
+from akshi_mesh.features.inference.route_state import RouteState
+from akshi_mesh.features.inference.routes import RESPONSES
+from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
+from akshi_mesh.features.inference.timeouts import SILENCE_S
+from akshi_mesh.http.client import CertificateRejected, RequestContext
+from sandbox.capabilities.inference.route import Route
+from sandbox.errors import ActFailed, FaultCode, ModelRefused, PortRefused, RequestFailed
+from sandbox.formats.original import Original
+from sandbox.models.provider_answers import PartialAnswer
+from sandbox.models.provider_refusals import (
+    TOO_LONG,
+    AnswerFailed,
+    ErrorBody,
+    ProviderRefused,
+    redact_possible_keys,
+    safe_reason,
+    says_too_long,
+)
+
+log = structlog.get_logger()
+
+PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
+LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
+WORDS_CHARS_MAX: Final = 300
+HTTP_WRONG_KEY: Final = 401  # the message echoes part of the key, so it is never shown
+HTTP_FORBIDDEN: Final = 403
+HTTP_LOADING: Final = 503  # llama.cpp returns this until the model is loaded
+HTTP_SERVER_ERROR: Final = 500
+# The prompt itself is invalid, usually because it is too long. Other prompts may still work.
+_WRONG_PROMPT: Final = {400, 413, 422}
+_TRY_AGAIN: Final = {429, 503, 529}  # 529: Anthropic is overloaded
+
+
+class ProviderUnreachable(ActFailed):
+    """No connection to a provider could be made. `cause` is "certificate" or "connection"."""
+
+    def __init__(self, why: str, failure: RequestFailed) -> None:
+        super().__init__(FaultCode.UNAVAILABLE, why)
+        self.cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
+
+
+class RetryLoop:
+    """The retry loop for one prompt. It only retries requests that were certainly not processed."""
+
+    def __init__(
+        self,
+        context: PromptContext,
+        state: RouteState,
+        side: SideProcess,
+        clean: Clean,
+        original: Original | None,
+    ) -> None:
+        self._first_route = context.route
+        self._original = original
+        self._context = context
+        self._state = state
+        self._side = side
+        self._clean = clean
+        self._spec = context.spec
+        self._pauses: Iterator[float] = iter(PAUSES_S)
+        is_limited = math.isfinite(self._spec.timeout_s)
+        timeout_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
+        self._retry_deadline = trio.current_time() + timeout_s
+
+    @property
+    def route(self) -> Route:
+        """The model route used for the last attempt. Retries may have lowered its token limit."""
+        return self._context.route
+
+    async def run(self) -> PartialAnswer:
+        """Return the complete response, retrying where that is safe. Raises ActFailed."""
+        workarounds = set(self._state.workarounds)
+        name = self._spec.name
+        sent = self._context.sent
+        while True:
+            exchange = Exchange(self._context, workarounds, self._side)
+            try:
+                await exchange.run()
+            except ProviderRefused as refused:
+                status = refused.refusal.facts.status
+                # A server error may come after billable work. Any other rejection is free.
+                sent.has_left = status >= HTTP_SERVER_ERROR and status not in _TRY_AGAIN
+                if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
+                    workarounds.add(workaround)
+                    continue
+                if other := self._retry_context(refused.refusal):
+                    self._context = other
+                    sent.has_left = False
+                    record_limit(self._original, other.route)
+                    continue
+                if (pause_s := self._pause_after(refused.refusal)) is None:
+                    raise await self._failure(refused.refusal) from None
+            except RequestFailed as failure:
+                if isinstance(failure, AnswerFailed):
+                    await self._report_failure("an error in the response", failure.words)
+                if (stopped := sent.still_allowed()) or sent.has_left:
+                    raise unanswered(name, sent, stopped) from failure
+                if (pause_s := next(self._pauses, None)) is None:
+                    raise await self._connection_failure(failure) from failure
+            else:
+                return self._complete(exchange)
+            await trio.sleep(pause_s)
+
+    def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
+        """Return the context for retrying a request that the provider rejected, or None to give up.
+
+        The retry either has a lower token limit or, if the caller's original API request was
+        forwarded unchanged, uses a request that this node builds from the parsed prompt.
+        """
+        context = self._context
+        passage = self._context.passage
+        if lower := lower_limit(self.route, refusal):
+            return replace(context, route=lower)
+        if (
+            passage is None
+            or passage.original.problem
+            or not may_rebuild_request(self._spec, refusal)
+        ):
+            return None
+        log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
+        return replace(context, passage=None, route=self._first_route)
+
+    def _complete(self, exchange: Exchange) -> PartialAnswer:
+        spec = self._spec
+        sent = self._context.sent
+        if exchange.received.is_complete:
+            if learned := exchange.workarounds - self._state.workarounds:
+                log.info("inference.mended", model=spec.name, mends=sorted(learned))
+                self._state.workarounds |= learned
+            return exchange.received
+        if not exchange.is_late:
+            raise unanswered(spec.name, sent, sent.still_allowed())
+        why = f"model {spec.name} {exchange.timeouts.why}"
+        raise ActFailed(FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE, why)
+
+    def _pause_after(self, refusal: ErrorBody) -> float | None:
+        """Return the delay before the next attempt, or None to give up."""
+        facts = refusal.facts
+        left_s = self._retry_deadline - trio.current_time()
+        if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
+            return None
+        is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
+        pause_s = LOADING_PAUSE_S if is_loading else next(self._pauses, None)
+        wanted_s = facts.retry_after_s or 0.0
+        return None if pause_s is None or wanted_s > max(left_s, 0) else max(pause_s, wanted_s)
+
+    async def _connection_failure(self, failure: RequestFailed) -> ActFailed:
+        """Report a request that could not be sent, and return the error for the agent."""
+        name = self._spec.name
+        if isinstance(failure, SideProcessLost):
+            await self._report_failure(failure.why, "")
+            return ActFailed(FaultCode.UNAVAILABLE, f"model {name}: {failure.why}")
+        why = "its provider cannot be reached"
+        await self._report_failure(why, failure.why)
+        return ProviderUnreachable(f"model {name}: {why}", failure)
+
+    async def _failure(self, refusal: ErrorBody) -> ActFailed:
+        """Report the provider's final refusal to the owner, and return the error for the agent."""
+        spec = self._spec
+        facts = refusal.facts
+        known = ", ".join(filter(None, (facts.code, facts.param)))
+        outcome = f"returned {facts.status}"
+        words = cleaned = await self._report_failure(
+            f"{outcome} ({known})" if known else outcome,
+            "" if facts.status == HTTP_WRONG_KEY else refusal.words,
+        )
+        is_unexplained = facts.status in _WRONG_PROMPT and not facts.code
+        # From here on, `words` is the part of the provider's message that the agent may see.
+        if not spec.is_local and is_unexplained and (reason := safe_reason(words)):
+            words = f"{reason} ({known})" if known else reason
+        elif not spec.is_local or facts.status == HTTP_FORBIDDEN or not words:
+            words = known
+        elif refusal.is_code_quoted or facts.param or facts.code == TOO_LONG:
+            words += f" ({known})"
+        if facts.status == HTTP_LOADING and spec.is_local:
+            why = f"model {spec.name}: it is still being loaded, or overloaded"
+        else:
+            why = f"the provider of model {spec.name} {outcome}" + (f": {words}" if words else "")
+        if self._lacks_path(refusal) and self._original is not None:
+            why = f"{self._original.problem}, and model {spec.name} does not support this API"
+            return ActFailed(FaultCode.INVALID, why)
+        if self._context.sent.has_left:  # the provider may have done billable work
+            return ActFailed(FaultCode.UNKNOWN, why)
+        code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
+        if says_too_long(cleaned):
+            facts = replace(facts, words=redact_possible_keys(cleaned))
+        return ModelRefused(code, why, facts)
+
+    def _lacks_path(self, refusal: ErrorBody) -> bool:
+        """Return whether the error `refusal` means that the server lacks OpenAI's Responses API.
+
+        This is only True if a caller's Responses API request was forwarded to the server unchanged.
+        """
+        passage = self._context.passage
+        facts = refusal.facts
+        is_responses = passage is not None and passage.request.api == RESPONSES
+        return is_responses and facts.status in NO_SUCH_PATH and not facts.code
+
+    async def _report_failure(self, what: str, words: str) -> str:
+        """Log a failed model request, and store it as the model's last error for the owner to see.
+
+        `what` describes the failure, and `words` is the provider's error message. Return `words`,
+        truncated and with secrets redacted.
+        """
+        try:
+            # Truncate after redacting, so that no partial secret remains.
+            words = (await self._clean(words))[:WORDS_CHARS_MAX]
+        except PortRefused:  # withhold the message, but keep the original error code
+            words = ""
+        self._state.report(f"{what}: {words}" if words else what)
+        return words
+
+
+def record_limit(original: Original | None, route: Route) -> None:
+    """Note on an API client's request whether the node has lowered its token limit."""
+    if original is not None:
+        original.lowered_to = route.max_tokens if route.is_lowered else None
+
+
+def unanswered(name: str, sent: RequestContext, stopped: str | None) -> ActFailed:
+    """Return the error for a request to model `name` that got no complete response.
+
+    `stopped` is the reason for which the node aborted the request, if it did.
+    """
+    if not sent.has_left:
+        code = FaultCode.CANCELLED if stopped else FaultCode.UNAVAILABLE
+        return ActFailed(code, stopped or f"model {name} cannot be reached")
+    why = f"the request to model {name} was sent, but the response was lost"
+    return ActFailed(FaultCode.UNKNOWN, f"{stopped}: {why}" if stopped else why)

@@ -1,0 +1,100 @@
+"""What the node learns about a model while it runs, and when it stops sending prompts to one."""
+
+import secrets as randomness
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+import trio
+
+from akshi_mesh.features.inference.billing import Billing
+from akshi_mesh.features.inference.routes import RouteSpec
+from akshi_mesh.features.inference.traits import RouteTraits
+from sandbox.errors import ActFailed
+from sandbox.pacing.rate import LoopShare
+
+log = structlog.get_logger()
+
+FAILURES_MAX: Final = 5
+PAUSE_S: Final = 30.0
+
+
+class Breaker:
+    """A circuit breaker that pauses an agent's requests to a provider after repeated failures.
+
+    closed ──5 failures in a row──▶ open ──30 s──▶ one trial ──success──▶ closed
+                                     ▲─────failure─────┘
+    """
+
+    def __init__(self) -> None:
+        self._failures = 0
+        self._open_until = 0.0
+        self.last_failure: ActFailed | None = None
+        self.outage_id = ""  # identifies the failures since the last success
+
+    def is_open(self, now_s: float) -> bool:
+        """Return whether the circuit breaker blocks a request made at `now_s`.
+
+        After the breaker trips, it lets one trial request through every PAUSE_S seconds. A result
+        of False uses up that trial.
+        """
+        if self._failures < FAILURES_MAX:
+            return False
+        if now_s < self._open_until:
+            return True
+        self._open_until = now_s + PAUSE_S  # other requests wait for the result of the trial
+        return False
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failures > 0
+
+    @property
+    def is_probing(self) -> bool:
+        """Whether the circuit breaker has tripped, so the next request it allows is a probe."""
+        return self._failures >= FAILURES_MAX
+
+    def end_trial(self) -> None:
+        """Let the next request through the circuit breaker without waiting for another pause.
+
+        Call this when a trial request has ended without a failure that counts against the provider.
+        """
+        self._open_until = 0.0
+
+    def succeeded(self) -> None:
+        self._failures = 0
+
+    def failed(self, now_s: float, failure: ActFailed) -> None:
+        self.last_failure = failure.with_traceback(None)
+        if not self._failures:
+            self.outage_id = randomness.token_hex(8)
+        self._failures += 1
+        self._open_until = now_s + PAUSE_S
+
+
+@dataclass(slots=True)
+class RouteState:
+    """The runtime state of one configured model (a route).
+
+    Attributes:
+        turns: limits the number of concurrent prompts.
+        workarounds: request changes that made the provider accept what it had rejected.
+        problem: the provider's last error message, for the owner; cleared on success.
+        share: the route's share of event loop time.
+        billing: the provider's token counts and charges.
+        traits: the model metadata that the server reported.
+    """
+
+    spec: RouteSpec
+    turns: trio.CapacityLimiter
+    workarounds: set[str] = field(default_factory=set)
+    problem: str = ""
+    share: LoopShare | None = None
+    billing: Billing = field(default_factory=Billing)
+    traits: RouteTraits = field(default_factory=RouteTraits)
+
+    def report(self, problem: str) -> None:
+        """Record a failure for the owner, and log it unless it is a repeat."""
+        if problem != self.problem:
+            self.problem = problem
+            log.warning("inference.refused", model=self.spec.name, why=problem)
