@@ -21,6 +21,7 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.documents import own_agents
 from akshi_mesh.features.documents.folders import digest_of
+from akshi_mesh.features.documents.notes import changes
 from akshi_mesh.features.documents.notes import service as notes
 from akshi_mesh.process.machine_clock import now
 from identity.trust import Capability
@@ -34,7 +35,7 @@ from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
 from sync.tasks.views import TaskView
 
-TABLES: Final = notes.TABLES
+TABLES: Final = changes.TABLES
 TEXT: Final = "Read what is new in your folders."
 # Indexing time per task. The first task is short, so that queries get results early.
 FIRST_S = 3.0

@@ -4,6 +4,7 @@ Whether a write needs approval depends on what it changes. So `prepare` first wo
 the gate judges and shows that change, and `perform` makes no other. See docs/spec/labels.md.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar, Final, Literal, Protocol, Self
 
@@ -25,6 +26,7 @@ from sandbox.capabilities.labels import labels_of
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules.labels import CLEAN, SPEECH, Egress, Flow, Label, Reach
+from sandbox.rules.note_exceptions import Exemption, NoteExceptions
 from sandbox.rules.permissions import Use
 from sandbox.rules.secrets import Mask
 
@@ -33,13 +35,6 @@ if TYPE_CHECKING:
 
 PLACE: Final = "notes"
 TEXT_CHARS_MAX: Final = 12_000  # per call: a long recipe, which an approval request can still show
-# By whether untrusted text, and whether private data, makes a write need approval.
-_REACHES: Final = {
-    (False, False): Reach.STAYS,
-    (False, True): Reach.LOOKS,
-    (True, False): Reach.CHANGES,
-    (True, True): Reach.SENDS,
-}
 Kind = Literal["append", "edit", "keep"]
 
 
@@ -50,8 +45,10 @@ class WriteRequest:
     Attributes:
         root: The writable directory.
         name: The agent's name for a note below `root`, or for an attachment.
-        typed: What the owner typed into the task.
-        is_steered: Whether the task has read untrusted text.
+        old: The passage that an edit replaces.
+        new: The text that replaces `old`, or that is appended.
+        mask: Finds the node's secrets in a note.
+        exceptions: Finds the exception that the change qualifies for.
     """
 
     kind: Kind
@@ -59,10 +56,8 @@ class WriteRequest:
     name: str
     old: str = ""
     new: str = ""
-    typed: str = ""
     mask: Mask | None = None
-    has_wide_exceptions: bool = False
-    is_steered: bool = False
+    exceptions: NoteExceptions = field(default_factory=NoteExceptions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,19 +67,18 @@ class NoteChange:
     Attributes:
         below: The file's path below the writable directory.
         old, new: The whole lines that it removes and adds. For an attachment, `new` describes it.
-        exception: How many lines it counts against the task's limit for an exception, or 0.
-        is_trusted, is_public: Whether an agent lists the file's folder as that.
-        is_typed_tick: Whether it only ticks off items that the owner named.
+        exemption: The exception that the change qualifies for, if any.
+        changes_urls: Whether it may change the URLs that a viewer loads for the note.
+        is_trusted, is_public: Whether any agent lists the file's folder as `trusted`, or `public`.
     """
 
     below: str
     old: str
     new: str
-    exception: int = 0
+    exemption: Exemption | None = None
     changes_urls: bool = False
     is_trusted: bool = False
     is_public: bool = False
-    is_typed_tick: bool = False
 
 
 class NotePort(Protocol):
@@ -96,16 +90,26 @@ class NotePort(Protocol):
     async def write(
         self, task: "TaskRun", number: int, request: WriteRequest, change: NoteChange
     ) -> None:
-        """Make exactly `change`, and confirm it to the owner."""
+        """Make exactly `change` for the host call `number`, and confirm it to the owner.
+
+        If `change` has an exemption, it must still qualify, and counts against the task's limit.
+        """
 
     async def resume(self, task: "TaskRun", number: int) -> bool:
         """Finish the call's write if a crash interrupted it. Return whether it has been made."""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _Plan:
-    request: WriteRequest | None = None
-    change: NoteChange | None = None
+    request: WriteRequest
+    change: NoteChange
+
+
+@dataclass(slots=True)
+class _PlanSlot:
+    """Holds the result of `prepare`, because a call is frozen."""
+
+    plan: _Plan | None = None
 
 
 def writable_folders(context: CallContext) -> list[str]:
@@ -128,26 +132,26 @@ class _WriteCall(HostCall):
     is_planned = True
     json_bytes_max = 128 << 10
     kind: ClassVar[Kind]
-    keys: ClassVar[tuple[str, ...]]  # the arguments for `path`, `new` and `old`
+    keys: ClassVar[Mapping[str, str]]  # the key in the request's JSON for each field below
 
     path: str
     new: str = ""
     old: str = ""
-    plan: _Plan = field(default_factory=_Plan, compare=False, repr=False)
+    prepared: _PlanSlot = field(default_factory=_PlanSlot, compare=False, repr=False)
 
     @classmethod
     def read(cls, request: object) -> Self:
-        fields = guest_json.read(AssistantCall.read(request).text, chars_max=cls.json_bytes_max)
-        values = [fields.get(key) for key in cls.keys] if isinstance(fields, dict) else [None]
-        if not all(isinstance(value, str) for value in values):
-            raise MalformedInput(f"expected an object with the strings {', '.join(cls.keys)}")
-        path, *texts = (str(value).replace("\r\n", "\n") for value in values)
-        if len(path) + sum(map(len, texts)) > TEXT_CHARS_MAX:
+        body = guest_json.read(AssistantCall.read(request).text, chars_max=cls.json_bytes_max)
+        keys = cls.keys.values()
+        if not (isinstance(body, dict) and all(isinstance(body.get(key), str) for key in keys)):
+            raise MalformedInput(f"expected an object with the strings {', '.join(keys)}")
+        texts = {name: str(body[key]).replace("\r\n", "\n") for name, key in cls.keys.items()}
+        path = texts.pop("path")
+        if len(path) + sum(map(len, texts.values())) > TEXT_CHARS_MAX:
             raise MalformedInput(f"the text exceeds {TEXT_CHARS_MAX} characters; send it in parts")
-        if any(letter < " " and letter not in "\n\t" for letter in "".join(texts)):
+        if any(letter < " " and letter not in "\n\t" for letter in "".join(texts.values())):
             raise MalformedInput("the text contains a control character")
-        new, old, *_ = (*texts, "", "")
-        return cls(path.strip(), new, old)
+        return cls(path.strip(), texts.get("new", ""), texts.get("old", ""))
 
     @property
     def target(self) -> str:
@@ -159,16 +163,16 @@ class _WriteCall(HostCall):
 
     def _located(self, agent: AgentSpec) -> tuple[str, str]:
         """Return the writable directory and the name below it. Raises MalformedInput."""
-        parts = GuestPath(
-            tuple(part for part in self.path.split("/") if part not in {"", "."})
-        ).parts
+        names = tuple(name for name in self.path.split("/") if name not in {"", "."})
+        parts = GuestPath(names).parts  # refuses ".." and overlong paths
         roots = agent.filesystem_writable
-        first = parts[0] if len(parts) > 1 else ""
-        named = [root for root in agent.filesystem_allowed if mount_name(root) == first]
-        named += [root for root in roots if mount_name(root).casefold() == first.casefold()]
+        folder = parts[0] if len(parts) > 1 else ""
+        # An exact name comes first, so that a read-only folder is never taken for a writable one.
+        named = [root for root in agent.filesystem_allowed if mount_name(root) == folder]
+        named += [root for root in roots if mount_name(root).casefold() == folder.casefold()]
         if named and named[0] in roots:
             return named[0], "/".join(parts[1:])
-        if named or (first and self.path.startswith(("/", "~"))):
+        if named or (folder and self.path.startswith(("/", "~"))):
             raise MalformedInput("that folder is not writable")
         if len(roots) > 1:
             raise MalformedInput("start the path with its folder")
@@ -190,73 +194,79 @@ class _WriteCall(HostCall):
         return None if _is_owner(task, ports) else refusal
 
     async def prepare(self, context: CallContext) -> None:
+        self.prepared.plan = await self._plan(context)
+
+    async def _plan(self, context: CallContext) -> _Plan:
         root, name = self._located(context.agent)
-        request = WriteRequest(
-            self.kind,
-            root,
-            name,
-            self.old,
-            self.new,
-            context.typed_text,
-            mask=secrets_mask(context),
-            has_wide_exceptions=context.agent.behaviors.has_wide_note_exceptions,
-            is_steered=_is_steered(context),
+        exceptions = NoteExceptions(
+            typed=context.typed_text,
+            is_wide=context.agent.behaviors.has_wide_note_exceptions,
+            has_read_untrusted=_has_read_untrusted(context),
         )
+        mask = secrets_mask(context)
+        request = WriteRequest(self.kind, root, name, self.old, self.new, mask, exceptions)
         context.charge(THREAD_MS)
-        self.plan.change = await _port(context).plan(context.task, request)
-        self.plan.request = request
+        return _Plan(request, await _port(context).plan(context.task, request))
 
     @property
     def shown_arguments(self) -> tuple[str, ...]:
-        request = self.plan.request
-        change = self.plan.change
-        if request is None or change is None:
+        plan = self.prepared.plan
+        if plan is None:
             return (self.path,)
-        path = f"/{mount_name(request.root)}/{change.below}"
+        change = plan.change
+        path = f"/{mount_name(plan.request.root)}/{change.below}"
         return (path, change.old, change.new) if self.kind == "edit" else (path, change.new)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        found = self.decide(context.agent, NodeState(context.me, context.resolve))
-        if isinstance(found, Deny):
+        decision = self.decide(context.agent, NodeState(context.me, context.resolve))
+        if isinstance(decision, Deny):
             return Flow()
         # A result or error tells whether a name or passage exists, but quotes no note.
-        names = Label.of_folder(found.target, found.target)
+        names = Label.of_folder(decision.target, decision.target)
         source = names if self.kind == "edit" else CLEAN
-        change = self.plan.change
-        if change is None:
-            return Flow(source, Egress(Reach.SENDS, PLACE), on_failure=names)
-        asks_after_outside = not self._is_excepted(context, found.target, change)
-        reach = _REACHES[asks_after_outside, change.changes_urls or change.is_public]
+        plan = self.prepared.plan
+        reach = Reach.SENDS if plan is None else _reach(context, plan)
         return Flow(source, Egress(reach, PLACE), on_failure=names)
 
-    def _is_excepted(self, context: CallContext, root: str, change: NoteChange) -> bool:
-        """Return whether the change needs no approval despite the task's untrusted text."""
-        if not change.exception or change.is_trusted:
-            return False
-        if self.kind != "edit" or change.is_typed_tick:
-            return True
-        return _label(context).has_read_only(root, f"{root}/{change.below}")
-
-    async def perform(self, context: CallContext, target: str) -> str:
-        if self.plan.change is None:  # an earlier attempt was interrupted after its authorization
-            if await _port(context).resume(context.task, context.number):
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        port = _port(context)
+        if self.prepared.plan is None:  # an earlier attempt was interrupted after its authorization
+            if await port.resume(context.task, context.number):
                 return json_response(None)
-            await self.prepare(context)
-        request = self.plan.request
-        change = self.plan.change
-        assert request is not None
-        assert change is not None
-        if not (_is_steered(context) and self._is_excepted(context, target, change)):
-            change = replace(change, exception=0)
-        await _port(context).write(context.task, context.number, request, change)
+            self.prepared.plan = await self._plan(context)
+        plan = self.prepared.plan
+        # Only a change that would otherwise have needed approval counts against the task's limit.
+        uses_exemption = _has_read_untrusted(context) and _is_exempt(context, plan)
+        change = plan.change if uses_exemption else replace(plan.change, exemption=None)
+        await port.write(context.task, context.number, plan.request, change)
         return json_response(None)
+
+
+def _reach(context: CallContext, plan: _Plan) -> Reach:
+    """Return how far a write reaches, which decides when it needs approval.
+
+    After untrusted text, it needs approval unless it is exempt. After private data, it needs
+    approval if others may see it: in a public folder, or in a URL that a viewer loads.
+    """
+    may_leak = plan.change.is_public or plan.change.changes_urls
+    if _is_exempt(context, plan):
+        return Reach.LOOKS if may_leak else Reach.STAYS
+    return Reach.SENDS if may_leak else Reach.CHANGES
+
+
+def _is_exempt(context: CallContext, plan: _Plan) -> bool:
+    """Return whether a write needs no approval even if the task has read untrusted text."""
+    change = plan.change
+    if change.exemption is None or change.is_trusted:
+        return False
+    return change.exemption.holds(_label(context), plan.request.root, change.below)
 
 
 def _label(context: CallContext) -> Label:
     return labels_of(context).current(context.task.id) or Label.unknown(PLACE)
 
 
-def _is_steered(context: CallContext) -> bool:
+def _has_read_untrusted(context: CallContext) -> bool:
     return bool(_label(context).outside - {SPEECH})
 
 
@@ -271,7 +281,7 @@ class AppendNote(_WriteCall):
     name = "filesystem.append-note"
     past_tense = "added to"
     kind = "append"
-    keys = ("path", "text")
+    keys: ClassVar = {"path": "path", "new": "text"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,7 +291,7 @@ class EditNote(_WriteCall):
     name = "filesystem.edit-note"
     past_tense = "edited"
     kind = "edit"
-    keys = ("path", "new", "old")
+    keys: ClassVar = {"path": "path", "new": "new", "old": "old"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,10 +301,12 @@ class KeepFile(_WriteCall):
     name = "filesystem.keep-file"
     past_tense = "kept"
     kind = "keep"
-    keys = ("name",)
+    keys: ClassVar = {"path": "name"}
 
     def _located(self, agent: AgentSpec) -> tuple[str, str]:
         return agent.filesystem_writable[0], self.path
 
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:  # noqa: ARG002 - override
-        return None if self.plan.change and self.plan.change.exception else True
+        """Require approval, whatever the task's label, unless the file is the owner's own."""
+        plan = self.prepared.plan
+        return None if plan and plan.change.exemption else True

@@ -1,5 +1,5 @@
-"""Writes to the owner's notes, and their undo.
+"""Write to the owner's notes, and undo such writes. Start with `service.py`.
 
-`service.py` runs a write, and records it. `planning.py` decides what it changes, `names.py` and
-`attachments.py` find what the agent means, and `folder.py` replaces a file without losing data.
+`planning.py` decides what a write changes, and `names.py` and `attachments.py` find the file that
+the agent means. `folder.py` replaces a file without losing data, and `changes.py` records it.
 """

@@ -3,9 +3,8 @@
 import os
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from akshi_mesh.config.labels import folders_of
 from akshi_mesh.features.documents.notes.attachments import Attachment
@@ -15,14 +14,22 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_text import NoteText, Splice, bare
-from sandbox.rules import notes as rules
+from sandbox.rules.note_exceptions import Exemption, ExemptionReason
+from sandbox.rules.notes import changes_loaded_urls
 
 NOTE_BYTES_MAX: Final = 1 << 20  # the most that an agent can read in one call
 
 
 @dataclass(frozen=True, slots=True)
 class Reversal:
-    """What undoing a change to a note needs: the change, the lines around it, and the old form."""
+    """What is needed to undo a change to a note. It is stored as JSON, so keep the field names.
+
+    Attributes:
+        start, removed, added: The change, as in `Splice`.
+        above, below: The line on each side of the change, if there was one.
+        newline, has_final_newline: The note's line ends before the change.
+        is_repeated: Whether the note already had each of the added lines.
+    """
 
     start: int
     removed: Sequence[str]
@@ -32,6 +39,20 @@ class Reversal:
     newline: str
     has_final_newline: bool
     is_repeated: bool
+
+    @classmethod
+    def of(cls, note: NoteText, splice: Splice) -> Self:
+        end = splice.start + len(splice.removed)
+        return cls(
+            splice.start,
+            splice.removed,
+            splice.added,
+            above=note.lines[: splice.start][-1:],
+            below=note.lines[end : end + 1],
+            newline=note.newline,
+            has_final_newline=note.has_final_newline,
+            is_repeated=bool(splice.added) and set(bare(splice.added)) <= set(bare(note.lines)),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,29 +67,23 @@ class Draft:
 
 @dataclass(frozen=True, slots=True)
 class Planner:
-    """Plans the writes of one task, which has `used` that much of the exception that it needs."""
+    """Plans writes, and keeps them out of the node's `home` and the workspaces of its `agents`."""
 
     agents: Collection[AgentSpec]
     home: str
-    used: int = 0
 
     def file(self, root: str, below: str) -> FolderFile:
         closed = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
         return FolderFile(root, below, [os.path.realpath(path) for path in closed])
 
     def note(self, request: WriteRequest) -> tuple[NoteChange, Draft]:
+        """Plan an append or an edit. Raises MalformedInput."""
         file = self.file(request.root, note_path(request.root, request.name))
         data = file.read(NOTE_BYTES_MAX)
         note = NoteText.decode(data or b"")
-        ticks = 0
         if request.kind == "append":
-            text = request.new.strip("\n").rstrip()
-            if not text:
-                raise MalformedInput("the text is empty")
-            is_named = data is not None or _is_own_name(file.below[:-3], request)
-            lines = self._own_lines(text, request) if is_named else []
-            splice = note.appending("\n".join(lines) or text)
-            exception = len(lines)
+            new_name = file.below.removesuffix(".md") if data is None else None
+            splice, exemption = _appending(note, request, new_name)
         elif data is None:
             raise MalformedInput("there is no such note")
         elif request.mask is not None and request.mask.cover(data) != data:
@@ -76,51 +91,34 @@ class Planner:
             raise MalformedInput("the note contains one of the node's secrets")
         else:
             splice = note.replacing(request.old, request.new)
-            removed = bare(splice.removed)
-            added = bare(splice.added)
-            exception = int(not self.used and rules.is_tick(removed, added))
-            if request.has_wide_exceptions:
-                ticks = rules.typed_ticks(removed, added, Path(file.below).stem, request.typed)
-            if ticks and self.used + ticks <= rules.OWN_LINES_MAX:
-                exception = ticks
+            name = Path(file.below).stem
+            exemption = request.exceptions.for_edit(bare(splice.removed), bare(splice.added), name)
         after = note.spliced(splice)
         change = NoteChange(
             file.below,
-            "\n".join(bare(splice.removed)).encode(errors="replace").decode(),
-            "\n".join(bare(splice.added)).encode(errors="replace").decode(),
-            exception,
-            changes_urls=rules.changes_loaded_urls(note.text, after.text),
-            is_typed_tick=bool(ticks),
+            old=_shown(splice.removed),
+            new=_shown(splice.added),
+            exemption=exemption,
+            changes_urls=changes_loaded_urls(note.text, after.text),
         )
-        end = splice.start + len(splice.removed)
-        around = (note.lines[: splice.start][-1:], note.lines[end : end + 1])
-        form = (note.newline, note.has_final_newline)
-        is_repeated = bool(splice.added) and {*bare(splice.added)} <= {*bare(note.lines)}
-        reversal = Reversal(splice.start, splice.removed, splice.added, *around, *form, is_repeated)
-        return self._with_listings(change, file), Draft(
-            file, digest_of(data), after.encode(), reversal
-        )
-
-    def _own_lines(self, text: str, request: WriteRequest) -> list[str]:
-        """Return the lines of `text` if they pass as the owner's own words, or else none."""
-        lines = text.split("\n")
-        if self.used + len(lines) > rules.OWN_LINES_MAX:
-            return []
-        may_respell = request.has_wide_exceptions and request.is_steered
-        if may_respell and not rules.are_own_lines(lines, request.typed):
-            # A model corrects typos, but the node cannot tell a correction from an alteration.
-            lines = rules.as_typed(text, request.typed).split("\n")
-        return lines if rules.are_own_lines(lines, request.typed) else []
+        draft = Draft(file, digest_of(data), after.encode(), Reversal.of(note, splice))
+        return self._with_listings(change, file), draft
 
     def kept(self, root: str, attachment: Attachment, data: bytes) -> tuple[NoteChange, Draft]:
-        name = attachment.stored_name()
-        names = (name.with_stem(f"{name.stem} ({n})") if n > 1 else name for n in count(1))
-        file = self.file(root, str(next(n for n in names if not os.path.lexists(Path(root, n)))))
+        """Plan to store an attachment under a name that is free, such as "bill (2).pdf"."""
+        wanted = name = attachment.stored_name()
+        number = 1
+        while os.path.lexists(Path(root, name)):
+            number += 1
+            name = wanted.with_stem(f"{wanted.stem} ({number})")
+        file = self.file(root, str(name))
         file.read()  # refuses a closed folder
-        change = NoteChange(file.below, "", attachment.name, int(attachment.is_own))
-        return self._with_listings(change, file), Draft(file, b"", data)
+        exemption = Exemption(ExemptionReason.OWN_FILE) if attachment.is_own else None
+        change = NoteChange(file.below, old="", new=attachment.name, exemption=exemption)
+        return self._with_listings(change, file), Draft(file, before=b"", data=data)
 
     def _with_listings(self, change: NoteChange, file: FolderFile) -> NoteChange:
+        """Add whether any agent lists a folder that contains `file` as trusted or public."""
         path = Path(os.path.realpath(file.root), file.below)
         for spec in self.agents:
             for source, folder in folders_of(spec).items():
@@ -131,9 +129,19 @@ class Planner:
         return change
 
 
-def _is_own_name(name: str, request: WriteRequest) -> bool:
-    is_joined = request.has_wide_exceptions and rules.is_two_passages(name, request.typed)
-    return is_joined or rules.is_own_words(name, request.typed)
+def _appending(
+    note: NoteText, request: WriteRequest, new_name: str | None
+) -> tuple[Splice, Exemption | None]:
+    text = request.new.strip("\n").rstrip()
+    if not text:
+        raise MalformedInput("the text is empty")
+    text = request.exceptions.respelled(text, new_name)
+    return note.appending(text), request.exceptions.for_append(text, new_name)
+
+
+def _shown(lines: Sequence[str]) -> str:
+    """Join lines for display, and replace the bytes that the note's encoding could not decode."""
+    return "\n".join(bare(lines)).encode(errors="replace").decode()
 
 
 def undoing(file: FolderFile, swap: Swap, reversal: Reversal | None) -> Draft:

@@ -1,0 +1,186 @@
+"""The table `note_changes`, which records each write so that it is made once and can be undone.
+
+    pending ──▶ made ──▶ confirmed ──▶ closed
+
+A row is `pending` from just before its file is swapped until the outcome is known, and is deleted
+if the swap did not happen. It is `confirmed` once the owner has been told, and `closed` once it has
+been undone or has turned out to be impossible to undo. An undo has a row only while it is pending.
+"""
+
+import json
+from dataclasses import asdict, dataclass
+from typing import Final, Literal
+
+from akshi_mesh.features.documents.notes.folder import FolderFile, Swap
+from akshi_mesh.features.documents.notes.planning import Reversal
+from sync.storage.database import Database
+
+CHANGES_MAX: Final = 100  # per agent, that can be undone
+TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS note_changes (
+    id INTEGER PRIMARY KEY,
+    agent TEXT NOT NULL,
+    task_id BLOB NOT NULL,
+    number INTEGER NOT NULL,    -- of the host call; for an undo, the ID of the change
+    kind TEXT NOT NULL,         -- append, edit, keep or undo
+    exception INTEGER NOT NULL, -- the lines that an exception let through without approval
+    quote TEXT NOT NULL,
+    root TEXT NOT NULL,
+    below TEXT NOT NULL,
+    before BLOB NOT NULL,       -- the file's SHA-256, or empty if there was none
+    after BLOB NOT NULL,
+    reversal TEXT NOT NULL,     -- JSON; see `Reversal`
+    state TEXT NOT NULL         -- pending, made, confirmed, or closed to undo
+) STRICT
+""",
+    """
+CREATE TRIGGER IF NOT EXISTS note_changes_purged AFTER DELETE ON conversation_messages
+BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending'; END
+""",
+    "CREATE INDEX IF NOT EXISTS note_changes_by ON note_changes (task_id)",
+)
+State = Literal["pending", "made", "confirmed", "closed"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteCause:
+    """The host call that makes a change. `quote` describes the change to the owner."""
+
+    agent: str
+    task_id: bytes
+    call_number: int
+    kind: str
+    exempt_lines: int
+    quote: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoCause:
+    """The owner's request to undo the change `change_id`."""
+
+    agent: str
+    change_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedChange:
+    """A change to the file `below` in the directory `root`."""
+
+    id: int
+    kind: str
+    quote: str
+    state: State
+    root: str
+    below: str
+    swap: Swap
+    reversal: Reversal | None
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeLog:
+    """Reads and writes `note_changes`. Writes use the caller's transaction."""
+
+    database: Database
+
+    def begin(
+        self, cause: WriteCause | UndoCause, file: FolderFile, swap: Swap, reversal: Reversal | None
+    ) -> int:
+        """Record a pending change, and return its ID."""
+        if isinstance(cause, WriteCause):
+            columns = {
+                "task_id": cause.task_id,
+                "number": cause.call_number,
+                "kind": cause.kind,
+                "exception": cause.exempt_lines,
+                "quote": cause.quote,
+            }
+        else:  # An undo has no host call, so the column `number` holds the change that it undoes.
+            columns = {"task_id": b"", "number": cause.change_id, "kind": "undo"}
+            columns |= {"exception": 0, "quote": ""}
+        columns |= {"agent": cause.agent, "root": file.root, "below": file.below, **asdict(swap)}
+        columns |= {
+            "reversal": json.dumps(asdict(reversal)) if reversal else "",
+            "state": "pending",
+        }
+        places = ", ".join("?" * len(columns))
+        sql = f"INSERT INTO note_changes ({', '.join(columns)}) VALUES ({places}) RETURNING id"  # noqa: S608 - constants
+        return int(self.database.value(sql, tuple(columns.values())))
+
+    def settle(self, change_id: int, *, is_made: bool) -> None:
+        """Record the outcome of a pending change."""
+        sql = "SELECT agent, task_id, number, kind FROM note_changes WHERE id = ?"
+        row = self.database.row(sql, (change_id,))
+        if row is None:  # its agent was purged meanwhile
+            return
+        agent, task_id, undone_id, kind = row
+        if is_made and kind != "undo":
+            self.set_state(change_id, "made")
+            # The running task keeps all of its rows, because its replay and its limits need them.
+            self.database.execute(
+                "DELETE FROM note_changes WHERE task_id != ? AND id IN (SELECT id FROM"
+                " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)",
+                (task_id, agent, CHANGES_MAX),
+            )
+            return
+        self.database.execute("DELETE FROM note_changes WHERE id = ?", (change_id,))
+        if is_made:
+            self.set_state(undone_id, "closed")
+
+    def set_state(self, change_id: int, state: State) -> None:
+        self.database.execute("UPDATE note_changes SET state = ? WHERE id = ?", (state, change_id))
+
+    def erase(self, task_id: bytes) -> None:
+        """Delete a task's changes, except for those that still have to be settled."""
+        sql = "DELETE FROM note_changes WHERE task_id = ? AND state != 'pending'"
+        self.database.execute(sql, (task_id,))
+
+    def pending(self) -> list[RecordedChange]:
+        return self._where("state = 'pending'")
+
+    def of_call(self, task_id: bytes, call_number: int) -> RecordedChange | None:
+        return next(iter(self._where("task_id = ? AND number = ?", task_id, call_number)), None)
+
+    def latest_to_undo(self, agent: str) -> RecordedChange | None:
+        condition = "agent = ? AND state IN ('made', 'confirmed') ORDER BY id DESC LIMIT 1"
+        return next(iter(self._where(condition, agent)), None)
+
+    def quote_if_older(self, agent: str) -> str:
+        """Return the quote of the agent's latest change, or "" if its latest task made that."""
+        row = self.database.row(
+            "SELECT quote, task_id = (SELECT id FROM tasks_received WHERE agent = ?1"
+            " ORDER BY number DESC LIMIT 1) FROM note_changes WHERE agent = ?1"
+            " AND state != 'closed' AND kind != 'undo' ORDER BY id DESC LIMIT 1",
+            (agent,),
+        )
+        if row is None:
+            return ""
+        quote, is_of_latest_task = row
+        return "" if is_of_latest_task else str(quote)
+
+    def exempt_lines(self, task_id: bytes, kind: str) -> int:
+        """Return how many lines a task's calls of one kind have changed under an exception."""
+        sql = "SELECT total(exception) FROM note_changes WHERE task_id = ? AND kind = ?"
+        return int(self.database.value(sql, (task_id, kind)))
+
+    def has_written(self, agent: str, digest: bytes) -> bool:
+        """Return whether `agent` wrote a file with this digest, in a change that is not closed."""
+        sql = "SELECT 1 FROM note_changes WHERE agent = ? AND after = ? AND state != 'closed'"
+        return bool(self.database.value(sql, (agent, digest)))
+
+    def _where(self, condition: str, *values: str | bytes | int) -> list[RecordedChange]:
+        columns = "id, kind, quote, state, root, below, before, after, reversal"
+        rows = self.database.rows(f"SELECT {columns} FROM note_changes WHERE {condition}", values)  # noqa: S608 - constants
+        return [
+            RecordedChange(
+                change_id,
+                kind,
+                quote,
+                state,
+                root,
+                below,
+                Swap(before, after),
+                Reversal(**json.loads(reversal)) if reversal else None,
+            )
+            for change_id, kind, quote, state, root, below, before, after, reversal in rows
+        ]
