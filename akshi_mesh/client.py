@@ -51,7 +51,6 @@ from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, Ba
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.http.messages import write_head
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
 from sandbox.formats.hints import run_on
@@ -483,7 +482,8 @@ class _Requests:
         if isinstance(content, str) and fits_inline(content):
             return {"text": content}
         kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
-        put = _blob_operations().put
+        from akshi_mesh.features.blob.operations import put
+
         upload = int.from_bytes(os.urandom(6))
         url = ""
         for at in range(0, len(data), PIECE_BYTES):
@@ -507,12 +507,13 @@ class _Requests:
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
-        get = _blob_operations().get
+        from akshi_mesh.features.blob.operations import get
+
         data = bytearray()
         for at in range(0, blob.size, PIECE_BYTES):
-            data += await self.with_retries(
-                partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
-            )
+            # The API takes bytes in hexadecimal, so the ID is sent as it is.
+            arguments = get.bind(task_id, blob.cid, offset=at)  # type: ignore[arg-type]
+            data += await self.with_retries(partial(self.call, get, arguments))
         if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
             raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
         return bytes(data)
@@ -808,12 +809,3 @@ def _trace_headers() -> list[tuple[bytes, bytes]]:
         return []
     text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
     return [(b"traceparent", text.encode())]
-
-
-def _blob_operations() -> Any:
-    """Import the blob operations, or raise UsageError if that optional feature is absent."""
-    if not has("blob", "operations"):
-        raise UsageError("cannot transfer files or long text: the blob feature is not installed")
-    from akshi_mesh.features.blob import operations as blob_operations
-
-    return blob_operations

@@ -15,7 +15,7 @@ from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run
-from akshi_mesh.feature import CORE, FEATURES, each, has, load
+from akshi_mesh.feature import FEATURES, defines, each, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
 from akshi_mesh.features.agents.running.host import AgentHost
@@ -52,6 +52,11 @@ from sync.journal.store import JournalStore
 from sync.storage.database import Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import TaskLimits, TaskObserver
+
+# These features take each other's services as arguments. All others are built from the node alone.
+_WIRED_BY_HAND = frozenset(
+    {"agents", "approvals", "audit", "grant", "journal", "node", "secrets", "task", "trust"}
+)
 
 
 class NodeServices(NodeContext):
@@ -97,7 +102,7 @@ class NodeServices(NodeContext):
         self._build_mesh(known)
         self._build_agents(known, zygote, start_zygote, refusal)
         for name in FEATURES:
-            if name not in CORE and has(name, "service"):
+            if name not in _WIRED_BY_HAND and defines(name, "service"):
                 self._services[name] = load(name, "service").build(self)
         self.task = self._services["task"] = task.build(
             self,

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class CommandHooks:
-    """Callbacks through which a CLI command uses an optional feature without importing it."""
+    """Callbacks through which a CLI command uses another feature without importing it."""
 
     def __init__(self) -> None:
         # Implements `status --approvals`.
@@ -82,7 +82,7 @@ class CommandHooks:
 
 @cache
 def command_hooks() -> CommandHooks:
-    """Return the command hooks, filled by the installed features."""
+    """Return the command hooks, filled by the features."""
     hooks = CommandHooks()
     for module in each("hooks"):
         if hasattr(module, "fill_commands"):

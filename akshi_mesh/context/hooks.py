@@ -235,7 +235,7 @@ async def _no_model(_agent: str, _name: str) -> ModelTraits:
 
 
 class NodeHooks:
-    """Callbacks through which a running node uses optional features without importing them."""
+    """Callbacks through which the features of a running node call each other."""
 
     def __init__(self) -> None:
         # Each agent's schedule. Use `str` to format one.
@@ -457,7 +457,7 @@ class HomeHooks:
 
 @cache
 def home_hooks() -> HomeHooks:
-    """Return the hooks that work without a running node, as set by the installed features."""
+    """Return the hooks that work without a running node, as set by the features."""
     hooks = HomeHooks()
     for module in each("hooks"):
         if hasattr(module, "fill"):

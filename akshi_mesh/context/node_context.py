@@ -54,7 +54,7 @@ class NodeContext(ABC):
     callbacks and background tasks.
     """
 
-    # `node_services.py` sets these in this order, before any optional feature is constructed.
+    # `node_services.py` sets these in this order, before it builds the remaining features.
     cleaned: Callable[[str], str]  # redacts secrets
     cleaned_for_others: Callable[[str], str]  # redacts secrets for readers other than the owner
     audit: AuditLog

@@ -19,7 +19,7 @@ import trio
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.feature import has
+from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
@@ -31,9 +31,6 @@ from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.models.protocol import Json
 from sandbox.pacing.rate import settle
-
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations as blob_operations
 
 WAIT_S: Final = 3_600.0  # per call; a turn keeps waiting while the client is connected
 POLL_S: Final = 2.0  # how often a stream checks why its task is waiting
@@ -204,7 +201,7 @@ class AgentChat:
         """Return `parts` as Markdown: text first, then data, links and file names."""
         texts = list[str]()
         others = list[str]()
-        room = ANSWER_BYTES_MAX if has("blob", "operations") else 0
+        room = ANSWER_BYTES_MAX
         for part in parts:
             blob = blob_at(part.get("url"))
             if "text" in part:

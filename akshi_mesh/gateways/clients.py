@@ -29,19 +29,17 @@ from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.feature import has
 from akshi_mesh.features.client.config import ClientsConfig
+from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.gateways.a2a.card import Cards
 from akshi_mesh.gateways.a2a.large import BlobDownloads, with_links
 from akshi_mesh.gateways.a2a.push import PushClients, Pusher
 from akshi_mesh.gateways.a2a.server import A2AServer, WellKnown
 from akshi_mesh.gateways.listen import listening, tls_of
 from akshi_mesh.gateways.mcp import McpServer
+from akshi_mesh.gateways.models import ModelServer
 from akshi_mesh.http.server import answer_requests, answer_stranger
 from sandbox.pacing.rate import LoopShare, TokenBucket
-
-if _HAS_MODELS := has("inference", "operations"):
-    from akshi_mesh.gateways.models import ModelServer
 
 CONNECTIONS_MAX: Final = 256
 AT_ONCE: Final = 64  # concurrent requests per client, so that it cannot use every connection
@@ -107,7 +105,7 @@ async def serve_clients(
                 ".well-known": WellKnown(agents, config.card or ""),
                 "blobs": BlobDownloads(api),
                 "mcp": McpServer(api, cleaned),
-                **({"v1": ModelServer(api, encoded, find)} if _HAS_MODELS else {}),
+                "v1": ModelServer(api, encoded, find),
                 "api": OperationServer(api.with_redactor(cleaned)),
                 "metrics": Metrics(api, cleaned),
             }
@@ -186,10 +184,8 @@ class Metrics:
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        if path or request.method != "GET" or not has("metrics", "operations"):
+        if path or request.method != "GET":
             return Response(status_code=404)
-        from akshi_mesh.features.metrics import operations as metrics_operations
-
         text = await self._api.call(caller, metrics_operations.read)
         return Response(self._cleaned(text), media_type="text/plain; version=0.0.4")
 

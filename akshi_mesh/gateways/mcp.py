@@ -23,8 +23,8 @@ from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import BODY_BYTES_MAX, Api, parse_message, read_bytes
-from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
+from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.a2a.card import described_agents
@@ -44,9 +44,6 @@ from sandbox.formats.mcp import (
 )
 from sandbox.pacing.keep_alive import COMMENT, StreamEnd, Write
 from sandbox.pacing.spans import continuing
-
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations as blob_operations
 
 WAIT_S_MAX: Final = 600.0
 WAIT_S: Final = 60.0
@@ -301,7 +298,7 @@ class McpServer:
     async def _with_images(self, caller: Caller, task_id: str, parts: list[Json]) -> list[Json]:
         """Return `parts` with image blobs inlined, up to IMAGES_BYTES_MAX in total."""
         shown = []
-        room = IMAGES_BYTES_MAX if has("blob", "operations") else 0
+        room = IMAGES_BYTES_MAX
         for part in parts:
             shown.append(part)
             blob = blob_at(part.get("url", ""))
@@ -326,7 +323,7 @@ class McpServer:
     async def _read_part(self, caller: Caller, given: Json) -> object:
         blob = blob_at(given["url"])
         offset = given.get("offset", 0)
-        if blob is None or not has("blob", "operations"):
+        if blob is None:
             raise BadRequest(f"url: expected one from the answer, which begins with {SCHEME}")
         task = await self._api.call(caller, task_operations.get, given["task"])
         data = await self._api.call(

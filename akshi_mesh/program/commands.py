@@ -28,7 +28,7 @@ from akshi_mesh.cli.session import (
 )
 from akshi_mesh.compat.shadowing import own_name
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import FEATURES, has, load, summary
+from akshi_mesh.feature import FEATURES, defines, load, summary
 from akshi_mesh.program import config_check, run, uninstall
 
 if TYPE_CHECKING:
@@ -98,9 +98,9 @@ class RootGroup(CommandGroup):
         own = super().get_command(ctx, cmd_name)
         if own is not None:
             return own
-        if has(feature := ROOT_COMMANDS.get(cmd_name, ""), "commands"):
-            return _root_commands_of(feature).commands[cmd_name]
-        if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
+        if cmd_name in ROOT_COMMANDS:
+            return _root_commands_of(ROOT_COMMANDS[cmd_name]).commands[cmd_name]
+        if cmd_name in GROUPS and defines(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
         return next((_load(entry) for entry in _plugin_commands() if entry.name == cmd_name), None)
 
@@ -116,10 +116,9 @@ class RootGroup(CommandGroup):
         return [f"{word}s"] if f"{word}s" in names else below or super().suggestions(context, word)
 
     def list_commands(self, ctx: Any) -> list[str]:
-        features = [name for name, feature in GROUPS.items() if has(feature, "commands")]
-        roots = [name for name, feature in ROOT_COMMANDS.items() if has(feature, "commands")]
+        features = [name for name, feature in GROUPS.items() if defines(feature, "commands")]
         joined = sorted(entry.name for entry in _plugin_commands())
-        return [*super().list_commands(ctx), *roots, *features, *joined]
+        return [*super().list_commands(ctx), *ROOT_COMMANDS, *features, *joined]
 
 
 @contextmanager

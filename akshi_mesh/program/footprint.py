@@ -11,7 +11,6 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal
 
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents.recipes import folder_of
 from akshi_mesh.process.home import Home, shared_cache
 from akshi_mesh.process.installed_files import split_installed
@@ -37,11 +36,9 @@ class FootprintItem:
 
 def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[FootprintItem]:
     """List the files that `uninstall` removes, in order, followed by those that it keeps."""
-    kinds: dict[Path, str] = {}
-    if has("service", "commands"):
-        from akshi_mesh.features.service.commands import unit_path
+    from akshi_mesh.features.service.commands import unit_path
 
-        kinds[unit_path(home)] = "service"
+    kinds: dict[Path, str] = {unit_path(home): "service"}
     cache = shared_cache(os.environ)
     # The cache contains the default home if XDG_CACHE_HOME and XDG_DATA_HOME are the same.
     holds_node = any(_is_node(Home(path.parent)) for path in cache.rglob(home.security.name))
@@ -52,10 +49,9 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
             kinds |= _program_files(path, "coding agent", delete_data=delete_data)
         else:
             kinds[path] = _FOREIGN
-    if has("mcp", "service"):
-        kinds |= _mcp_files(
-            home, config or home.last_config() or home.config_path, delete_data=delete_data
-        )
+    kinds |= _mcp_files(
+        home, config or home.last_config() or home.config_path, delete_data=delete_data
+    )
     if _is_node(home):
         kinds |= _home_contents(home) if delete_data else {home.path: "data"}
         # The keys go last, so that an interrupted run still finds a node when it is repeated.
@@ -72,12 +68,10 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
 
 def containers(home: Home) -> list[Path]:
     """Return the directories that `uninstall` removes once they are empty, innermost first."""
-    shared = [folder_of(home, "").parent]
-    if has("mcp", "service"):
-        from akshi_mesh.features.mcp.adding.steps import servers_folder
+    from akshi_mesh.features.mcp.adding.steps import servers_folder
 
-        servers = servers_folder()
-        shared += [servers / "packages", servers / "data", servers]
+    servers = servers_folder()
+    shared = [folder_of(home, "").parent, servers / "packages", servers / "data", servers]
     return [*shared, home.databases_path, home.path] if _is_node(home) else shared
 
 

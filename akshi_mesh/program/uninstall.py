@@ -14,7 +14,6 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.process.home import LINUX
 
 
@@ -72,14 +71,12 @@ def _confirm(*, delete_data: bool) -> None:
 
 def _stop(session: Session) -> None:
     from akshi_mesh.features.node.commands import stop
+    from akshi_mesh.features.service import commands as service
 
     progress = replace(session, as_json=False)
     with redirect_stdout(sys.stderr):
-        if has("service", "commands"):
-            from akshi_mesh.features.service import commands as service
-
-            if service.unit_path(session.home).exists():
-                service.remove(progress)
+        if service.unit_path(session.home).exists():
+            service.remove(progress)
         if session.home.exists:
             stop(progress)
 

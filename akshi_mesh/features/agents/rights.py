@@ -11,7 +11,6 @@ from akshi_mesh.config.agents import why_replaceable, why_reserved
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
@@ -238,8 +237,6 @@ def left_behind(session: NodeAccess, name: str) -> list[str]:
 
 def count_stored_schedules(session: NodeAccess, name: str) -> int:
     """Return how many reminders and other schedules an agent has outside runtime.toml."""
-    if not has("schedule", "operations"):
-        return 0
     from akshi_mesh.features.schedule import operations as schedule_operations
 
     return session.call(schedule_operations.count_stored, name)

@@ -8,25 +8,19 @@ from typing import Final
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.feature import has
 from akshi_mesh.features.channels.messenger import ChatEvent
 from akshi_mesh.features.channels.rendering import with_hint
 from akshi_mesh.features.channels.store import ChannelRow, ChannelStore
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.task import operations as tasks
 from identity.errors import AkshiError
 from sandbox.errors import AuditUnavailable
 from sync.errors import StoreError, UnknownTask
 
-NODE_COMMANDS: Final[dict[str, tuple[str, str]]] = {}
-if has("chat", "operations"):
-    from akshi_mesh.features.chat import operations as chat
-
-    NODE_COMMANDS.update(chat.NODE_COMMANDS)
-
 MENU: Final = {
     "new": "start a new conversation",
     "stop": "cancel what the agent is doing",
-    **{name: does for name, (_, does) in NODE_COMMANDS.items()},
+    **{name: does for name, (_, does) in chat.NODE_COMMANDS.items()},
     "help": "list the commands",
 }
 HELP: Final = (
@@ -42,7 +36,7 @@ _RESUME: Final = re.compile(r"(?i)/resume_([0-9a-f]{8})(?:@\w+)?")
 
 def help_for(row: ChannelRow) -> str:
     """Return the answer to /help."""
-    commands = NODE_COMMANDS if row.is_conversational else {}
+    commands = chat.NODE_COMMANDS if row.is_conversational else {}
     return "\n".join([HELP, *(f"/{name}: {does}" for name, (_, does) in commands.items())])
 
 
@@ -74,14 +68,18 @@ class ChatCommands:
 
     async def _answer_typed(self, text: str) -> str | None:
         """Answer the commands that the agent's node implements."""
-        if NODE_COMMANDS and (resume := _RESUME.fullmatch(text)):
+        if resume := _RESUME.fullmatch(text):
             for task in self.store.tasks():
                 if task.id.startswith(resume[1].lower()):
                     info = await self.node.call(tasks.get, task.id)
                     return await self._ask_node("resume", task.id, remedy=info["hint"])
             return "That task is not waiting to be resumed."
         command = _NODE_COMMAND.fullmatch(text)
-        if command and self.store.row.is_conversational and command[1].lower() in NODE_COMMANDS:
+        if (
+            command
+            and self.store.row.is_conversational
+            and command[1].lower() in chat.NODE_COMMANDS
+        ):
             return await self._ask_node(command[1].lower(), (command[2] or "").strip())
         return None
 

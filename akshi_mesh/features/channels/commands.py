@@ -12,7 +12,6 @@ from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.channels import operations
 from akshi_mesh.features.channels.operations import ChannelInfo, MessengerName, PairingLink
 from akshi_mesh.features.node import operations as node_operations
@@ -124,18 +123,16 @@ def set_(
 
 def is_assistant(session: Session, agent: str) -> bool:
     """Return whether NODE/AGENT is a built-in assistant. Raises OperatorError if it is unknown."""
+    from akshi_mesh.features.chat import operations as chat
     from sandbox.builtin import ASSISTANT
 
     node, _, name = agent.partition("/")
-    if has("chat", "operations"):
-        from akshi_mesh.features.chat import operations as chat
-
-        try:
-            return session.call(chat.is_assistant, agent)
-        except OperatorError:  # for a local agent, the configuration tells even if the node is off
-            if node != "self":
-                raise
-    specs = session.config().agents if node == "self" else ()
+    try:
+        return session.call(chat.is_assistant, agent)
+    except OperatorError:  # for a local agent, the configuration tells even if the node is off
+        if node != "self":
+            raise
+    specs = session.config().agents
     return any(spec.name == name and spec.builtin == ASSISTANT for spec in specs)
 
 

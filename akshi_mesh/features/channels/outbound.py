@@ -8,7 +8,6 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import StoredPost
-from akshi_mesh.feature import has
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.confirmations import ChatConfirmations
 from akshi_mesh.features.channels.messenger import ChatText
@@ -211,7 +210,7 @@ def _reason_of(info: TaskInfo) -> str:
 
 
 def _pause_of(info: TaskInfo, *, is_trusted: bool) -> str:
-    if is_trusted and has("chat", "operations"):
+    if is_trusted:
         info = info | {"hint": f"To resume it: /resume_{info['id'][:8]}"}
     return f"Paused: {_reason_of(info)}\nTo cancel it: /stop"
 

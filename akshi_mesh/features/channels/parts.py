@@ -11,7 +11,7 @@ import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.feature import has
+from akshi_mesh.features.blob import operations as blobs
 from akshi_mesh.features.channels.messenger import (
     ChatEvent,
     ChatReference,
@@ -27,18 +27,9 @@ from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.rules.labels import LOCATION
 from sandbox.rules.origins import OWNER, VOICE, with_origin
 
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations as blobs
-
-
-def _require_blobs() -> None:
-    if not has("blob", "operations"):
-        raise NotFound("this node does not support files")
-
 
 async def file_part(node: NodeContext, data: bytes) -> dict[str, Any]:
     """Store `data` as a blob, and return a part that refers to it."""
-    _require_blobs()
     upload = secrets.randbits(48)
     url = ""
     for offset in range(0, len(data), PIECE_BYTES):
@@ -142,7 +133,6 @@ async def content_of(node: NodeContext, task_id: str, part: Mapping[str, Any]) -
     """
     blob = blob_at(part.get("url"))
     if blob is not None:
-        _require_blobs()
         pieces = []
         for offset in range(0, blob.size, PIECE_BYTES):
             pieces.append(

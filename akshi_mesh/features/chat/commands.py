@@ -13,7 +13,6 @@ from akshi_mesh.cli.conversations import Device, node_names, require_name
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
@@ -143,9 +142,7 @@ def _complete(
         return target  # an offline peer gets the message later
     if agents is None:
         agents = _agents(session, "self" if name else None)
-    if name and (
-        not has("directory", "operations") or target in {agent.address for agent in agents}
-    ):
+    if name and target in {agent.address for agent in agents}:
         return target
     matches = [agent for agent in agents if not name and node in {"", *agent.address.split("/")}]
     if len(matches) == 1:
@@ -161,8 +158,6 @@ def _complete(
 
 def _agents(session: Session, node: str | None = None) -> list["ListedAgent"]:
     """Return the agents that the owner may use, and warn about any incomplete listings."""
-    if not has("directory", "operations"):
-        return []
     from akshi_mesh.features.directory import operations as directory
 
     return _agents_in(session.call(directory.agents, node))

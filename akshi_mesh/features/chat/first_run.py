@@ -18,7 +18,6 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import LISTEN_DEFAULT
 from akshi_mesh.errors import OperatorError, Unreachable
-from akshi_mesh.feature import has
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing
 from sandbox.builtin import ASSISTANT
@@ -36,8 +35,6 @@ def prepare(session: Session) -> "list[AgentListing]":
 
     A declined step leaves the node as it is, and the caller then reports what is missing.
     """
-    if not has("directory", "operations"):
-        return []
     try:
         return _prepare(session)
     except (click.Abort, KeyboardInterrupt):
@@ -62,7 +59,7 @@ def _prepare(session: Session) -> "list[AgentListing]":
         assistants = tuple(agent for agent in own.agents if agent.address == _OWN_ASSISTANT)
         return [replace(own, agents=assistants)]
     states = [(agent.address, agent.health and agent.health.state) for agent in agents]
-    if has("inference", "operations") and states == [(_OWN_ASSISTANT, "no-model")]:
+    if states == [(_OWN_ASSISTANT, "no-model")]:
         _complete_assistant(session)
     return listings
 

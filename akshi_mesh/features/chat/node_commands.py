@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.operations import NODE_COMMANDS, CommandReply
@@ -31,13 +30,6 @@ if TYPE_CHECKING:
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
-_IS_INSTALLED: Final = {
-    "cost": has("spend", "operations"),
-    "model": has("inference", "operations"),
-    "reminders": has("schedule", "operations"),
-    "memory": has("memory", "operations"),
-    "undo": has("memory", "operations"),
-}
 
 
 @dataclass(eq=False, repr=False)
@@ -50,8 +42,6 @@ class NodeCommands:
     is_trusted: bool
 
     async def answer(self, name: str, argument: str) -> CommandReply:
-        if not _IS_INSTALLED.get(name, True):
-            raise NotFound(f"this installation does not support /{name}")
         match name, argument.split():
             case "kind", []:
                 return CommandReply(self.spec.builtin)

@@ -15,9 +15,9 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.devices import operations, removal_commands
 from akshi_mesh.features.devices.operations import GroupDeviceInfo, GroupIdentity
+from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.device_records import DeviceRole, DeviceRoster, GroupDevice, SignedStatement
@@ -25,9 +25,6 @@ from identity.keys import Did
 from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
 from identity.trust import is_petname
 from sandbox.formats.hints import RunOn
-
-if has("invite", "operations"):
-    from akshi_mesh.features.invite import operations as invite_operations
 
 OwnName = Annotated[
     str | None, Option(metavar="NAME", help="This device's name in a new group; default: hostname.")
@@ -51,8 +48,7 @@ def register(app: CommandGroup) -> None:
     command(app, "review")(removal_commands.review)
     for operation in (operations.accept, operations.leave):
         operation_command(app, operation, lambda done: output.print_lines(done["note"]))
-    if has("invite", "operations"):
-        command(app, "relay")(relay)
+    command(app, "relay")(relay)
     app.group_options("add", {"Options": "--reachable --anywhere --replace --yes"})
 
 
@@ -83,8 +79,6 @@ def add(
 
     Example: akshi-node devices add laptop
     """
-    if not has("invite", "operations") and (anywhere or relay or reachable or not paired):
-        raise UsageError("the invite feature is not installed", hint="use only --paired")
     until_ms = None if paired else from_now_ms(expires)
     if retired and not replace:
         raise UsageError("--retired only applies to --replace; pass both, or neither")

@@ -9,10 +9,10 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.feature import has
 from akshi_mesh.features.devices.operations import DeviceState, GroupDeviceInfo, IndirectRoute
 from akshi_mesh.features.devices.routes import indirect_pairs
 from akshi_mesh.features.devices.state import GroupState
+from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.transport.broker_url import BrokerUrl
 from identity.device_group import DeviceGroup
 from identity.device_records import DeviceRole, GroupDevice
@@ -21,9 +21,6 @@ from identity.keys import Did
 from sandbox.formats.hints import run_on
 from sync.clock import DAY_MS
 from sync.support import Feature
-
-if has("directory", "operations"):
-    from akshi_mesh.features.directory import operations as directory_operations
 
 ANNOUNCED_MS: Final = DAY_MS  # how long `status` mentions a new device
 DROPPED_MS: Final = 7 * DAY_MS  # how long a dropped device stays listed
@@ -78,7 +75,7 @@ class GroupListing:
 
         with trio.move_on_after(AGENTS_S):
             async with trio.open_nursery() as nursery:
-                for key in found if has("directory", "operations") else ():
+                for key in found:
                     nursery.start_soon(ask, key)
         return list(found.values())
 

@@ -14,7 +14,6 @@ from akshi_mesh.cli.init import ensure_node
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import OperatorError, Refused, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.fleet import operations
 from akshi_mesh.features.fleet.operations import (
     FleetStatus,
@@ -24,11 +23,9 @@ from akshi_mesh.features.fleet.operations import (
     NewLine,
     RevokedMembers,
 )
+from akshi_mesh.features.pool import operations as pool_operations
 from identity.errors import AkshiError
 from sandbox.formats.hints import run_on
-
-if has("pool", "operations"):
-    from akshi_mesh.features.pool import operations as pool_operations
 
 SHORT_DIGITS = 12
 TAGS_SHOWN = 20
@@ -46,9 +43,8 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.end, lambda done: output.print_lines(done["note"]))
     operation_command(app, operations.revoke, _print_revoked)
     operation_command(app, operations.leave, lambda done: output.print_lines(done["note"]))
-    if has("pool", "operations"):
-        operation_command(app, pool_operations.drain, _print_drain)
-        operation_command(app, pool_operations.resume, _print_drain)
+    operation_command(app, pool_operations.drain, _print_drain)
+    operation_command(app, pool_operations.resume, _print_drain)
     app.rename("end", "remove-invite")
     app.rename("lines", "invites")
     app.group_options(

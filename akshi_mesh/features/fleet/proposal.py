@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.feature import has
+from akshi_mesh.features.deploy import operations as deploy
 from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.invitation import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.operations import REGISTRAR_TAG
@@ -18,9 +18,6 @@ from identity.keys import Did
 from identity.membership import check_tags
 from identity.trust import Right
 from sandbox.rules.budget import Money
-
-if has("deploy", "operations"):
-    from akshi_mesh.features.deploy import operations as deploy
 
 ACCEPTED: Final = "CREATE TABLE IF NOT EXISTS fleet_accepted (line BLOB PRIMARY KEY) STRICT"
 _OF_THE_HOST: Final = ("filesystem", "mcp")  # `deploy allow` takes these without a target
@@ -65,8 +62,6 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
     if proposal.rights:
         await host.call(trust.check_scope, caps=sorted(proposal.caps), spend=_spend(proposal))
     if proposal.agents:
-        if not has("deploy", "operations"):
-            raise BadRequest("this build cannot deploy agents")
         await host.call(deploy.check, **_ceiling(proposal))
 
 

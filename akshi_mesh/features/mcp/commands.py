@@ -16,7 +16,6 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import CapOption, Session, command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
 from akshi_mesh.features.mcp.login.command import login
@@ -52,8 +51,7 @@ def register(app: CommandGroup) -> None:
     command(app, "show")(show)
     command(app, "approve")(approve)
     command(app, "login")(login)
-    if has("client", "operations"):  # the assistant needs a token
-        command(app, "install")(install)
+    command(app, "install")(install)
     command(app, "serve")(serve)
     app.group_options("add", {"Options": "--agent --read --write --network --env --header --yes"})
 

@@ -29,7 +29,6 @@ from akshi_mesh.cli.session import (
     print_report,
 )
 from akshi_mesh.errors import Refused, Unreachable, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
@@ -499,7 +498,10 @@ def restore(
 
 def _list_restored_permissions(session: Session) -> None:
     """List the restored permissions, because the owner may have revoked some after the backup."""
+    from akshi_mesh.features.client import operations as client_operations
+    from akshi_mesh.features.deploy import operations as deploy_operations
     from akshi_mesh.features.grant import operations as grant_operations
+    from akshi_mesh.features.spend import operations as spend_operations
     from akshi_mesh.features.trust import operations as trust_operations
 
     for peer in session.call(trust_operations.list_):
@@ -518,26 +520,17 @@ def _list_restored_permissions(session: Session) -> None:
         if grant.side != "held" and grant.state == "in force":
             output.note(f"a grant to {grant.holder} is active; if you revoked it after the backup:")
             output.hint(f"akshi-node grant remove {grant.id[:12]}")
-    if has("deploy", "operations"):
-        from akshi_mesh.features.deploy import operations as deploy_operations
-
-        for right in session.call(deploy_operations.rights):
-            who = right.who.replace("*", "'*'")
-            output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
-            output.hint(f"akshi-node deploy deny {who}")
-    if has("spend", "operations"):
-        from akshi_mesh.features.spend import operations as spend_operations
-
-        if not session.call(spend_operations.show).halted:
-            output.note("payments are enabled; if you stopped them after the backup:")
-            output.hint("akshi-node spend kill")
-    if has("client", "operations"):
-        from akshi_mesh.features.client import operations as client_operations
-
-        for client in session.call(client_operations.list_):
-            if client.until_ms is None or client.until_ms > 1_000 * time.time():
-                output.note(
-                    f"the token of {client.name} is valid; if you removed or replaced it "
-                    "after the backup:"
-                )
-                output.hint(f"akshi-node client remove {client.name}")
+    for right in session.call(deploy_operations.rights):
+        who = right.who.replace("*", "'*'")
+        output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
+        output.hint(f"akshi-node deploy deny {who}")
+    if not session.call(spend_operations.show).halted:
+        output.note("payments are enabled; if you stopped them after the backup:")
+        output.hint("akshi-node spend kill")
+    for client in session.call(client_operations.list_):
+        if client.until_ms is None or client.until_ms > 1_000 * time.time():
+            output.note(
+                f"the token of {client.name} is valid; if you removed or replaced it "
+                "after the backup:"
+            )
+            output.hint(f"akshi-node client remove {client.name}")

@@ -293,10 +293,6 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
 
 
 def _brokers(session: Session) -> "Iterator[Finding]":
-    from akshi_mesh.feature import has
-
-    if not has("peers", "operations"):
-        return
     from akshi_mesh.features.peers.operations import brokers
 
     try:
@@ -315,10 +311,6 @@ def _brokers(session: Session) -> "Iterator[Finding]":
 
 def _mail(session: Session) -> "Iterator[Finding]":
     """Check whether each broker stores mail. The check passes if at least one broker does."""
-    from akshi_mesh.feature import has
-
-    if not has("mail", "operations"):
-        return
     from akshi_mesh.features.mail.operations import status
 
     try:

@@ -10,7 +10,6 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.conversations import options_for
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.session import Session
-from akshi_mesh.feature import has
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.formats.plain_text import truncate
@@ -45,7 +44,7 @@ def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
 
         if warning := Cron(cron).warning:
             output.note(warning)
-    if schedule.notify != "never" and has("notify", "operations"):
+    if schedule.notify != "never":
         from akshi_mesh.features.task import operations as tasks
 
         agent = schedule.agent if schedule.conversation else None

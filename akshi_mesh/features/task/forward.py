@@ -5,8 +5,7 @@ from typing import Final
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import Unreachable, UsageError
-from akshi_mesh.feature import has
+from akshi_mesh.errors import Unreachable
 
 WARNING: Final = (
     "the agent's page runs in your browser, outside the sandbox. It can send anything that the"
@@ -19,8 +18,6 @@ def forward_port(
     session: Session, target: str, context_id: str, port: int, local_port: int | None
 ) -> None:
     """Forward the port until the user interrupts the command."""
-    if not has("forward", "operations"):
-        raise UsageError("this installation does not include port forwarding")
     from akshi_mesh.features.forward import operations
 
     for event in session.call(operations.open_, target, context_id, port, local_port=local_port):

@@ -700,7 +700,7 @@ def build(
 ) -> TaskService:
     """Create the task service for a running node.
 
-    Call this after the optional features are built, because it reads the services that they install
+    Call this after the other features are built, because it reads the services that they install
     in `node.ports`, such as the blob store.
     """
     explainer = Explainer(

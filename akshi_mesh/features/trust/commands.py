@@ -17,7 +17,6 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.trust import operations
 from akshi_mesh.features.trust.operations import TrustedInfo
@@ -169,7 +168,7 @@ def _rights_there(session: Session, did: str) -> list[str]:
         for grant in session.call(grants.list_)
         if (grant.side, grant.issuer, grant.state) == ("held", did, "in force")
     ]
-    if not (has("invite", "operations") and session.home.is_held()):
+    if not session.home.is_held():
         return found
     from akshi_mesh.features.invite import operations as invitations
 

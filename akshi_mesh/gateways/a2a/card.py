@@ -16,15 +16,12 @@ from starlette.types import Receive, Scope, Send
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.feature import has
 from akshi_mesh.features.client import operations as clients
+from akshi_mesh.features.directory import operations as directory
 from identity.trust import CapRight
 from sandbox.formats.a2a import v0_3
 from sandbox.formats.a2a.profile import Profile, Skill
 from sandbox.formats.a2a.protocol import REST, RPC, V0_3, V1_0, VERSION_HEADER, Json
-
-if _HAS_DIRECTORY := has("directory", "operations"):
-    from akshi_mesh.features.directory import operations as directory
 
 FRESH_S: Final = 300
 MODES: Final = ["text/plain", "application/json", "*/*"]  # the node forwards parts of any type
@@ -85,8 +82,6 @@ class Cards:
 
     async def _profile(self, target: str) -> Profile:
         """Return an agent's description and skills, or an empty profile if they are unknown."""
-        if not _HAS_DIRECTORY:
-            return Profile()
         rights = frozenset({CapRight("a2a", target)})
         reader = Caller("card", frozenset({"directory:read"}), agents=rights)
         try:
@@ -124,7 +119,7 @@ async def described_agents(api: Api, caller: Caller) -> list[Json]:
     found: dict[str, Json] = {
         address: {"agent": address} for address in await api.call(caller, clients.agents)
     }
-    for listing in await api.call(caller, directory.agents) if _HAS_DIRECTORY else ():
+    for listing in await api.call(caller, directory.agents):
         for agent in listing.agents:
             profile = Profile(agent.description, agent.skills).as_json()
             found[agent.address] = {

@@ -23,7 +23,7 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_BYTES_MAX, Api, read_bytes
-from akshi_mesh.feature import has
+from akshi_mesh.features.blob import operations
 from akshi_mesh.http.server import Stream
 from identity.blobs import (
     BLOB_BYTES_MAX,
@@ -36,9 +36,6 @@ from identity.blobs import (
     fits_inline,
 )
 from sandbox.pacing.rate import settle
-
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations
 
 LARGE_BYTES_MAX: Final = BLOB_BYTES_MAX * 4 // 3 + BODY_BYTES_MAX  # the largest blob in base64
 KEPT_BYTES_MAX: Final = 32 << 10  # inline content; leaves space for blob references and names
@@ -140,8 +137,6 @@ class LargeBodies:
 
 async def stored(api: Api, caller: Caller, pieces: Sequence[bytes]) -> BlobRef | None:
     """Store the chunks as one blob owned by `caller`. Return None if there is no data."""
-    if not has("blob", "operations"):
-        raise BadRequest("this node does not accept large parts")
     upload = secrets.randbits(52)
     size = sum(map(len, pieces))
     offset = 0
@@ -302,7 +297,7 @@ class BlobDownloads:
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         link = _LINK.fullmatch(path)
-        if link is None or request.method != "GET" or not has("blob", "operations"):
+        if link is None or request.method != "GET":
             return Response(status_code=404)
 
         async def read(offset: int) -> bytes:

@@ -6,24 +6,20 @@ import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.memory import operations as memory_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.gateways.dashboard.view import View, pasted_path
 from sandbox.errors import MalformedInput
 from sandbox.rules.time_zone import LOCAL, zone_named
 
-if has("memory", "operations"):
-    from akshi_mesh.features.memory import operations as memory_operations
-
 
 async def tools_of(view: View, name: str) -> dict[str, Any]:
     """Return the template data for the switches of the assistant `name`."""
-    has_memory = has("memory", "operations")
     return {
         "web": await view.call(operations.web, name),
         "agents": await view.call(operations.askable, name),
-        "facts": await view.call(memory_operations.list_, agent=name) if has_memory else None,
+        "facts": await view.call(memory_operations.list_, agent=name),
     }
 
 

@@ -4,14 +4,11 @@ Hidden pages remain available by URL, and the home page links to them.
 """
 
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.feature import has
-
-if has("spend", "operations"):
-    from akshi_mesh.features.spend.operations import SpendInfo
+from akshi_mesh.features.spend.operations import SpendInfo
 
 
 def unused_pages(
-    node: NodeStatus, spent: "SpendInfo | None", *, has_browsers: bool, has_channels: bool = False
+    node: NodeStatus, spent: SpendInfo | None, *, has_browsers: bool, has_channels: bool = False
 ) -> frozenset[str]:
     """Return the URL paths of the dashboard pages that have nothing to show on this node."""
     agents = node["agents"]

@@ -11,14 +11,11 @@ from urllib.parse import quote
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
-from akshi_mesh.feature import has
+from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.http.server import Stream
 from akshi_mesh.presentation.diff import BYTES_MAX, Diff, is_patch, read_diff
 from identity.blobs import PIECE_BYTES, blob_at, kind_of
-
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations as blob_operations
 
 DIFF_LINES_MAX: Final = 2_000
 _NUMBER: Final = re.compile(r"[0-9]{1,16}")
@@ -55,7 +52,7 @@ def shown_parts(parts: Parts, address: str) -> dict[str, Any]:
     )
     return {
         "data": [json.dumps(part["data"], ensure_ascii=False) for part in parts if "data" in part],
-        "files": list(files) if has("blob", "operations") else [],
+        "files": list(files),
         "urls": [part["url"] for part in parts if kind_of(part) == "url"],
     }
 
@@ -68,7 +65,7 @@ async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
     try:
         if (blob := blob_at(part.get("url"))) is None:
             data = base64.b64decode(part["raw"])
-        elif has("blob", "operations"):
+        else:
             task = bytes.fromhex(task_id)
             for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
                 data += await view.call(blob_operations.get, task, blob.cid, offset=at)

@@ -42,11 +42,13 @@ from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.errors import OperatorError, Refused
-from akshi_mesh.feature import has
+from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.dashboard.pairings import Pairings
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.peers import operations as peers_operations
+from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.gateways.dashboard import pages
 from akshi_mesh.gateways.dashboard.menu import unused_pages
 from akshi_mesh.gateways.dashboard.proxied import listening_at
@@ -69,14 +71,6 @@ from akshi_mesh.gateways.listen import PORTS_TRIED, listening, tls_of
 from akshi_mesh.http.server import answer_requests, answer_stranger
 from identity.errors import AkshiError
 from sandbox.pacing.rate import LoopShare, TokenBucket
-
-if has("peers", "operations"):
-    from akshi_mesh.features.peers import operations as peers_operations
-
-if has("channels", "operations"):
-    from akshi_mesh.features.channels import operations as channel_operations
-if has("spend", "operations"):
-    from akshi_mesh.features.spend import operations as spend_operations
 
 REQUEST_S: Final = 30.0  # from the request headers to the end of the response
 SLOW_S: Final = 1_800.0  # the limit for forms that install something or call a model
@@ -342,8 +336,7 @@ class Dashboard:
             shown = frozenset(filter(LIMITED.fullmatch, shown))
             if not LIMITED.fullmatch(here):
                 route = Get(here, _start_of_limited if here == "/" else _not_for_limited)
-        has_peers = has("peers", "operations") and not session.is_limited
-        known = await self._api.call(CALLER, peers_operations.pending) if has_peers else []
+        known = [] if session.is_limited else await self._api.call(CALLER, peers_operations.pending)
         status = await self._api.call(CALLER, node_operations.status)
         view = View(
             path,
@@ -378,13 +371,10 @@ class Dashboard:
     async def _unused(self, status: NodeStatus) -> frozenset[str]:
         """Return the pages to hide from the navigation menu."""
         spent = None
-        if has("spend", "operations"):
-            with suppress(ControlError):  # on failure, keep the page so that it can show the error
-                spent = await self._api.call(CALLER, spend_operations.show)
+        with suppress(ControlError):  # on failure, keep the page so that it can show the error
+            spent = await self._api.call(CALLER, spend_operations.show)
         has_browsers = bool(self._pairings and self._pairings.listed())
-        has_channels = has("channels", "operations") and bool(
-            await self._api.call(CALLER, channel_operations.list_)
-        )
+        has_channels = bool(await self._api.call(CALLER, channel_operations.list_))
         return unused_pages(status, spent, has_browsers=has_browsers, has_channels=has_channels)
 
 
@@ -399,12 +389,11 @@ async def _shown(route: Get | Post, view: View) -> Response:
 
 
 def _routes() -> Iterator[tuple[Route, Get | Post]]:
-    """Yield the routes declared in `pages/`, skipping any whose feature is not installed."""
+    """Yield the routes declared in `pages/`."""
     for module in pkgutil.iter_modules(pages.__path__):
         for route in import_module(f"{pages.__name__}.{module.name}").ROUTES:
-            if route.needs is None or has(route.needs, "operations"):
-                methods = ["POST" if isinstance(route, Post) else "GET"]
-                yield Route(route.path, _unused, methods=methods), route
+            methods = ["POST" if isinstance(route, Post) else "GET"]
+            yield Route(route.path, _unused, methods=methods), route
 
 
 async def _unused(request: Request) -> Response:  # noqa: ARG001 - interface
@@ -432,8 +421,8 @@ async def _nothing_here(view: View) -> Response:  # noqa: ARG001 - interface
 
 
 async def _start_of_limited(view: View) -> Response:
-    has_chat = "/chat" in view.pages and not view.waiting["/approvals"]
-    return view.go("/chat" if has_chat else "/approvals", flash=view.session.flash)
+    page = "/approvals" if view.waiting["/approvals"] else "/chat"
+    return view.go(page, flash=view.session.flash)
 
 
 async def _not_for_limited(view: View) -> Response:  # noqa: ARG001 - interface

@@ -33,7 +33,7 @@ from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.feature import has
+from akshi_mesh.features.peers.operations import PendingPeer
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
@@ -41,9 +41,6 @@ from akshi_mesh.gateways.dashboard.wording import capability, right, writer
 from akshi_mesh.presentation.escape import escape_text, unhidden
 from akshi_mesh.presentation.exact import mark_outer_newlines, revealed
 from akshi_mesh.presentation.prose import escape_prose
-
-if has("peers", "operations"):
-    from akshi_mesh.features.peers.operations import PendingPeer
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
@@ -59,7 +56,6 @@ class Get:
 
     path: str
     page: "PageFunction"
-    needs: str | None = None  # an optional feature that the route requires
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +69,6 @@ class Post:
 
     path: str
     page: "PageFunction"
-    needs: str | None = None
     again: "PageFunction | None" = None
     is_slow: bool = False
 
@@ -95,7 +90,7 @@ class View:
     query: Fields
     form: Fields
     node: NodeStatus
-    knocks: "Sequence[PendingPeer]"
+    knocks: Sequence[PendingPeer]
     _: KW_ONLY
     body: Callable[[], AsyncGenerator[bytes, None]]  # streams an uploaded file
     here: str

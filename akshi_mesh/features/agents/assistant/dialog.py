@@ -13,7 +13,6 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.assistant.web_command import set_web_access
 from akshi_mesh.features.agents.grant_notes import note_grant
@@ -137,7 +136,7 @@ def _offer_notes(session: Session, name: str) -> None:
 
 def _offer_memory(session: Session, name: str) -> None:
     question = "Let it remember facts across conversations?"
-    if has("memory", "operations") and click.confirm(question, default=False, err=True):
+    if click.confirm(question, default=False, err=True):
         session.call(operations.configure, name, memory=True, shared_memory=True)
         output.note(f"memory is on for {name}, and your devices share it")
 

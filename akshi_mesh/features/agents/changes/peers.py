@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import AskableAgent
 from akshi_mesh.features.agents.rights import read_allowed
@@ -129,7 +128,7 @@ def _not_offered(node: EditedNode, name: str) -> set[str]:
 
 def _device_names(node: EditedNode) -> list[str]:
     names = [entry.petname for entry in load_trust(node.home.path) if entry.approves]
-    if node.is_running and has("devices", "operations"):
+    if node.is_running:
         from akshi_mesh.features.devices import operations as devices
 
         with suppress(ControlError):  # a host-only device does not approve, but has agents
@@ -140,7 +139,7 @@ def _device_names(node: EditedNode) -> list[str]:
 
 def _agents_on(node: EditedNode, where: str) -> NodeAgents:
     """Return the agents on the node or pool `where`."""
-    if not node.is_running or not has("directory", "operations"):
+    if not node.is_running:
         specs = node.last_config().agents if where == SELF else ()
         found = {f"{SELF}/{spec.name}": _configured_description(spec) for spec in specs}
         own = frozenset(f"{SELF}/{spec.name}" for spec in specs if spec.builtin == DOCUMENTS)

@@ -8,16 +8,19 @@ from contextlib import suppress
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import AgentReference, RemovedAgent
 from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import count_stored_schedules
+from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.journal import operations as journal_operations
+from akshi_mesh.features.memory import operations as memory_operations
+from akshi_mesh.features.schedule import operations as schedule_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.features.workspace import operations as workspace_operations
 from akshi_mesh.process.config_change import commit
 from sandbox.rules.names import NAME_PATTERN
 
@@ -100,13 +103,10 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
     for grant in node.call(grant_operations.list_):
         if grant.side == "given" and grant.state == "in force" and {*grant.allow} & {*rights}:
             yield AgentReference(f"grant {grant.id[:12]}, for {grant.holder}")
-    if has("client", "operations"):
-        from akshi_mesh.features.client import operations as client_operations
-
-        here = {*rights, f"a2a:self/{name}"}
-        for client in node.call(client_operations.list_):
-            if here & {*client.allow}:
-                yield AgentReference(f"client {client.name} may use it")
+    here = {*rights, f"a2a:self/{name}"}
+    for client in node.call(client_operations.list_):
+        if here & {*client.allow}:
+            yield AgentReference(f"client {client.name} may use it")
     secrets = node.call(secrets_operations.list_)
     for secret in sorted({entry.name for entry in secrets if entry.agent == name}):
         yield AgentReference(f"secret {secret} is bound to it")
@@ -118,20 +118,11 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
     Return the kinds of data that were deleted, and a note about any data that was kept.
     """
     purged = list(node.call(operations.purge, name))
-    if has("workspace", "operations"):
-        from akshi_mesh.features.workspace import operations as workspace_operations
-
-        with suppress(NotFound):  # the agent has no workspaces
-            purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
-    if has("memory", "operations"):
-        from akshi_mesh.features.memory import operations as memory_operations
-
-        with suppress(NotFound):  # the agent has no facts
-            purged += ["memory"] if node.call(memory_operations.clear, name) else []
-    if has("schedule", "operations"):
-        from akshi_mesh.features.schedule import operations as schedule_operations
-
-        purged += ["schedules"] if node.call(schedule_operations.clear, name) else []
+    with suppress(NotFound):  # the agent has no workspaces
+        purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
+    with suppress(NotFound):  # the agent has no facts
+        purged += ["memory"] if node.call(memory_operations.clear, name) else []
+    purged += ["schedules"] if node.call(schedule_operations.clear, name) else []
     installed = recipes.folder_of(node.home, name)
     if installed.is_dir() and all(spec.path != str(installed) for spec in edit.check().agents):
         shutil.rmtree(installed)

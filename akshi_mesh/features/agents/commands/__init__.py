@@ -136,11 +136,7 @@ def note_changed(session: Session, *, thorough: bool = False, only: str = "") ->
 
 
 def _list_of_peer(session: Session, peer: str) -> None:
-    from akshi_mesh.errors import Unreachable, UsageError
-    from akshi_mesh.feature import has
-
-    if not has("directory", "operations"):
-        raise UsageError("this build cannot list the agents of peers")
+    from akshi_mesh.errors import Unreachable
     from akshi_mesh.features.directory import operations as directory
 
     def row(agent: directory.ListedAgent) -> tuple[str, ...]:

@@ -14,7 +14,6 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import grant_notes, operations
 from akshi_mesh.features.agents.rights import from_here, read_allowed, read_budget
 from akshi_mesh.process.config_change import config_file
@@ -108,7 +107,7 @@ def _currency(session: Session, edit: ConfigEdit, *, with_followed: bool = True)
     """Return the currency of the first model that has a price."""
     routes = list(edit.get(("router", "routes"), []))
     # Followed models are not in the file.
-    if has("inference", "operations") and with_followed and edit.get(("router", "follow")):
+    if with_followed and edit.get(("router", "follow")):
         from akshi_mesh.features.inference import operations as inference
 
         routes += [asdict(route) for route in session.call(inference.routes) if route.price_in]

@@ -3,7 +3,6 @@
 from typing import TYPE_CHECKING
 
 from akshi_mesh.cli.session import Session
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands.allow import (
     asked_budget,
@@ -19,8 +18,6 @@ if TYPE_CHECKING:
 
 def model_of(session: Session, name: str) -> "RouteInfo | None":
     """Return the model `name`, or the default model if `name` is empty."""
-    if not has("inference", "operations"):
-        return None
     from akshi_mesh.features.inference import operations as inference
 
     for route in session.call(inference.routes):

@@ -7,13 +7,11 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents.commands.packages import uploaded
 from akshi_mesh.features.agents.commands.remove import confirm_removal
 
 
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
-    _require_feature()
     from akshi_mesh.features.deploy import operations
 
     with uploaded(session, file) as upload:
@@ -22,7 +20,6 @@ def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> 
 
 
 def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
-    _require_feature()
     from akshi_mesh.features.deploy import operations
 
     session.call(operations.rollback, agent, to=to)
@@ -32,7 +29,6 @@ def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) 
 def remove(
     session: Session, agent: str, to: Sequence[str], *, purges: bool, is_asked: bool, wait_s: float
 ) -> None:
-    _require_feature()
     from akshi_mesh.features.deploy import operations
 
     if purges:
@@ -45,7 +41,6 @@ def remove(
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:
     """Print the errors of NODE/AGENT, a remote agent that this node deployed."""
-    _require_feature()
     from akshi_mesh.features.deploy import operations
 
     if follow:
@@ -70,15 +65,10 @@ def hint_if_deployed(session: Session, agent: str, hint: str) -> Iterator[None]:
     try:
         yield
     except UsageError as failure:
-        if has("deploy", "operations") and session.home.is_held():
+        if session.home.is_held():
             from akshi_mesh.features.deploy import operations
 
             with suppress(OperatorError):
                 session.call(operations.status, agent)
                 failure.hint = f"for other nodes: {hint}"
         raise
-
-
-def _require_feature() -> None:
-    if not has("deploy", "operations"):
-        raise UsageError("this build cannot deploy agents")

@@ -8,14 +8,11 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents.commands.assistant_budget import model_of
+from akshi_mesh.features.devices import operations as devices
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.builtin import ASSISTANT, DOCUMENTS
 from sandbox.formats.hints import run_on
-
-if has("devices", "operations"):
-    from akshi_mesh.features.devices import operations as devices
 
 
 def confirm_model(session: Session, name: str) -> None:

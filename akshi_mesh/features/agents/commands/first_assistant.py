@@ -9,7 +9,6 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.assistant import dialog
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
@@ -40,7 +39,7 @@ def set_up_assistant(session: Session) -> None:
             budget=budget,
             labels=True,
             approval_s=operations.PERSON_APPROVAL_S,
-            memory=has("memory", "operations"),
+            memory=True,
             timezone=zone,
             notes=notes,
         )

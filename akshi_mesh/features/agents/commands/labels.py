@@ -9,7 +9,6 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import AgentLabels
 
@@ -110,8 +109,6 @@ def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) ->
 
 
 def _tools_by_server(session: Session, found: AgentLabels) -> dict[str, list[str]]:
-    if not has("mcp", "operations"):
-        return {}
     from akshi_mesh.features.mcp import operations as mcp
 
     closed = (source.removeprefix("mcp:") for source in found.sources if source.startswith("mcp:"))

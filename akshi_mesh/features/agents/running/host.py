@@ -210,7 +210,7 @@ class AgentHost:
     ) -> Ports:
         """Build the interfaces ("ports") through which the sandbox uses the node's services.
 
-        Optional features add further ports to the returned object later.
+        Other features add further ports to the returned object later.
         """
         node = self._node
         tracer = Tracer()

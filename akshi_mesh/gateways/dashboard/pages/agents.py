@@ -10,11 +10,11 @@ from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.inference import operations as inference_operations
+from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard import assistant
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, ShownCall, host_calls
-from akshi_mesh.gateways.dashboard.pages.models import routes_of
-from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.workspaces import workspaces_of
 from akshi_mesh.gateways.dashboard.refusals import BLANKS, offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
@@ -103,8 +103,7 @@ async def agent(view: View) -> Response:
     ended = next(
         (totals for totals in await view.call(task_operations.today) if totals.agent == name), None
     )
-    spent = await spent_today(view)
-    money = () if spent is None else spent.agents
+    spent = await view.call(spend_operations.show)
     caps = await view.call(operations.caps, name)
     settings = await view.call(operations.settings, name)
     return view.page(
@@ -117,7 +116,7 @@ async def agent(view: View) -> Response:
         today=ended,
         calls=sum(info["calls"].values()),
         refused=sum(info["calls_refused"].values()),
-        budget=next((budget for budget in money if budget.name == name), None),
+        budget=next((budget for budget in spent.agents if budget.name == name), None),
         done=calls[::-1],
         picture=_picture(calls),
         rights=_rights(caps, info),
@@ -129,7 +128,7 @@ async def agent(view: View) -> Response:
         build=await view.call(operations.build, name),
         settings=settings,
         tools=await assistant.tools_of(view, name) if settings else None,
-        models=[route.name for route in await routes_of(view)],
+        models=[route.name for route in await view.call(inference_operations.routes)],
     )
 
 
@@ -271,8 +270,8 @@ ROUTES = (
     Post("/agents/{name}/assistant/folder", assistant.add_folder, again=agent, is_slow=True),
     Post("/agents/{name}/assistant/read-only", assistant.make_read_only, is_slow=True),
     Post("/agents/{name}/assistant/agent", assistant.add_agent, again=agent, is_slow=True),
-    Post("/agents/{name}/assistant/memory", assistant.set_memory, needs="memory", is_slow=True),
-    Post("/agents/{name}/facts/{id}/remove", assistant.remove_fact, needs="memory"),
-    Post("/agents/{name}/facts/{id}/mark", assistant.mark_fact, needs="memory"),
+    Post("/agents/{name}/assistant/memory", assistant.set_memory, is_slow=True),
+    Post("/agents/{name}/facts/{id}/remove", assistant.remove_fact),
+    Post("/agents/{name}/facts/{id}/mark", assistant.mark_fact),
     Post("/agents/{name}/{to}", change),
 )

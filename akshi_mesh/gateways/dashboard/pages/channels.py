@@ -2,11 +2,8 @@
 
 from starlette.responses import Response
 
-from akshi_mesh.feature import has
+from akshi_mesh.features.channels import operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-
-if has("channels", "operations"):
-    from akshi_mesh.features.channels import operations
 
 
 async def channels(view: View) -> Response:
@@ -21,6 +18,6 @@ async def remove(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/channels", channels, needs="channels"),
-    Post("/channels/{name}/remove", remove, needs="channels"),
+    Get("/channels", channels),
+    Post("/channels/{name}/remove", remove),
 )

@@ -18,9 +18,10 @@ import trio
 from starlette.responses import JSONResponse, Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
-from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
+from akshi_mesh.features.blob import operations as blob_operations
+from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
@@ -35,11 +36,6 @@ from akshi_mesh.presentation.delegated import checkout_commands
 from akshi_mesh.presentation.diff import Diff, is_patch
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
-
-if has("blob", "operations"):
-    from akshi_mesh.features.blob import operations as blob_operations
-if has("directory", "operations"):
-    from akshi_mesh.features.directory import operations as directory_operations
 
 PAGE: Final = 30  # conversations per page
 APPROVALS_MAX: Final = 8  # approval requests displayed at a time
@@ -164,7 +160,6 @@ async def conversation(view: View) -> Response:
         checkouts=_checkouts(view, turns, diff_key),
         approvals=[await in_full(view, info) for info in task.approvals] if task else [],
         offers=offers,
-        has_files=has("blob", "operations"),
         file_bytes_max=BLOB_BYTES_MAX,
     )
     return await trio.to_thread.run_sync(lambda: page(messages=_messages(turns, target, name)))
@@ -432,15 +427,15 @@ async def download(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/chat", chats, needs="directory"),
-    Post("/chat/upload", upload, needs="blob"),
-    Get("/chat/{node}/{agent}", conversation, needs="directory"),
+    Get("/chat", chats),
+    Post("/chat/upload", upload),
+    Get("/chat/{node}/{agent}", conversation),
     Post("/chat/{node}/{agent}", send),
     Post("/chat/{node}/{agent}/cancel", cancel),
     Post("/chat/{node}/{agent}/again", again),
-    Get("/chat/{node}/{agent}/edit", edit, needs="directory"),
-    Post("/chat/{node}/{agent}/rename", rename, needs="directory", again=edit),
-    Post("/chat/{node}/{agent}/forget", forget, needs="directory", is_slow=True),
+    Get("/chat/{node}/{agent}/edit", edit),
+    Post("/chat/{node}/{agent}/rename", rename, again=edit),
+    Post("/chat/{node}/{agent}/forget", forget, is_slow=True),
     Get("/chat/{node}/{agent}/live", live),
-    Get("/chat/{node}/{agent}/file", download, needs="blob"),
+    Get("/chat/{node}/{agent}/file", download),
 )

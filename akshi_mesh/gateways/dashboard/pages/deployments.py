@@ -6,12 +6,9 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.feature import has
+from akshi_mesh.features.deploy import operations
 from akshi_mesh.gateways.dashboard.pages.packages import look, packages
 from akshi_mesh.gateways.dashboard.view import Post, View
-
-if has("deploy", "operations"):
-    from akshi_mesh.features.deploy import operations
 
 TARGETS_SHOWN: Final = 8  # per deployment; the rest are only counted
 # Target states that need attention, most severe first, with their badge styles.
@@ -23,7 +20,7 @@ _ERROR_STATES: Final = {
 
 async def deployments(view: View) -> list[dict[str, Any]]:
     """Return a row for each deployment on the Machines page, failing deployments first."""
-    found = await view.call(operations.status) if has("deploy", "operations") else []
+    found = await view.call(operations.status)
     rows = []
     for deployment in found:
         failing = [
@@ -92,8 +89,8 @@ async def deny(view: View) -> Response:
 
 
 ROUTES = (
-    Post("/deployments", start, needs="deploy", again=look, is_slow=True),
-    Post("/deployments/{agent}/{to}", change, needs="deploy", is_slow=True),
-    Post("/deployers/allow", allow, needs="deploy", again=packages),
-    Post("/deployers/deny", deny, needs="deploy", again=packages),
+    Post("/deployments", start, again=look, is_slow=True),
+    Post("/deployments/{agent}/{to}", change, is_slow=True),
+    Post("/deployers/allow", allow, again=packages),
+    Post("/deployers/deny", deny, again=packages),
 )

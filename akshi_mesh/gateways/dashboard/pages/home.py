@@ -11,23 +11,19 @@ from starlette.responses import Response
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.config.model import NO_MODEL_NOTE
-from akshi_mesh.feature import has
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
+from akshi_mesh.features.inference import operations as inference_operations
+from akshi_mesh.features.schedule import operations as schedule_operations
+from akshi_mesh.features.spend import operations as spend_operations
+from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
-from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row, short
-from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
 from sandbox.rules.budget import MICRO, Money
-
-if has("schedule", "operations"):
-    from akshi_mesh.features.schedule import operations as schedule_operations
-if has("spend", "operations"):
-    from akshi_mesh.features.spend.operations import SpendInfo
 
 HAPPENED_MAX: Final = 8
 READ_MAX: Final = 256  # audit records read; an MCP server adds one or two per tool
@@ -66,7 +62,7 @@ async def home(view: View) -> Response:
     names = {peer["did"]: peer["name"] for peer in node["peers"] if peer["name"]}
     names[node["did"]] = "this node"
     happened = activity_lines(lines, names)
-    spent = await spent_today(view)
+    spent = await view.call(spend_operations.show)
     check = await view.call(audit_operations.last_check)
     tasks = await latest(view)
     asks = await waiting(view)
@@ -84,7 +80,7 @@ async def home(view: View) -> Response:
         view.page,
         "home.j2",
         is_new=is_new,
-        models=await routes_of(view) if is_new or lacking else [],
+        models=await view.call(inference_operations.routes) if is_new or lacking else [],
         lacking=lacking,
         has_talked=bool(tasks),
         asks=asks,
@@ -111,8 +107,8 @@ async def home(view: View) -> Response:
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
 
 
-async def _reminders(view: View) -> "list[schedule_operations.ScheduleInfo]":
-    if not (has("schedule", "operations") and view.node.get("schedules")):
+async def _reminders(view: View) -> list[schedule_operations.ScheduleInfo]:
+    if not view.node.get("schedules"):
         return []
     return await view.call(schedule_operations.next_reminders, limit=REMINDERS_MAX)
 
@@ -151,7 +147,7 @@ def _rounded(amount: Money) -> str:
     return f"{amount.micro / MICRO:.2f} {amount.currency}"
 
 
-def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> Iterator[Health]:
+def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[Health]:
     agents = view.node["agents"]
     sandbox = view.node["sandbox"]
     ready = sum(agent["state"] in {"ready", "starting"} and not lacks_of(agent) for agent in agents)
@@ -167,9 +163,9 @@ def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> It
         yield Health("fine", "/machine", "Agents run in a jail")
     else:
         yield Health("warn", "/machine", "No jail", f": {sandbox['why']}")
-    if spent is not None and spent.halted:
+    if spent.halted:
         yield Health("bad", "/spending", "Payments are stopped")
-    elif spent is not None and spent.agents:
+    elif spent.agents:
         sums = ", ".join(map(_rounded, spent.node_spent)) or "Nothing"
         yield Health("fine", "/spending", sums, " spent today")
     if check is not None and check["problems"]:

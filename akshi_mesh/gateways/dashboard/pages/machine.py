@@ -6,12 +6,9 @@ from typing import Final
 from starlette.responses import Response
 
 from akshi_mesh.cli.output import plural, size
-from akshi_mesh.feature import has
+from akshi_mesh.features.mcp import operations as mcp_operations
 from akshi_mesh.features.node import operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-
-if has("mcp", "operations"):
-    from akshi_mesh.features.mcp import operations as mcp_operations
 
 KINDS: Final = {
     "components": ("WebAssembly in a jail", "Python files, components"),
@@ -51,7 +48,7 @@ async def _held(view: View) -> dict[int, str]:
     agents = view.node["agents"]
     tiers = Counter(agent.get("tier", 1) for agent in agents)
     held = {tier: [plural(count, "agent")] for tier, count in tiers.items()}
-    if has("mcp", "operations") and any("mcp" in info.get("capabilities", ()) for info in agents):
+    if any("mcp" in info.get("capabilities", ()) for info in agents):
         servers = await view.call(mcp_operations.list_)
         if count := sum("://" not in server.where for server in servers):
             held.setdefault(2, []).append(plural(count, "MCP server"))

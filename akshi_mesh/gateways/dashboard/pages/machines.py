@@ -8,14 +8,11 @@ from starlette.responses import Response
 
 from akshi_mesh.api.readiness import FAILING, UNABLE, describe_readiness
 from akshi_mesh.api.shapes import PeerInfo
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
+from akshi_mesh.features.directory import operations
 from akshi_mesh.gateways.dashboard.messages import path_of
 from akshi_mesh.gateways.dashboard.pages.deployments import deployments
 from akshi_mesh.gateways.dashboard.view import Get, View
-
-if has("directory", "operations"):
-    from akshi_mesh.features.directory import operations
 
 PAGE: Final = 50
 AGENTS_SHOWN: Final = 8  # per machine
@@ -63,4 +60,4 @@ def _row(machine: "operations.Machine", peer: PeerInfo | None) -> dict[str, Any]
     }
 
 
-ROUTES = (Get("/machines", machines, needs="directory"),)
+ROUTES = (Get("/machines", machines),)

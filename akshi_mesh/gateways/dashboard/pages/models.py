@@ -5,13 +5,10 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
+from akshi_mesh.features.inference import operations
+from akshi_mesh.features.inference.operations import RouteInfo
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-
-if has("inference", "operations"):
-    from akshi_mesh.features.inference import operations
-    from akshi_mesh.features.inference.operations import RouteInfo
 
 PROVIDERS: Final = {
     "ollama": "Ollama",
@@ -29,17 +26,12 @@ PRICES: Final = ("price_in", "price_out")
 OFFERED_MAX: Final = 500
 
 
-async def routes_of(view: View) -> "list[RouteInfo]":
-    """Return the node's model routes, or an empty list without the inference feature."""
-    return await view.call(operations.routes) if has("inference", "operations") else []
-
-
 async def models(view: View) -> Response:
-    routes = await routes_of(view)
+    routes = await view.call(operations.routes)
     return view.page("models.j2", routes=routes, poor=await _without_budget(view, routes))
 
 
-async def _without_budget(view: View, routes: "list[RouteInfo]") -> list[str]:
+async def _without_budget(view: View, routes: list[RouteInfo]) -> list[str]:
     """Return the agents that may call models but have no budget for the paid default model."""
     if not any(route.is_default and route.price_in for route in routes):
         return []
@@ -144,9 +136,9 @@ async def remove(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/models", models, needs="inference"),
-    Get("/models/new", new, needs="inference"),
-    Post("/models/new", add, needs="inference", again=new, is_slow=True),
-    Post("/models/{name}/test", check, needs="inference", again=models, is_slow=True),
-    Post("/models/{name}/remove", remove, needs="inference", again=models, is_slow=True),
+    Get("/models", models),
+    Get("/models/new", new),
+    Post("/models/new", add, again=new, is_slow=True),
+    Post("/models/{name}/test", check, again=models, is_slow=True),
+    Post("/models/{name}/remove", remove, again=models, is_slow=True),
 )

@@ -4,14 +4,14 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import WouldInherit
 from akshi_mesh.features.agents import operations
-from akshi_mesh.gateways.dashboard.pages.models import routes_of
+from akshi_mesh.features.inference import operations as inference_operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
 from sandbox.builtin import BUILTINS, PYTHON, RESEARCH
 from sandbox.rules.budget import Money
 
 
 async def new(view: View) -> Response:
-    routes = await routes_of(view)
+    routes = await view.call(inference_operations.routes)
     prices = [Money.parse_written(route.price_in) for route in routes if route.price_in]
     currency = next((price.currency for price in prices if price.micro), "")
     return view.page(
@@ -43,8 +43,9 @@ async def add_builtin(view: View) -> Response:
         model=view.typed("model") or None,
         python="python" in view.form,
     )
-    page = f"/chat/self/{name}" if "/chat" in view.pages else f"/agents/{name}"
-    return view.go(page, flash=f"Added {name}. Its first start takes a few seconds.")
+    return view.go(
+        f"/chat/self/{name}", flash=f"Added {name}. Its first start takes a few seconds."
+    )
 
 
 async def add_file(view: View) -> Response:

@@ -7,28 +7,23 @@ from typing import Final
 from starlette.responses import JSONResponse, Response
 
 from akshi_mesh.api.errors import BadRequest, WouldInherit
-from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import InstalledAgent, PackagePreview
+from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.gateways.dashboard.refusals import BLANKS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.process.uploads import UPLOAD_BYTES_MAX
-
-if has("deploy", "operations"):
-    from akshi_mesh.features.deploy import operations as deploy_operations
 
 PIECE_BYTES: Final = 1 << 20  # upload data buffered in memory
 
 
 async def packages(view: View) -> Response:
     chosen = view.path.get("name") or view.typed("agent") or view.query.get("agent", "")
-    can_deploy = has("deploy", "operations")
     return view.page(
         "packages.j2",
         chosen=chosen,
         bytes_max=UPLOAD_BYTES_MAX,
-        can_deploy=can_deploy,
-        deployers=await view.call(deploy_operations.rights) if can_deploy else [],
+        deployers=await view.call(deploy_operations.rights),
     )
 
 
@@ -72,7 +67,6 @@ async def _shown(view: View, key: str, *, is_own: bool) -> Response:
         "package.j2",
         upload=key,
         is_own=is_own,
-        can_deploy=has("deploy", "operations"),
         package=preview,
         wanted=_wanted(preview.missing if preview.source else preview.wishes.rights),
         is_other_signer=_is_other_signer(preview),
@@ -160,6 +154,6 @@ ROUTES = (
     Post("/packages/add", add, again=look, is_slow=True),
     Post("/packages/update", update, again=look, is_slow=True),
     Post("/packages/{name}/rollback", rollback, again=packages, is_slow=True),
-    Post("/packages/{name}/deploy", look_at_own, needs="deploy", again=packages, is_slow=True),
+    Post("/packages/{name}/deploy", look_at_own, again=packages, is_slow=True),
     Post("/packages/{name}/pack", pack, again=packages, is_slow=True),
 )

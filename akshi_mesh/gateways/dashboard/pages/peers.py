@@ -9,23 +9,18 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.cli.needs import caps_of_own_device
-from akshi_mesh.feature import has
+from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.peers import operations as peers_operations
+from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
-from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
 from sandbox.formats.plain_text import truncate
 from sandbox.rules.budget import Money
-
-if has("invite", "operations"):
-    from akshi_mesh.features.invite import operations as invite_operations
-
-if has("peers", "operations"):
-    from akshi_mesh.features.peers import operations as peers_operations
 
 KNOCKS_MAX: Final = 5  # unknown nodes listed; anyone can try to connect
 LISTED_MAX: Final = 100  # the Machines page lists all of them
@@ -145,7 +140,7 @@ async def peers(view: View) -> Response:
         rights={entry.did: entry.allow for entry in trusted if entry.kind == "node"},
         approvers={entry.did for entry in trusted if entry.approves},
         fleets=fleets,
-        invitations=await view.call(invite_operations.list_) if has("invite", "operations") else [],
+        invitations=await view.call(invite_operations.list_),
         **_choices(view),
     )
 
@@ -232,8 +227,8 @@ async def _rights(view: View) -> dict[str, Any]:
     caps = view.form.getlist("caps")
     daily = view.typed("spend")
     if "own_device" in view.form:
-        spent = await spent_today(view)
-        budgets = [Money.parse_written(str(agent.daily)) for agent in spent.agents] if spent else []
+        spent = await view.call(spend_operations.show)
+        budgets = [Money.parse_written(str(agent.daily)) for agent in spent.agents]
         daily = daily or str(max(budgets, key=lambda money: money.micro, default=""))
         allow = [*dict.fromkeys(("a2a:*", *allow))]
         caps = caps_of_own_device(pays=bool(daily))
@@ -347,19 +342,19 @@ ROUTES = (
     Get("/peers", peers),
     Post("/peers/{did}/dial", dial),
     Post("/peers/{did}/remove", remove),
-    Post("/peers/{did}/accept", accept, needs="peers"),
+    Post("/peers/{did}/accept", accept),
     Post("/peers/{did}/allow", allow, again=peer),
     Post("/peers/{did}/tag", allow, again=peers),
     Post("/peers/{did}/untag", take_line),
     Post("/peers/{did}/right", remove_right),
     Post("/peers/{did}/cap", remove_capability),
     Post("/peers/{did}/approves", remove_approval_right),
-    Post("/peers/{did}/ignore", ignore, needs="peers"),
+    Post("/peers/{did}/ignore", ignore),
     Post("/peers/{did}/journal", accept_journal),
-    Get("/peers/invite", invite, needs="invite"),
-    Post("/peers/invite", make_invitation, needs="invite", again=invite),
-    Post("/peers/invite/{id}/undo", undo_invitation, needs="invite"),
-    Post("/peers/join", join, needs="invite", again=invite, is_slow=True),
+    Get("/peers/invite", invite),
+    Post("/peers/invite", make_invitation, again=invite),
+    Post("/peers/invite/{id}/undo", undo_invitation),
+    Post("/peers/join", join, again=invite, is_slow=True),
     Post("/peers/trust", trust, again=peers),
     Get("/peers/{did}", peer),
 )

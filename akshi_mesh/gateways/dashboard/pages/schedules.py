@@ -2,13 +2,10 @@
 
 from starlette.responses import Response
 
-from akshi_mesh.feature import has
+from akshi_mesh.features.schedule import operations
 from akshi_mesh.gateways.dashboard.messages import path_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.formats.schedule_words import describe_rule
-
-if has("schedule", "operations"):
-    from akshi_mesh.features.schedule import operations
 
 SHOWN_MAX = 200
 
@@ -37,6 +34,6 @@ async def remove(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/schedules", schedules, needs="schedule"),
-    Post("/schedules/remove", remove, needs="schedule", is_slow=True),
+    Get("/schedules", schedules),
+    Post("/schedules/remove", remove, is_slow=True),
 )

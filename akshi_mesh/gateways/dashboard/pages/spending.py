@@ -6,13 +6,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from akshi_mesh.feature import has
+from akshi_mesh.features.spend import operations
+from akshi_mesh.features.spend.operations import DaySpent, SpendInfo
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.rules.budget import MICRO, Money
-
-if has("spend", "operations"):
-    from akshi_mesh.features.spend import operations
-    from akshi_mesh.features.spend.operations import DaySpent, SpendInfo
 
 PAGE: Final = 20
 PLOT_HEIGHT: Final = 150.0
@@ -23,11 +20,6 @@ STATES: Final = {
     "released": ("fine", "not paid", "cross"),
     "aborted_unknown": ("warn", "outcome unknown, counted as paid", ""),
 }
-
-
-async def spent_today(view: View) -> "SpendInfo | None":
-    """Return today's spending, or None if the node has no spend feature."""
-    return await view.call(operations.show) if has("spend", "operations") else None
 
 
 async def spending(view: View) -> Response:
@@ -62,7 +54,7 @@ class CapUse:
         return round(min(100.0, 100 * self.spent.micro / max(1, self.cap.micro)), 1)
 
 
-def _caps(info: "SpendInfo") -> Iterable[CapUse]:
+def _caps(info: SpendInfo) -> Iterable[CapUse]:
     if info.node_daily is not None:
         yield CapUse("All agents", _in(info.node_spent, info.node_daily), info.node_daily)
     for agent in info.agents:
@@ -146,7 +138,7 @@ async def resume(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/spending", spending, needs="spend"),
-    Post("/spending/stop", stop, needs="spend"),
-    Post("/spending/resume", resume, needs="spend"),
+    Get("/spending", spending),
+    Post("/spending/stop", stop),
+    Post("/spending/resume", resume),
 )

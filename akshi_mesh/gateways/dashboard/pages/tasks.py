@@ -200,7 +200,7 @@ async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
 
     Return None if the task cannot be opened as a chat.
     """
-    found = await view.call(operations.conversation_of, task_id) if "/chat" in view.pages else None
+    found = await view.call(operations.conversation_of, task_id)
     if found is None:
         return None
     did, _, agent = found["target"].partition("/")
@@ -353,7 +353,7 @@ ROUTES = (
     Get("/tasks", tasks),
     Post("/tasks", send, again=tasks),
     Get("/tasks/{id}", task),
-    Get("/tasks/{id}/file", download, needs="blob"),
+    Get("/tasks/{id}/file", download),
     Post("/tasks/{id}/cancel", cancel),
     Post("/tasks/{id}/resume", resume),
 )

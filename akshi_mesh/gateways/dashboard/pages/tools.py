@@ -8,13 +8,10 @@ from starlette.datastructures import ImmutableMultiDict
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.feature import has
+from akshi_mesh.features.mcp import operations
 from akshi_mesh.gateways.dashboard.keys import has_placeholder, placeholder, with_keys, without_keys
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.formats.plain_text import truncate
-
-if has("mcp", "operations"):
-    from akshi_mesh.features.mcp import operations
 
 SUMMARY_CHARS: Final = 200
 _WORLDS: Final[dict[str, Literal["own", "web"]]] = {"own": "own", "web": "web"}
@@ -160,12 +157,12 @@ async def remove(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/tools", tools, needs="mcp"),
-    Get("/tools/new", new, needs="mcp"),
-    Post("/tools/new", add, needs="mcp", again=new, is_slow=True),
-    Get("/tools/{agent}/{server}", server, needs="mcp"),
+    Get("/tools", tools),
+    Get("/tools/new", new),
+    Post("/tools/new", add, again=new, is_slow=True),
+    Get("/tools/{agent}/{server}", server),
     *(
-        Post(f"/tools/{{agent}}/{{server}}/{verb}", page, needs="mcp", again=server, is_slow=True)
+        Post(f"/tools/{{agent}}/{{server}}/{verb}", page, again=server, is_slow=True)
         for verb, page in (
             *(("look", look), ("approve", approve), ("reads", confirm_reads)),
             *(("give", give), ("remove", remove)),

@@ -5,19 +5,14 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from akshi_mesh.cli.output import size
-from akshi_mesh.feature import has
+from akshi_mesh.features.workspace import operations
 from akshi_mesh.gateways.dashboard.view import Post, View
-
-if has("workspace", "operations"):
-    from akshi_mesh.features.workspace import operations
 
 MEASURE_S: Final = 1.0  # if measuring takes longer, the size appears on a later refresh
 
 
 async def workspaces_of(view: View, agent: str) -> list[dict[str, Any]]:
     """Return a table row for each of the agent's workspaces (git working copies)."""
-    if not has("workspace", "operations"):
-        return []
     found = await view.call(operations.list_, agent, measure_s=MEASURE_S)
     return [
         {
@@ -35,4 +30,4 @@ async def remove(view: View) -> Response:
     return view.go(f"/agents/{name}", flash="Removed the workspace.")
 
 
-ROUTES = (Post("/agents/{name}/workspaces/{id}/remove", remove, needs="workspace", is_slow=True),)
+ROUTES = (Post("/agents/{name}/workspaces/{id}/remove", remove, is_slow=True),)
