@@ -12,7 +12,7 @@ from sandbox.capabilities.base import Declaration
 from sandbox.capabilities.inference.ask_model import AskModel
 
 
-def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - the router knows them
+def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - all agents may use the same routes
     """Describe which models the agent may use, for display."""
     return ("the routes of [router]",)
 

@@ -73,7 +73,7 @@ def answer_of(
     if tokens_cached:
         answer["usage"]["tokens_cached"] = tokens_cached
     if tool_calls is not None:
-        answer["tool_calls"] = _written(tool_calls)
+        answer["tool_calls"] = _calls_as_json(tool_calls)
     if tool_calls and reasoning:
         answer["reasoning_content"] = reasoning
     if tool_calls and extra:
@@ -96,16 +96,19 @@ def answer_of_vectors(
 
 
 def with_text_calls(answer_json: str, offered: Container[str]) -> str:
-    """Turn an answer whose whole text is a call of an `offered` tool into that tool call."""
+    """If an answer's whole text spells out calls to `offered` tools, make them real tool calls.
+
+    Small models often write a tool call as text.
+    """
     answer = json.loads(answer_json)
     calls = [] if answer.get("tool_calls") else calls_in(answer["text"], offered)
     if not calls:
         return answer_json
-    written = _written([AskedCall("", name, arguments) for name, arguments in calls])
+    written = _calls_as_json([AskedCall("", name, arguments) for name, arguments in calls])
     return guest_json.write(answer | {"text": "", "tool_calls": written})
 
 
-def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
+def _calls_as_json(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
     """Convert a model's tool calls to JSON objects for the agent.
 
     Invalid or duplicate IDs and invalid names are fixed, so that the agent can include the calls in

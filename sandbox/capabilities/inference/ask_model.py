@@ -1,4 +1,4 @@
-"""The host function that sends a prompt and streams the response, and its port."""
+"""The `inference.prompt` host call, and the port through which it reaches the node's models."""
 
 import json
 from collections.abc import Callable, Iterator, Sequence
@@ -97,7 +97,8 @@ class AskModel(CallWithoutTarget):
     json_bytes_max = PROMPT_BYTES_MAX
 
     prompt: Prompt
-    written: Table = field(default_factory=dict, compare=False)  # images replaced by digests
+    # The guest's JSON with its images replaced by digests, for display in approval requests.
+    written: Table = field(default_factory=dict, compare=False)
     streams: bool = False  # stream the text to the task's sender
     # A long prompt's summary, precomputed in a thread.
     shown: str = field(default="", compare=False)
@@ -179,11 +180,12 @@ class AskModel(CallWithoutTarget):
 
     async def perform(self, context: CallContext, target: str) -> str:
         models = require_port(context.ports.models, "this node has no models")
-        # Without `waited`: only the port knows whether a cancelled request had left the node.
+        # Do not use `context.waited`, which would interrupt the call on cancellation. The port
+        # stops by itself, because only it knows whether the request has already left the node.
         with context.paying(), self._streaming(context, target) as streamed:
             try:
                 answered = await context.wait_with_clock_paused(
-                    self._ask_patiently(context, models, target)
+                    self._ask_with_retries(context, models, target)
                 )
             except ResponseInterrupted as interrupted:
                 context.spent = interrupted.estimate
@@ -207,7 +209,7 @@ class AskModel(CallWithoutTarget):
         """Stream the reply to the task's sender. Yield a list that collects the filtered text."""
         streamed: list[str] = []
         port = context.ports.conversations
-        other = on_text.get()
+        outer_listener = on_text.get()
         offset = 0
         if port is None or not self.streams:
             yield streamed
@@ -217,7 +219,8 @@ class AskModel(CallWithoutTarget):
             is_untagged = target in context.ports.models.untagged_reasoners
             think_filter = ThinkFilter(expects_lone_close=is_untagged)
 
-        # The start of a reply is held back while it looks like a tool call.
+        # The start of a reply is held back while it looks like a tool call. None means that the
+        # text is passed on immediately.
         held = "" if self._accepts_text_calls(context) else None
 
         def show(text: str) -> None:
@@ -233,14 +236,14 @@ class AskModel(CallWithoutTarget):
             streamed.append(text)
             port.write(context.task, context.number, text, offset=offset)
             offset += len(text)
-            if other is not None:
-                other(text)
+            if outer_listener is not None:
+                outer_listener(text)
 
-        listening = on_text.set(show)
+        token = on_text.set(show)
         try:
             yield streamed
         finally:
-            on_text.reset(listening)
+            on_text.reset(token)
 
     def answered(self, context: CallContext, answer: str) -> None:
         """Stream whatever part of the response text has not been sent yet."""
@@ -248,10 +251,10 @@ class AskModel(CallWithoutTarget):
             text = json.loads(answer)["text"]
             context.ports.conversations.write(context.task, context.number, text)
 
-    async def _ask_patiently(
+    async def _ask_with_retries(
         self, context: CallContext, models: ModelPort, target: str
     ) -> ModelAnswer:
-        """Send the prompt. For a scheduled run, repeat that while the model is unreachable."""
+        """Send the prompt. For a scheduled run, keep retrying while the model is unreachable."""
         agent = context.task.agent
         failures = 0
         while True:
@@ -281,8 +284,11 @@ class AskModel(CallWithoutTarget):
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
 
         def still_allowed() -> str | None:
+            """Return the reason to abort the request, or None."""
             why = context.still_wanted()
-            return why if why or route.ceiling is None else context.still_paying()
+            if why or route.ceiling is None:  # the spending kill switch spares free models
+                return why
+            return context.still_paying()
 
         return await models.prompt(
             context.task.agent, route, self.prompt, still_allowed=still_allowed
@@ -295,6 +301,7 @@ def _without_reasoning(context: CallContext, answer: dict[str, Any], streamed: s
     is_answer = not answer.get("tool_calls") and answer["finish"] not in _CUT_OFF
     text = without_thinking(reply, is_answer=is_answer)
     if (models := context.ports.models) is not None and reply:
+        # Remember a reply that had only a closing tag, so that the next one is filtered in time.
         models.untagged_reasoners.discard(answer["model"])
         if lone_close_end(reply):
             models.untagged_reasoners.add(answer["model"])

@@ -37,6 +37,7 @@ def digest_of_image(image: Table) -> Table:
 
 
 def fits_approval(text: str) -> bool:
+    """Return whether an approval request can show all of `text`."""
     start = guest_json.write(text[:SHOWN_BYTES_MAX])  # escaped, as in an approval request
     return len(start.encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX
 
@@ -49,13 +50,14 @@ def shown_of(table: Table, text: str) -> str:
     if fits_approval(text):
         return text
     data = text.encode()
-    cut = {
+    summary = {
         "bytes": len(data),
         "sha256": hashlib.sha256(data).hexdigest(),
         "start": text[:SHOWN_END_CHARS],
     }
     messages = table.get("messages") or table.get("input")
     if isinstance(messages, list):  # the end of `text` is often tools, not messages
+        # Each message takes at least one character, so this slice has enough of them.
         newest = guest_json.write(messages[-SHOWN_END_CHARS:], is_long=len(data) > LONG_BYTES)
-        cut["end_of_messages"] = newest[-SHOWN_END_CHARS:]
-    return guest_json.write(cut)
+        summary["end_of_messages"] = newest[-SHOWN_END_CHARS:]
+    return guest_json.write(summary)

@@ -12,9 +12,9 @@ from sandbox.formats.request_size import TOKENS_AN_IMAGE, TOKENS_FOR_TOOLS, Requ
 LONG_BYTES: Final = 64 << 10  # prompts with more text are processed in a thread
 
 # Upper bounds on the bytes that our encoders add per message, and per tool or tool call.
-_BYTES_A_MESSAGE = 64
-_BYTES_A_TOOL = 96
-_WORK_A_MESSAGE = 32  # processing overhead, in equivalent bytes of text
+_BYTES_PER_MESSAGE = 64
+_BYTES_PER_TOOL = 96
+_WORK_PER_MESSAGE = 32  # processing overhead, in equivalent bytes of text
 
 Role = Literal["system", "user", "assistant", "tool"]
 
@@ -100,8 +100,8 @@ class Message:
         ]
         images = [hashlib.sha256(image.base64.encode()).hexdigest() for image in self.images]
         parts = (self.role, self.content, self.tool_call_id, self.reasoning, self.extra)
-        hidden_tokens = _BYTES_A_MESSAGE + len(images) * TOKENS_AN_IMAGE
-        hidden_tokens += sum(_BYTES_A_TOOL + len(call.name) for call in self.tool_calls)
+        hidden_tokens = _BYTES_PER_MESSAGE + len(images) * TOKENS_AN_IMAGE
+        hidden_tokens += sum(_BYTES_PER_TOOL + len(call.name) for call in self.tool_calls)
         return [*parts, *calls, *images], hidden_tokens
 
 
@@ -154,7 +154,7 @@ class Prompt:
     @property
     def is_long(self) -> bool:
         """Whether processing the whole prompt would block the event loop."""
-        return self.text_bytes + len(self.messages) * _WORK_A_MESSAGE > LONG_BYTES
+        return self.text_bytes + len(self.messages) * _WORK_PER_MESSAGE > LONG_BYTES
 
     @property
     def size(self) -> RequestSize:
@@ -162,14 +162,14 @@ class Prompt:
         if self.counted_size is not None:
             return self.counted_size
         tools = [(tool.name, tool.description, tool.schema, tool.strict) for tool in self.tools]
-        # May be sent as text.
+        # Measure the schema as a string, since some providers receive it as text in the prompt.
         schema = None if self.schema is None else guest_json.write(self.schema)
         head = [tools, self.tool_choice, self.tool, self.reasoning_effort, self.stop, self.embed]
-        loose_tokens = len(tools) * _BYTES_A_TOOL + (TOKENS_FOR_TOOLS if tools or schema else 0)
+        loose_tokens = len(tools) * _BYTES_PER_TOOL + (TOKENS_FOR_TOOLS if tools or schema else 0)
         return size_of(
             [*head, schema, self.strict, self.json_object, self.parallel_tool_calls],
             (message.measured for message in self.messages),
-            loose_tokens=loose_tokens + len(self.embed) * _WORK_A_MESSAGE,
+            loose_tokens=loose_tokens + len(self.embed) * _WORK_PER_MESSAGE,
         )
 
     @property
@@ -185,7 +185,8 @@ class Prompt:
     def texts(self) -> tuple[bytes, ...]:
         """All guest-supplied content that would leave the node, for secret scanning."""
         images = (image.base64 for message in self.messages for image in message.images)
-        texts = (b"\0".join(self._texts),) if self.is_long else self._texts  # one search, not many
+        # Scanning one joined string is faster than scanning the many strings of a long prompt.
+        texts = (b"\0".join(self._texts),) if self.is_long else self._texts
         return (*texts, *map(str.encode, (*self.stop, *images)))
 
     @property

@@ -53,11 +53,12 @@ class Price:
 
     def ceiling(self, *, tokens_in: int, tokens_out: int) -> Money:
         """Return the worst-case cost of up to this many tokens, for any cache behavior."""
-        ends = [above for above, _ in self.tiers if above < tokens_in]  # a tier may be cheaper
+        # A higher tier may be cheaper, so also price the longest prompt of each lower tier.
+        ends = [above for above, _ in self.tiers if above < tokens_in]
         return max(
-            self.of(tokens_in=count, tokens_out=tokens_out, **part)
+            self.of(tokens_in=count, tokens_out=tokens_out, **cache_use)
             for count in (*ends, tokens_in)
-            for part in ({}, {"cached": count}, {"written": count})
+            for cache_use in ({}, {"cached": count}, {"written": count})
         )
 
     def at(self, tokens_in: int) -> "Price":
@@ -98,7 +99,7 @@ class Route:
             `is_elastic` is true and the route is not free.
         wanted_tokens: The limit that the prompt requested, if any.
         is_refused: Whether `max_tokens` was lowered because the provider rejected a higher value.
-        is_crowded: The provider rejected it because the prompt left too little room for the reply.
+        is_crowded: The provider rejected that value because the prompt nearly fills the context.
         is_passed: The client's original request is passed through untranslated.
         cache_percent: The price of a prompt cache write, as a percentage of the input price.
         plain: A cheaper variant to use if this one does not fit the budget. It translates the
@@ -144,7 +145,9 @@ class Route:
         still exceed the budget. Prompt caching and request passthrough are dropped if their extra
         cost would block or shorten the response.
         """
-        if self.wide is not None and self.wide._fits(Headroom(min(room.at_once, room.today // 4))):
+        # The larger reservation is optional, so it may take at most a quarter of today's remainder.
+        spare = Headroom(at_once=min(room.at_once, room.today // 4))
+        if self.wide is not None and self.wide._fits(spare):
             return replace(self.wide, why=self.why)
         found = self._lowered(room)
         if found.wide is not None:
@@ -165,10 +168,12 @@ class Route:
             return self
         # A limit above the default must leave budget for other prompts, because a cancelled request
         # is charged its whole reservation.
+        # It may take half of today's remainder if the prompt asked for it, or else a quarter.
         parts = 2 if self.wanted_tokens else 4
         while tokens > TOKENS_USUAL and parts * ceiling_for(tokens).micro > room.today:
             tokens = max(tokens // 2, TOKENS_USUAL)
         if ceiling_for(tokens).micro > room.at_once:
+            # Find the highest limit that the budget for one call can pay for.
             paid = bisect.bisect(range(tokens), room.at_once, key=lambda n: ceiling_for(n).micro)
             tokens = max(paid - 1, min(tokens, TOKENS_MIN))
         return replace(self, max_tokens=tokens, ceiling=ceiling_for(tokens))
