@@ -8,6 +8,7 @@ from sandbox.rules.endpoint import Url
 
 HEADER_CHARS_MAX: Final = 8_000  # many servers refuse more than 8 KiB of headers
 COOKIES_MAX: Final = 50  # per response, the minimum of RFC 6265 §6.1
+# NAME=VALUE in printable ASCII. The name contains neither a space nor "=".
 _PAIR: Final = re.compile(r"[\x21-\x3c\x3e-\x7e]+=[\x20-\x7e]*")
 
 
@@ -24,7 +25,8 @@ class CookieJar:
         for cookie in cookies[:COOKIES_MAX]:
             pair = cookie.partition(";")[0].strip()
             new = {pair.partition("=")[0]: pair}
-            if _PAIR.fullmatch(pair) and len("; ".join((pairs | new).values())) <= HEADER_CHARS_MAX:
+            header = "; ".join((pairs | new).values())
+            if _PAIR.fullmatch(pair) and len(header) <= HEADER_CHARS_MAX:
                 pairs |= new
 
     def headers_for(self, url: Url) -> tuple[tuple[str, str], ...]:

@@ -1,4 +1,8 @@
-"""Renames within a directory that never destroy a file, where the file system supports that."""
+"""Rename files without losing another process's changes, where the file system supports that.
+
+Python's `os` module wraps neither `renameat2` (Linux) nor `renameatx_np` (macOS), so this uses
+ctypes. `directory` is an open file descriptor, and both names are relative to it.
+"""
 
 import ctypes
 import errno
@@ -9,10 +13,10 @@ from typing import Final
 
 from sandbox.kernel import libc
 
-_EXCHANGE: Final = 0x2
-_NO_REPLACE: Final = 0x1 if libc.LINUX else 0x4
+_EXCHANGE: Final = 0x2  # RENAME_EXCHANGE on Linux, RENAME_SWAP on macOS
+_NO_REPLACE: Final = 0x1 if libc.LINUX else 0x4  # RENAME_NOREPLACE, RENAME_EXCL
 _UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)
-_REMOTE_TYPES: Final = (0x6969, 0xFF534D42, 0xFE534D42)
+_REMOTE_TYPES: Final = (0x6969, 0xFF534D42, 0xFE534D42)  # f_type of NFS, CIFS and SMB2
 _libc = ctypes.CDLL(None, use_errno=True)
 _rename = getattr(_libc, "renameat2" if libc.LINUX else "renameatx_np", None)
 
@@ -27,6 +31,7 @@ def rename_new(directory: int, source: str, target: str) -> None:
     """Rename a file. Raises FileExistsError if `target` exists."""
     if _renamed(directory, source, target, _NO_REPLACE):
         return
+    # Without kernel support, another process can create `target` between the check and the rename.
     if os.access(target, os.F_OK, dir_fd=directory, follow_symlinks=False):
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
     os.rename(source, target, src_dir_fd=directory, dst_dir_fd=directory)
@@ -38,7 +43,7 @@ def is_open_for_writing(descriptor: int) -> bool:
         return False
     try:
         # Linux refuses a read lease on such a file. If a writer arrives while the lease is held,
-        # the default signal would end this process.
+        # the kernel sends SIGIO, which would end this process. SIGURG is ignored by default.
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
     except OSError as refusal:
@@ -55,6 +60,7 @@ def _is_remote(descriptor: int) -> bool:
 
 
 def _renamed(directory: int, source: str, target: str, flags: int) -> bool:
+    """Rename with `flags`. Return False if they are not supported. Raises OSError."""
     if _rename is None:
         return False
     if _rename(directory, os.fsencode(source), directory, os.fsencode(target), flags) == 0:

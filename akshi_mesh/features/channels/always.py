@@ -1,4 +1,7 @@
-"""The only "always" answer that a chat offers: for one of the owner's documents agents."""
+"""Offer "always allow" in a chat, for questions to one of the owner's documents agents.
+
+A chat offers no other "always" rule.
+"""
 
 from typing import Final
 
@@ -15,7 +18,7 @@ _OUTCOME: Final = "Allowed. Questions to this documents agent no longer need app
 
 
 async def always_choices(node: NodeContext, info: ApprovalInfo, channel: str) -> list[ChatChoice]:
-    """Return "Always for this agent" if the requesting node offers that rule, or else nothing."""
+    """Return "Always for this agent" if the requesting node offers that rule, or an empty list."""
     if not info.get("objection") or info["function"] != SendTask.name or info["quorum"] > 1:
         return []
     try:
@@ -28,7 +31,7 @@ async def always_choices(node: NodeContext, info: ApprovalInfo, channel: str) ->
     async def apply(reference: str, shown_hash: bytes) -> None:
         note = f"by channel {channel}"
         await node.call(approvals.always, reference, hash=shown_hash, after=rule.after, note=note)
-        if info["node"] == str(node.did):  # another node reloads by itself
+        if info["node"] == str(node.did):  # a peer reloads after it writes the rule
             await node.call(node_operations.reload)
 
     return [ChatChoice("Always for this agent", ("always",), _OUTCOME, apply=apply)]

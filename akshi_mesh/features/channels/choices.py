@@ -12,11 +12,13 @@ class ChatChoice(NamedTuple):
 
     Attributes:
         label: the text of its button.
-        words: the typed replies that select it, in lower case. The first one is shown and is the
-            button's data, so it has no space.
-        outcome: what the request's message says after this answer.
-        note: the note of the vote, if it is not the channel's name.
-        apply: replaces the vote. It gets the request's reference and the hash that was shown.
+        words: the typed replies that select it, in lower case. The first one appears in the
+            instructions and in the button's callback data, so it must not contain a space.
+        outcome: the text that the request's message shows after this answer.
+        decision: the vote to cast.
+        note: the note to attach to the vote. By default, the note names the channel.
+        apply: called instead of casting the vote, with the request's reference ("NODE/ID") and the
+            hash that was shown.
     """
 
     label: str
@@ -28,7 +30,7 @@ class ChatChoice(NamedTuple):
 
 
 ALLOW: Final = ChatChoice("Allow once", ("yes", "y", "allow", "approve"), "Allowed once.")
-DENY: Final = ChatChoice("Deny", ("no", "n", "deny"), "Denied.", "deny")
+DENY: Final = ChatChoice("Deny", ("no", "n", "deny"), "Denied.", decision="deny")
 
 
 def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
@@ -36,8 +38,11 @@ def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
 
     def choice(label: str, words: tuple[str, ...], outcome: str, *, is_private: bool) -> ChatChoice:
         note = approvals.fact_note(info, is_private=is_private)
-        # A plain "yes" selects the kind that needs no note, so it never declassifies.
-        return ChatChoice(label, words if note else words + ALLOW.words, outcome, note=note)
+        if not note:
+            # Only a note changes whether the fact is private. A plain "yes" selects the choice
+            # without one, so that it never turns a private fact into an ordinary one.
+            words += ALLOW.words
+        return ChatChoice(label, words, outcome, note=note)
 
     privately = ("private", "privately", "remember privately")
     return [
@@ -48,8 +53,8 @@ def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
 
 
 def fact_advice(info: ApprovalInfo, choices: Sequence[ChatChoice]) -> str:
-    """Return a sentence on the kind of fact that `choices` would store, or ""."""
-    if ALLOW in choices:
+    """Explain whether approving would store a private fact. Return "" if that is not relevant."""
+    if ALLOW in choices:  # the user cannot choose the kind of fact
         return "The fact will be private." if approvals.is_private_fact(info) else ""
     return approvals.FACT_KINDS if approvals.is_fact(info) else ""
 

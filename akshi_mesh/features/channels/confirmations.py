@@ -1,4 +1,9 @@
-"""Show the node's confirmations of what a chat's tasks have changed, and of fallback models."""
+"""Deliver the node's confirmations to a chat.
+
+A confirmation is the node's own report that a task has changed something, such as a reminder, or
+that a fallback model is answering. The outbox key of each message identifies the confirmations in
+it, so that none is sent twice.
+"""
 
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -16,11 +21,11 @@ from akshi_mesh.features.task.operations import Confirmation
 from sandbox.pacing.signal import Signal
 from sync.errors import UnknownTask
 
-ENDED_MAX: Final = 16  # ended tasks whose confirmations may still be on their way
+ENDED_MAX: Final = 16  # finished tasks to keep checking for late confirmations
 
 
 class ChatConfirmations:
-    """Puts a conversational channel's confirmations into its outbox, each of them once."""
+    """Adds the confirmations of a conversational channel's tasks to its outbox."""
 
     def __init__(self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox) -> None:
         self._node = node
@@ -38,23 +43,27 @@ class ChatConfirmations:
             return []
 
     def add(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
-        """Add the confirmations that the chat has not had yet, in the caller's transaction."""
+        """Add the confirmations that are not in the outbox yet, in the caller's transaction."""
         changes: list[Confirmation] = []
         for confirmation in confirmations:
             if confirmation.condition:
-                self._say(f"condition {confirmation.condition}", task, [confirmation])
+                self._add_message(f"condition {confirmation.condition}", task, [confirmation])
             elif self._store.by_key(_key(task, confirmation)) is None:
                 changes.append(confirmation)
-            else:  # a message has the key of its last change
+            else:
+                # A message is keyed by its last change, so the earlier changes were sent as well.
                 changes.clear()
         if changes:
-            self._say(_key(task, changes[-1]), task, changes)
+            self._add_message(_key(task, changes[-1]), task, changes)
 
     async def collect(self, task: ChatTask) -> None:
         self.add(task, await self.fetch(task))
 
     def keep_following(self, task: ChatTask) -> None:
-        """Watch an ended task on another device, whose result can overtake its confirmations."""
+        """Keep checking a finished task if it ran on another device.
+
+        Such a task's result can arrive before its last confirmations.
+        """
         row = self._store.row
         if row.is_conversational and not row.agent.startswith(f"{self._node.did}/"):
             self._ended.append(task)
@@ -78,7 +87,7 @@ class ChatConfirmations:
         await self._node.router.wait_changed(bytes.fromhex(task.id) for task in ended)
         self._changed.notify()
 
-    def _say(self, key: str, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
+    def _add_message(self, key: str, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
         messages = approval_messages(_spans(confirmations), self._outbox.limits)
         self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True)
 

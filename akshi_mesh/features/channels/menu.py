@@ -1,4 +1,4 @@
-"""Keep the messenger's command menu in step with a channel's setting."""
+"""Show the messenger's command menu while a channel is conversational, and remove it otherwise."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -17,18 +17,19 @@ log = structlog.get_logger()
 
 @dataclass(eq=False, repr=False)
 class CommandMenu:
-    """The menu of one chat. Notify `changed` after changing the setting."""
+    """The command menu of one chat. Notify `changed` when `is_conversational` changes."""
 
     store: ChannelStore
     changed: Signal = field(default_factory=Signal)
 
     async def update(self, messenger: Messenger) -> None:
-        """Set or remove the menu, then wait until that is due again."""
+        """Set or remove the menu, then wait until the setting changes or a retry is due."""
         changed = self.changed.watch()
         row = self.store.row
         try:
             if row.is_conversational:
-                self.store.update(has_menu=True)  # first, because the response can be lost
+                # Record this first, because the request may succeed even if its response is lost.
+                self.store.update(has_menu=True)
                 await messenger.set_menu(row.owner, MENU)
             elif row.has_menu:
                 await messenger.set_menu(row.owner, {})

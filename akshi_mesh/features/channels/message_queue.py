@@ -1,8 +1,10 @@
-"""Submit a channel's routed messages to its agent, in order and exactly once.
+"""Submit the messages in a channel's inbox to its agent, in order and exactly once.
 
-In a conversational channel, a message first *waits*: for the rest of its burst, and for the tasks
-before it. It is then *sealed* into a batch, which is stored before the batch is submitted, so that
-a retry submits the same messages under the same ID. Other channels seal each message at once.
+People often send several short messages in a row (a *burst*). In a conversational channel, a
+message therefore first *waits* for the rest of its burst, and for the conversation's running tasks.
+The waiting messages are then *sealed* into a batch, which becomes one task. The batch is stored
+before it is submitted, so that a retry submits the same messages under the same ID. Other channels
+seal each message as it arrives.
 """
 
 import json
@@ -43,10 +45,11 @@ ALBUM_S: Final = 1.5  # an album's messages arrive within about a second
 ALBUM_MAX: Final = 10  # Telegram's limit, and also the limit on a batch's files
 PAUSE_MS: Final = 300_000  # messages that were written further apart are separate requests
 BATCH_MAX: Final = 30  # messages
-BATCH_BYTES_MAX: Final = 40_000  # of parts as JSON; an envelope also holds the open requests
-BATCH_FILE_BYTES_MAX: Final = NAMED_BYTES_MAX // 2  # the quota also holds a file that did not fit
-QUEUED_MAX: Final = 200  # the oldest messages; later ones are considered when these have left
-RECHECK_S: Final = 0.2
+BATCH_BYTES_MAX: Final = 40_000  # as JSON; leaves room for the note about open requests
+# Half of the file quota, because a file that does not fit in the batch has been stored already.
+BATCH_FILE_BYTES_MAX: Final = NAMED_BYTES_MAX // 2
+QUEUED_MAX: Final = 200  # messages read from the inbox at a time, oldest first
+RECHECK_S: Final = 0.2  # how often to check whether a conversation is still busy
 ATTEMPTS_MAX: Final = 8  # about two minutes; then a message stops holding up the later ones
 
 _Parts = list[dict[str, Any]]
@@ -59,13 +62,17 @@ class _Queued(NamedTuple):
 
 
 class RetryCounter:
-    """Counts the failures of one step, and decides when to give up on its message."""
+    """Counts the failed attempts to handle a message, and decides when to give up on it."""
 
     def __init__(self) -> None:
         self.count = 0
 
     def give_up(self, failure: Exception) -> str:
-        """Return the notice for the owner, or raise `failure` if a retry is due."""
+        """Count a failure, and return a notice for the owner if the message should be dropped.
+
+        Re-raise `failure` if the caller should retry. Storage errors are retried indefinitely,
+        and refusals are never retried.
+        """
         if isinstance(failure, StoreError | AuditUnavailable):
             raise failure
         self.count += 1
@@ -80,7 +87,7 @@ class RetryCounter:
 
 @dataclass(eq=False, repr=False)
 class MessageQueue:
-    """The messages in a channel's inbox that have a route."""
+    """Batches and submits the inbox messages whose conversation has been chosen (`ChatRoute`)."""
 
     node: NodeContext
     store: ChannelStore
@@ -97,12 +104,12 @@ class MessageQueue:
         self._burst_end_s = trio.current_time() + BURST_S  # a restart may have cut a burst in two
 
     def note_added(self, event: ChatEvent) -> None:
-        """Call this after storing the route of `event`."""
+        """Extend the current burst, and wake the queue. Call this once `event` has its route."""
         self._burst_end_s = trio.current_time() + (ALBUM_S if event.album else BURST_S)
         self._added.notify()
 
     async def wait_for_sealed(self) -> None:
-        """Wait until no message is sealed. The task of a sealed message may already exist."""
+        """Wait until all sealed messages have left the inbox. Their tasks may already exist."""
         while any(not queued.route.is_waiting for queued in self._queued()):
             await self._removed.wait()
 
@@ -116,11 +123,11 @@ class MessageQueue:
                 self.outbox.say(f"dropped {stop.key}", f"Dropped {what}.")
 
     async def submit_next(self, messenger: Messenger) -> None:
-        """Wait until a batch is due, and submit it. It stays in the inbox if this raises."""
+        """Wait until a batch is due, and submit it. If this raises, the batch stays queued."""
         with trio.CancelScope() as self._step:
             batch = await self._next_batch()
-            if prepared := await self._prepare(messenger, batch):
-                batch, parts = map(list, zip(*prepared, strict=True))
+            batch, parts = await self._prepare(messenger, batch)
+            if batch:
                 try:
                     await self._submit(batch, parts)
                 except Exception as failure:
@@ -136,6 +143,7 @@ class MessageQueue:
         ]
 
     async def _next_batch(self) -> list[_Queued]:
+        """Wait for a batch to submit. Messages that are already sealed come first."""
         while True:
             queue = self._queued()
             if sealed := [queued for queued in queue if not queued.route.is_waiting]:
@@ -150,6 +158,7 @@ class MessageQueue:
                 if await self._open_tasks.is_asking(batch[0].route):
                     return batch
                 if not await self._open_tasks.is_busy(context_id):
+                    # Even a reply starts a new task now, because its question has been closed.
                     as_task = ChatRoute(context_id, is_waiting=True)
                     return [queued._replace(route=as_task) for queued in batch]
             with trio.move_on_after(RECHECK_S if queue else math.inf):
@@ -157,9 +166,13 @@ class MessageQueue:
 
     async def _prepare(
         self, messenger: Messenger, batch: Sequence[_Queued]
-    ) -> list[tuple[_Queued, _Parts]]:
-        """Return the parts of as many messages as fit. A message that fails leaves the batch."""
-        prepared: list[tuple[_Queued, _Parts]] = []
+    ) -> tuple[list[_Queued], list[_Parts]]:
+        """Return the leading messages of `batch` that fit in one task, and the parts of each.
+
+        A message that is dropped because it cannot be downloaded or transcribed is left out.
+        """
+        prepared: list[_Queued] = []
+        parts_by_message: list[_Parts] = []
         all_parts: _Parts = []
         for queued in batch:
             try:
@@ -174,8 +187,9 @@ class MessageQueue:
             all_parts += parts
             if prepared and queued.route.is_waiting and not _fits(all_parts):
                 break
-            prepared.append((_Queued(entry, event, queued.route), parts))
-        return prepared
+            prepared.append(_Queued(entry, event, queued.route))
+            parts_by_message.append(parts)
+        return prepared, parts_by_message
 
     async def _give_up(self, batch: Sequence[_Queued], failure: Exception) -> None:
         await trio.lowlevel.checkpoint()  # /stop may have dropped the messages
@@ -202,6 +216,7 @@ class MessageQueue:
         if route.batch_key and not route.task_id:
             note = await self._open_tasks.note_parts(route.context_id)
             messages = [note, *messages] if note else messages
+        # The index of the first part of each message after the first.
         starts = list(accumulate(map(len, messages[:-1])))
         message: dict[str, Any] = {
             "parts": [part for parts in messages for part in parts],
@@ -232,7 +247,7 @@ class MessageQueue:
 
 
 def _first_batch(queue: Sequence[_Queued], context_id: str) -> list[_Queued]:
-    """Return a conversation's oldest message, and those after it that belong with it."""
+    """Return a conversation's oldest message, and the later ones that can share its task."""
     own = [queued for queued in queue if queued.route.context_id == context_id]
     batch = own[:1]
     for earlier, later in pairwise(own[:BATCH_MAX]):
@@ -249,7 +264,7 @@ def _first_batch(queue: Sequence[_Queued], context_id: str) -> list[_Queued]:
 
 
 def _fits(parts: _Parts) -> bool:
-    """Return whether `parts` fit in one task, with one more for the open requests."""
+    """Return whether `parts` fit in one task, leaving one part for the open requests."""
     encoded = json.dumps(parts, ensure_ascii=False)
     return (
         len(parts) < PARTS_MAX

@@ -1,4 +1,9 @@
-"""Decide whether a message waits for its conversation's open tasks, or goes ahead of them."""
+"""Decide whether a new message waits for its conversation's unfinished tasks.
+
+A message normally waits, so that the agent sees the previous answer. It goes ahead if those tasks
+are slow or blocked. It then starts with a note that lists them, because the agent's history only
+has finished turns.
+"""
 
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -16,10 +21,13 @@ from akshi_mesh.features.task.operations import TaskInfo
 from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.rules.origins import VOICE, origin_of, with_origin
 
-TURN_S: Final = 120.0  # a local model on an old laptop can take this long
-STALL_S: Final = 10.0  # longer than a reconnection or an ordinary tool call
+# The longest wait for a task. A local model on an old laptop can take this long.
+TURN_S: Final = 120.0
+# The longest wait for a task that is blocked on one device, subtask or tool call. A reconnection or
+# an ordinary tool call takes less.
+STALL_S: Final = 10.0
 SHOWN_MAX: Final = 5  # open requests in one note
-SHOWN_CHARS_MAX: Final = 500  # of each
+SHOWN_CHARS_MAX: Final = 500  # per request
 _NOTE_START: Final = (
     "(A note from the node: these earlier requests are still open and will be answered "
     "separately. Do not carry them out again."
@@ -29,22 +37,23 @@ _NOTE_END: Final = "The new message follows.)"
 
 @dataclass(eq=False, repr=False)
 class OpenTasks:
-    """The unfinished tasks of a channel, as the next message sees them."""
+    """Tracks how long a channel's unfinished tasks have run, and what they are waiting for."""
 
     node: NodeContext
     store: ChannelStore
     answers: AnswerCollector
     approvals: ChatApprovals
+    # When each (task, awaited) pair was first seen; see `_age_s`.
     _since_s: dict[tuple[ChatTask, str], float] = field(default_factory=dict)
 
     def note_start(self, task: ChatTask) -> None:
-        """Start the clock of a task that has just got a message."""
+        """Start timing `task` unless it is timed already, and forget the finished tasks."""
         still_open = set(self.store.tasks())
         self._since_s = {key: at_s for key, at_s in self._since_s.items() if key[0] in still_open}
-        self._age_s(task, "")
+        self._age_s(task)
 
     async def is_asking(self, route: ChatRoute) -> bool:
-        """Return whether `route` leads to a question that is still open."""
+        """Return whether `route` replies to a question that its task is still asking."""
         for task, info in await self._unfinished(route.context_id):
             if task.id == route.task_id and info["question"]:
                 return info["question"]["id"] == route.question_id
@@ -53,7 +62,7 @@ class OpenTasks:
     async def is_busy(self, context_id: str) -> bool:
         """Return whether a task of the conversation is likely to end soon."""
         for task, info in await self._unfinished(context_id):
-            if self._needed_from_owner(info) or self._age_s(task, "") >= TURN_S:
+            if self._needed_from_owner(info) or self._age_s(task) >= TURN_S:
                 continue
             awaited = await self._awaited(info)
             if not awaited or self._age_s(task, awaited) < STALL_S:
@@ -61,7 +70,7 @@ class OpenTasks:
         return False
 
     async def note_parts(self, context_id: str) -> list[dict[str, Any]]:
-        """Return parts that show the conversation's open requests, which its history lacks."""
+        """Return the note about the conversation's unfinished requests, as message parts."""
         row = self.store.row
         lines = []
         has_speech = False
@@ -70,7 +79,8 @@ class OpenTasks:
             parts = [part for turn in turns[:1] for part in turn["message"]["parts"]]
             parts = [part for part in parts if _may_repeat(part, is_trusted=row.is_trusted)]
             has_speech |= VOICE in map(origin_of, parts)
-            request = " ".join(" ".join(part["text"] for part in parts).split())[:SHOWN_CHARS_MAX]
+            words = [word for part in parts for word in part["text"].split()]
+            request = " ".join(words)[:SHOWN_CHARS_MAX]
             state = self._needed_from_owner(info) or "Still in progress"
             lines.append(f"- {state}: {request or '(only attachments)'}")
         note = join_lines(_NOTE_START, *lines, _NOTE_END) if lines else ""
@@ -108,14 +118,18 @@ class OpenTasks:
         awaited += [f"step {step.number}" for step in steps if step.status == "running"]
         return awaited[0] if awaited else ""
 
-    def _age_s(self, task: ChatTask, awaited: str) -> float:
-        """Return how long ago the task was first seen waiting for `awaited`, or at all for ""."""
+    def _age_s(self, task: ChatTask, awaited: str = "") -> float:
+        """Return the time since the task was first seen, or first seen waiting for `awaited`."""
         now_s = trio.current_time()
         return now_s - self._since_s.setdefault((task, awaited), now_s)
 
 
 def _may_repeat(part: dict[str, Any], *, is_trusted: bool) -> bool:
-    """Return whether a note may repeat `part`, given the label of the chat's text and speech."""
+    """Return whether the note may quote `part` without giving it more trust than it had.
+
+    In a trusted chat, the note counts as the owner's text or speech, so it must not quote
+    attachments or other people's messages. In an untrusted chat, the note is untrusted anyway.
+    """
     if "text" not in part or part["text"].startswith(_NOTE_START):
         return False
     if not is_trusted or origin_of(part) == VOICE:

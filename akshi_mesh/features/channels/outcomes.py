@@ -1,7 +1,13 @@
-"""Replace the message of an approval request with its outcome, wherever it was decided.
+"""Edit an approval request's chat message to show its outcome, wherever it was decided.
 
-A stored marker exists for each message that still asks, so that a request which ends while the node
-is stopped is closed at the next start.
+A request is identified here by the string "NODE/ID HASH". The channel's store has up to three
+records for it, whose keys end with its `token_of`:
+
+    approval TOKEN   the message that shows the request
+    open TOKEN       a marker that the message has not been edited yet
+    outcome TOKEN    the edit
+
+Because the marker is stored, a request that ends while the node is stopped is closed at startup.
 """
 
 import hashlib
@@ -21,7 +27,7 @@ from akshi_mesh.features.channels.store import ChannelStore
 
 KEY_START: Final = "approval "
 CLOSED: Final = "That request is no longer open."
-# By a request's state or, while it is pending, this node's answer.
+# Keyed by a request's state, or by this node's vote while the request is still pending.
 _OUTCOMES: Final = {
     **dict.fromkeys(("approve", "approved", "used"), "Allowed."),
     **dict.fromkeys(("deny", "denied"), "Denied."),
@@ -31,7 +37,7 @@ _OUTCOMES: Final = {
 
 
 def token_of(approval: str) -> str:
-    """Return a name for "NODE/ID HASH" that fits into a button's 64 bytes of data."""
+    """Return a digest of "NODE/ID HASH" that fits into a button's 64 bytes of data."""
     return hashlib.sha256(approval.encode()).hexdigest()[:32]
 
 
@@ -42,10 +48,11 @@ def outcome_of(info: ApprovalInfo) -> str:
 
 
 class ChatOutcomes:
-    """Closes the requests that a chat shows.
+    """Edits the messages of approval requests that have ended.
 
     Attributes:
-        answering: held while the chat answers, so that the outcome names the owner's choice.
+        answering: hold this while submitting the owner's answer and calling `close`. Otherwise
+            `close_ended` could get there first, and show a generic outcome.
     """
 
     def __init__(self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox) -> None:
@@ -64,14 +71,14 @@ class ChatOutcomes:
             self._store.mark_open(f"open {token}", approval)
 
     async def close_ended(self, reference: str = "") -> None:
-        """Close the request "NODE/ID", or else each request, if it has ended."""
+        """Close every request that has ended, or only the request `reference` ("NODE/ID")."""
         async with self.answering:
             for approval in self._store.open_approvals():
                 if approval.startswith(reference):
                     await self.close(approval)
 
     async def close(self, approval: str, choice: str = "") -> None:
-        """Close a request if it has ended. `choice` is the outcome of the chat's own answer."""
+        """Close a request if it has ended. `choice` replaces the generic outcome text."""
         token = token_of(approval)
         reference = approval.partition(" ")[0]
         shown = self._store.by_key(KEY_START + token)
@@ -82,9 +89,10 @@ class ChatOutcomes:
                 return
             request = self._node.hooks.describe_approval(reference)
             spans = [bold(f"{choice or outcome_of(info)}\n")]
-            # A chat that could not answer the request has not seen its values.
-            is_whole = shown is not None and shown.approval
-            spans += action_spans(info, request) if is_whole else [TextSpan(f"{request.outline}.")]
+            if shown is not None and shown.approval:
+                spans += action_spans(info, request)
+            else:  # the chat could not answer the request, so it must not see the values now either
+                spans.append(TextSpan(f"{request.outline}."))
         cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
         message, *_ = approval_messages(cleaned, self._outbox.limits)
         with self._store.database.transaction():

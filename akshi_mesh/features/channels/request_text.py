@@ -1,7 +1,8 @@
-"""Lay out an approval request for a phone: what will happen, the values, and why it asks.
+"""Lay out an approval request for a phone: the action, its values, and why it needs approval.
 
-Every line with text from the agent starts with a bar. That includes the names of values, because an
-agent chooses those of headers, metadata and a tool's arguments.
+Every line with text from the agent starts with "│", so that it cannot pass for the node's own text.
+That includes the names of values, because an agent chooses the names of headers, metadata and tool
+arguments.
 """
 
 from collections.abc import Iterator
@@ -11,14 +12,17 @@ from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.channels.messenger import MessengerLimits
 from akshi_mesh.features.channels.rendering import TextSpan, bold, verbatim
 
-# A request's only value needs no name if it is one of these, because the heading says what it is.
+# If a request has a single value with one of these names, the heading already says what it is.
 _OBVIOUS = frozenset({"fact", "message", "question", "reminder", "schedule", "text", "url"})
 
 
 def request_spans(
     info: ApprovalInfo, request: ApprovalText, limits: MessengerLimits
 ) -> Iterator[TextSpan]:
-    """Yield an open request. Its sources are left to the dashboard if they cannot be collapsed."""
+    """Yield the text of a pending request.
+
+    The sources that the task has read are only listed if the messenger can collapse them.
+    """
     yield bold("Approval needed\n")
     yield from action_spans(info, request)
     yield TextSpan(f"\n\n{_sentence(request.why)}")
@@ -31,14 +35,14 @@ def request_spans(
 
 
 def action_spans(info: ApprovalInfo, request: ApprovalText) -> Iterator[TextSpan]:
-    """Yield what will happen, and the values."""
+    """Yield the heading that describes the action, and then its values."""
     yield TextSpan(f"{request.heading}:\n" if request.parts else f"{request.heading}.")
-    is_alone = len(request.parts) == 1 and info["function"] != "mcp.call-tool"
+    has_one_value = len(request.parts) == 1 and info["function"] != "mcp.call-tool"
     lines = []
     for name, value in request.parts:
-        if is_alone and name in _OBVIOUS:
+        if has_one_value and name in _OBVIOUS:
             lines += value.split("\n")
-        elif "\n" in value:  # the second mark keeps a line from imitating another value
+        elif "\n" in value:  # ">" keeps a continuation line from imitating another value
             lines += [f"{name or 'request'}:", *(f"> {line}" for line in value.split("\n"))]
         else:
             lines.append(f"{name or 'request'}: {value}")

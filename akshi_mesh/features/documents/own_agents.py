@@ -1,7 +1,8 @@
-"""Know which agents on the owner's devices are the built-in documents agent.
+"""Track which agents on the owner's devices are the built-in documents agent.
 
-Each node says so in its hello, from its configuration, so no agent can claim it. That knowledge may
-be stale, so a task that relies on it says so, and its receiver checks again.
+Each node lists its documents agents in its HELLO message. The list comes from the configuration, so
+an agent cannot claim to be one. Because the list can be stale, a task that relies on it is marked,
+and the receiving node checks the agent again.
 Spec: docs/spec/labels.md, "The owner's documents agents".
 """
 
@@ -15,23 +16,23 @@ from akshi_mesh.process.machine_clock import now
 from sandbox.builtin import DOCUMENTS
 from sync.tasks.events import RightsChanged
 
-ADVERTISED_MAX: Final = 64  # a peer reads 256 names of a hello, including the features
+ADVERTISED_MAX: Final = 64  # a peer reads at most 256 names from a HELLO, including features
 
 
 def _hello_name(agent: str) -> str:
-    """Return the name that advertises `agent`, whose own name may not be valid in a hello."""
+    """Return the name that advertises `agent`, whose own name may not be valid in a HELLO."""
     return f"documents.{hashlib.sha256(agent.encode()).hexdigest()[:22]}"
 
 
 @dataclass(eq=False, repr=False)
 class OwnDocumentsAgents:
-    """The built-in documents agents on this node and on its unrestricted full devices."""
+    """The built-in documents agents on this node and on the owner's unrestricted devices."""
 
     node: NodeContext
     _local: set[str] = field(default_factory=set, init=False)
 
     def includes(self, key: bytes, agent: str) -> bool:
-        """Return whether `agent` on the node `key` is one of them, as far as this node knows."""
+        """Return whether `agent` on the node `key` is known to be a built-in documents agent."""
         node = self.node
         if key == node.me:
             return agent in node.agents and node.agents[agent].builtin == DOCUMENTS
@@ -39,14 +40,14 @@ class OwnDocumentsAgents:
         return is_advertised and node.hooks.is_unrestricted_device(key)
 
     def advertise(self) -> None:
-        """Tell the owner's other devices which of this node's agents are among them."""
+        """Tell the owner's other devices which documents agents this node runs."""
         self._local = {name for name in self.node.agents if self.includes(self.node.me, name)}
         names = frozenset(map(_hello_name, sorted(self._local)[:ADVERTISED_MAX]))
         devices = self.node.trust.store.own_devices() if names else ()
         self.node.mesh.advertise_agents(dict.fromkeys(devices, names))
 
     def withdraw_questions(self) -> None:
-        """Withdraw the undelivered questions for devices that were removed or restricted."""
+        """Cancel undelivered tasks for documents agents on removed or restricted devices."""
         node = self.node
         with contained("documents.not_withdrawn"):
             for task in node.tasks.sent.queued_for_builtin():
@@ -55,7 +56,7 @@ class OwnDocumentsAgents:
                         node.mesh.after_commit(node.mesh.tasks.cancel(task.id, now()))
 
     def follow_agents(self) -> None:
-        """Advertise changed agents, and stop the questions that a replaced agent had accepted."""
+        """Advertise the agents again, and recheck accepted tasks if a documents agent is gone."""
         before = self._local
         self.advertise()
         if before - self._local:

@@ -1,4 +1,7 @@
-"""Record what the node itself has to say about the owner's tasks, and read it back.
+"""Store and list confirmations: the node's own reports of what the owner's tasks have changed.
+
+A model can claim an action that it never took, so the node reports each change itself. It also
+reports when a fallback model answers. Confirmations are stored as `WorkStep` records of their task.
 
 To confirm a new kind of change, call `node.hooks.confirm` or `Ports.confirmations` in the
 transaction that makes it. The gate stores the call's result in that transaction too, so a replay
@@ -31,15 +34,15 @@ from sync.errors import MalformedTask
 from sync.tasks.steps import WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
-CHANGE: Final = "edit"  # the kind of a step whose output is a quote
-NOTICE: Final = "notice"  # the kind of a step whose output identifies a lasting condition
-RECENT_READ_MAX: Final = 100  # per device; some of these confirmations report no change
+CHANGE: Final = "edit"  # the step kind for a change; the step's output quotes the agent
+NOTICE: Final = "notice"  # the step kind for a model outage; the output is the outage ID
+RECENT_READ_MAX: Final = 100  # steps read per device, before those without a change are dropped
 log = structlog.get_logger()
 
 
 @dataclass(eq=False, repr=False)
 class TaskConfirmations:
-    """Implements `ConfirmationPort`.
+    """Records and lists the confirmations of tasks. Implements `ConfirmationPort`.
 
     Attributes:
         is_owner: Returns whether the owner sent a task directly.
@@ -75,7 +78,8 @@ class TaskConfirmations:
                 earlier = self.mesh.tasks.views.confirmations.of(task.id)
             if not any(old.kind == NOTICE and old.output == step.output for old in earlier):
                 self._record(task, step)
-        except PortRefused as refused:  # the answer is paid for, and the next turn reports it too
+        except PortRefused as refused:
+            # Do not fail a model call that is already paid for. The next turn reports the outage.
             log.info("task.unconfirmed", task=task.id.hex(), why=refused.why)
 
     @refuse_without_storage()
@@ -95,7 +99,9 @@ class TaskConfirmations:
         """Return the confirmations of a task that was exchanged with `peer`, ready for display."""
         steps = self.mesh.tasks.views.confirmations.of(task_id)
         shown = list(map(_as_shown, steps))
-        if steps and (lost := steps[0].number - 1):
+        # Numbers start at 1, and only the latest confirmations are kept.
+        lost = steps[0].number - 1 if steps else 0
+        if lost:
             shown.insert(0, Confirmation(lost, f"{lost} earlier changes are not listed."))
         if peer == self.mesh.me or self.is_own_device(peer):
             return shown

@@ -29,7 +29,12 @@ def clock(ms: int, zone: tzinfo | None, time_format: str = "%H:%M") -> str:
     if (at := _moment(ms, zone)) is None:
         return iso(ms)
     now = datetime.now(UTC).astimezone(zone)
-    day = "" if at.date() == now.date() else "%-d %b " if at.year == now.year else "%-d %b %Y "
+    if at.date() == now.date():
+        day = ""
+    elif at.year == now.year:
+        day = "%-d %b "
+    else:
+        day = "%-d %b %Y "
     abbreviation = "%Z" if f"{at:%Z}".isalpha() else "UTC%Z"  # some zones only have an offset
     return at.strftime(f"{day}{time_format} {abbreviation}")
 
@@ -51,7 +56,7 @@ def iso(ms: int) -> str:
 
 
 def _zone(name: str) -> tzinfo | None:
-    with suppress(MalformedInput):  # the machine's zone database has lost it
+    with suppress(MalformedInput):  # the name may be missing from this machine's zone database
         return zone_named(name)
     return None
 

@@ -1,6 +1,7 @@
 """Find and attach whole files for the owner's devices. See docs/reference/documents.md."""
 
 from itertools import chain
+from typing import NamedTuple
 
 import akshi
 
@@ -10,50 +11,68 @@ from sandbox.builtin.documents.query import subjects_of
 from sandbox.builtin.documents.reading import read_piece
 from sandbox.builtin.documents.search import search
 
-# The functions import `akshi_assistant` themselves, so that questions do not wait for it.
+# `akshi_assistant` is imported inside the functions, so that ordinary questions never load it.
 
 
-def request_in(task: akshi.Task) -> tuple[str, str] | None:
-    """Return the action and the text of a request in the metadata of the message or of a part."""
+class FileRequest(NamedTuple):
+    action: str  # "send" or "find"
+    text: str  # a file name for "send", or a query for "find"
+
+
+def request_in(task: akshi.Task) -> FileRequest | None:
+    """Return the file request in the metadata of the task's message or of a part, if any."""
     for metadata in (task.metadata, *(part.get("metadata", {}) for part in task.parts)):
         match metadata.get("documents"):
             case {"send": str(name)}:
-                return "send", name
+                return FileRequest("send", name)
             case {"find": str(query)}:
-                return "find", query
+                return FileRequest("find", query)
     return None
 
 
 def is_allowed() -> bool:
+    """Ask the node whether the current task's sender may receive whole files."""
     from akshi_assistant.node import call_node
 
     return bool(call_node("grants")["may_get_documents"])
 
 
-def answer(request: tuple[str, str]) -> akshi.Parts:
-    """Return the matching paths as a data part, and for `send` the file if only one matches."""
-    from akshi_assistant.files import names
-
-    action, text = request
+def answer(request: FileRequest) -> akshi.Parts:
+    """Return the matching paths as a data part. For `send`, also attach a unique match."""
     folders = allowed_folders()
     listings = chain.from_iterable(map(walk, folders))
     entries = (entry for listing in listings for entry in listing.entries())
+    # A fresh listing marks every file that may be a document as WAITING to be indexed.
     paths = [entry.path for entry in entries if entry.state == State.WAITING]
-    if action == "find":
-        words = names.words_of(text)
-        scores = {path: names.score(words, path) for path in paths}
-        found = dict.fromkeys(names.ranked(scores, words), "")
-        corpus = Documents(folders, subjects_of(text))
-        for passage in search(corpus, text).passages:
-            found[passage.path] = found.get(passage.path) or names.excerpt(words, passage.text)
-        problem = f"{corpus.waiting} files were searched only by name" if corpus.waiting else ""
-        return _report(found, problem)
-    found = dict.fromkeys(names.best_named(paths, text)[: names.FOUND_MAX], "")
+    if request.action == "find":
+        return _find(request.text, paths, Documents(folders, subjects_of(request.text)))
+    return _send(request.text, paths)
+
+
+def _find(query: str, paths: list[str], corpus: Documents) -> akshi.Parts:
+    """List the files whose names match `query`, and then those whose contents do."""
+    from akshi_assistant.files import names
+
+    words = names.words_of(query)
+    scores = {path: names.score(words, path) for path in paths}
+    found = dict.fromkeys(names.ranked(scores, words), "")
+    for passage in search(corpus, query).passages:
+        found[passage.path] = found.get(passage.path) or names.excerpt(words, passage.text)
+    problem = f"{corpus.waiting} files were searched only by name" if corpus.waiting else ""
+    return _report(found, problem)
+
+
+def _send(name: str, paths: list[str]) -> akshi.Parts:
+    """Attach the file that best matches `name`. If there is no single best match, list them."""
+    from akshi_assistant.files import names
+
+    found = dict.fromkeys(names.best_named(paths, name)[: names.FOUND_MAX], "")
     if len(found) != 1:
         return _report(found)
     (path,) = found
-    # Only the content shows that a file with an unknown suffix is not a document.
-    if (piece := read_piece(path)).state in (State.LEFT_OUT, State.REFUSED):
+    # A file with an unknown suffix has to be read to find out whether it is a document.
+    piece = read_piece(path)
+    if piece.state in (State.LEFT_OUT, State.REFUSED):
         return _report(found, f"this file is not in the index: {piece.problem}")
     try:
         return [*_report(found), names.part_of(path)]
@@ -62,4 +81,5 @@ def answer(request: tuple[str, str]) -> akshi.Parts:
 
 
 def _report(found: dict[str, str], problem: str = "") -> akshi.Parts:
+    """Build the data part. `found` maps each path to an excerpt, which may be empty."""
     return [{"data": {"documents": {"files": found, "problem": problem}}}]

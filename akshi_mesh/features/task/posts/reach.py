@@ -1,4 +1,8 @@
-"""Answer "will the owner be told?", for this node and the owner's other devices."""
+"""Determine whether a post, such as a reminder, will be announced to the owner.
+
+A node *announces* a post by sending it to a notification destination or a messenger. Nodes tell
+each other whose posts they announce, so a device can also rely on the owner's other devices.
+"""
 
 from collections.abc import Callable, Collection
 from dataclasses import KW_ONLY, dataclass
@@ -10,11 +14,11 @@ from sync.support import Announces
 
 @dataclass(eq=False, repr=False)
 class OwnerReach:
-    """Knows which devices have a destination for the owner: notifications or a messenger.
+    """Knows which of the owner's devices can announce a post.
 
     Attributes:
         own_devices: Returns the owner's other devices.
-        devices_of: Returns those of them that receive a local agent's posts.
+        devices_of: Returns the devices that receive a local agent's posts.
     """
 
     mesh: SyncEngine
@@ -26,8 +30,8 @@ class OwnerReach:
     def will_tell(self, agent: str | None, device: bytes | None = None) -> bool:
         """Return whether the owner hears of a post from `agent` without opening a chat.
 
-        `device` has the post's conversation, if that is known. Without an agent, answer for this
-        node's own notices, which other devices do not get.
+        `device` is the device that started the post's conversation, if known. An `agent` of None
+        stands for this node's own notices, which other devices do not receive.
         """
         if self.hooks.has_notifications() or any(sink.is_on() for sink in self.hooks.notice_sinks):
             return True
