@@ -115,6 +115,13 @@ def test_send_file_explains_why_it_attaches_nothing(desk, path, why):
     assert desk.attached == {}
 
 
+@pytest.mark.parametrize("name", [".env", ".git/config", "app/.aws/credentials"])
+def test_send_file_refuses_hidden_paths(desk, name):
+    desk.note(name, "TOKEN=1")
+    assert "hidden files" in desk.call("send_file", path=f"/notes/{name}")
+    assert desk.attached == {}
+
+
 def test_send_file_stops_before_the_answer_gets_too_many_parts(desk):
     results = [desk.call("send_file", path=desk.note(f"{n}.md", "x").name) for n in range(33)]
     assert "cannot carry more" in results[-1]

@@ -81,6 +81,9 @@ def _find_files(grants: "Grants", query: str) -> str:
 def _send_file(grants: "Grants", path: str) -> str:
     """Send the user one of their files, by its name or path."""
     found, file = _locate(grants, path)
+    # Hidden files, such as .env and .git/config, often hold credentials.
+    if any("/." in found[len(folder) :] for folder in grants.folders if found.startswith(folder)):
+        raise NotCalled("hidden files and the files in hidden folders cannot be sent")
     try:
         _attach(part_of(file) if isinstance(file, str) else file)
     except ValueError as unsendable:
