@@ -44,6 +44,7 @@ class AssistantStore(HistoryStore):
         public_fact: returns the fact that a task's call was approved to store as not private.
         private_fact: likewise, as private.
         confirm: tells the owner of a change, given a sentence and the fact.
+        on_forgotten: called with an agent's name when it has forgotten a fact.
     """
 
     label_bits: Callable[[bytes], LabelBits | None]
@@ -51,6 +52,7 @@ class AssistantStore(HistoryStore):
     public_fact: Callable[[bytes, int], str | None] = lambda _task_id, _number: None
     confirm: Callable[[TaskRun, str, str], None] = lambda _task, _sentence, _quote: None
     private_fact: Callable[[bytes, int], str | None] = lambda _task_id, _number: None
+    on_forgotten: Callable[[str], None] = lambda _agent: None
 
     def local_zone_name(self) -> str:
         return local_zone_name()
@@ -82,13 +84,14 @@ class AssistantStore(HistoryStore):
         return bool(self.database.value(sql, self._scope_key(task)))
 
     @refuse_without_storage()
+    def is_chosen_private(self, task: TaskRun, fact: str, *, call_number: int | None) -> bool:
+        return call_number is not None and self.private_fact(task.id, call_number) == fact
+
+    @refuse_without_storage()
     def remember(self, task: TaskRun, fact: str, *, call_number: int | None = None) -> None:
         is_public = call_number is not None and self.public_fact(task.id, call_number) == fact
         facts = self.recall(task)
-        is_chosen_private = (
-            call_number is not None and self.private_fact(task.id, call_number) == fact
-        )
-        if fact in facts and is_chosen_private:
+        if fact in facts and self.is_chosen_private(task, fact, call_number=call_number):
             self._delete(task, fact)
             facts.remove(fact)
         if fact in facts:
@@ -125,7 +128,7 @@ class AssistantStore(HistoryStore):
             raise ActFailed(FaultCode.INVALID, _FULL)
 
     def _is_private(self, task: TaskRun, fact: str, call_number: int | None) -> bool:
-        if call_number is not None and self.private_fact(task.id, call_number) == fact:
+        if self.is_chosen_private(task, fact, call_number=call_number):
             return True
         if call_number is not None and self.public_fact(task.id, call_number) == fact:
             return False
@@ -148,6 +151,7 @@ class AssistantStore(HistoryStore):
         if is_private is None:
             raise ActFailed(FaultCode.INVALID, "no stored fact has exactly this text")
         self._delete(task, fact)
+        self.on_forgotten(task.agent)
         self.confirm(task, f"{FACT_DELETED} ({_privacy(is_private=is_private)}):", fact)
 
     @refuse_without_storage()
@@ -160,6 +164,7 @@ class AssistantStore(HistoryStore):
         # Each sentence says "private", which keeps it out of the quote in an owner's reply.
         if len(found) == 1:
             self._delete(task, found[0])
+            self.on_forgotten(task.agent)
             self.confirm(task, f"{FACT_DELETED} ({_privacy(is_private=not ordinary)}):", found[0])
             if not ordinary:
                 self.confirm(task, STILL_IN_CONVERSATIONS, "")

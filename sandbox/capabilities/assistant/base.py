@@ -52,6 +52,9 @@ class AssistantPort(Protocol):
     def has_private_facts(self, task: "TaskRun") -> bool:
         """Return whether any fact for this sender was stored by a task with private data."""
 
+    def is_chosen_private(self, task: "TaskRun", fact: str, *, call_number: int | None) -> bool:
+        """Return whether the owner approved the call `call_number` to store `fact` as private."""
+
     def remember(self, task: "TaskRun", fact: str, *, call_number: int | None = None) -> None:
         """Store a fact for the task's sender. Raises ActFailed if the memory is full.
 

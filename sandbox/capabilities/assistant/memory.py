@@ -1,6 +1,6 @@
 """Host functions for the facts that an assistant remembers about a task's sender."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self
 
 from identity.trust import Capability
@@ -20,6 +20,8 @@ from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.labels import MEMORY, Egress, Flow, Label, Reach
 
 FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
+# A conversation that has stored a private fact still contains it, so it is private from then on.
+_PRIVATE_FACT: Final = Label.of(MEMORY, is_outside=False, is_private=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,13 @@ class RememberFact(_ChangeMemory):
     name = "memory.remember"
     past_tense = "stored a fact"
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        flow = _ChangeMemory.flow(self, agent, context)
+        port = context.ports.assistant
+        if port and port.is_chosen_private(context.task, self.text, call_number=context.number):
+            return replace(flow, source=_PRIVATE_FACT)
+        return flow
+
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = assistant_of(context)
         is_by_kind = context.agent.behaviors.hides_private_facts
@@ -114,6 +123,9 @@ class RememberPrivately(_ChangeMemory):
 
     name = "memory.remember-privately"
     past_tense = "stored a private fact"
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        return replace(_ChangeMemory.flow(self, agent, context), source=_PRIVATE_FACT)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         assistant_of(context).remember_by_kind(context.task, self.text, call_number=None)

@@ -90,6 +90,20 @@ def test_reading_labels_the_task(path, has_private_facts, label):
     assert request_to(path, "tea").call.flow(ASSISTANT, context).source == label
 
 
+@pytest.mark.parametrize(
+    ("path", "is_chosen_private", "label"),
+    [
+        ("remember-privately", False, Label(private=frozenset({MEMORY}))),
+        ("remember", True, Label(private=frozenset({MEMORY}))),
+        ("remember", False, CLEAN),
+    ],
+)
+def test_storing_a_private_fact_labels_the_task(path, is_chosen_private, label):
+    storage = Mock(**{"is_chosen_private.return_value": is_chosen_private})
+    flow = request_to(path, "PIN 4471").call.flow(ASSISTANT, context_of(assistant=storage))
+    assert flow.source == label
+
+
 async def test_ordinary_facts_are_read_apart_from_private_ones():
     storage = Mock(recall=lambda _task: ["tea", "pin"], ordinary_facts=lambda _task: [("tea", 5)])
     context = context_of(assistant=storage)
