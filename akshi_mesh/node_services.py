@@ -140,7 +140,7 @@ class NodeServices(NodeContext):
         self.flusher.on_flushed.fill(self.mesh.release_held)
         for start in self.starts:
             start()
-        first = (self.flusher.run, self.router.window.run)
+        first = (self.flusher.run, self.erasure.run, self.router.window.run)
         return [*first, *self.early_runs, self.router.run, *self.runs]
 
     def operations(self) -> list[tuple[Operation[..., object], object]]:
@@ -156,6 +156,8 @@ class NodeServices(NodeContext):
     ) -> ResultT:
         service = self._services[operation.feature]
         result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))
+        if operation.erases:
+            await self.erasure.finish()
         return result
 
     def status(self) -> NodeStatus:

@@ -26,6 +26,7 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import now, now_with_sleep, resume_from, wall_ms
 from akshi_mesh.router import LinkObserver, MessageRouter
 from akshi_mesh.storage.audit_log import AuditLog
+from akshi_mesh.storage.erasure import Erasure
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.links import Links
 from identity.envelope import Author
@@ -75,6 +76,7 @@ class NodeContext(ABC):
         self.network = config.mesh.network
         self.reserve = DiskReserve(home.reserve_path)
         self.flusher = Flusher(database)
+        self.erasure = Erasure(database)
         self.router = MessageRouter(me=self.me)
         self.addresses = AddressBook()
         self.tasks = TaskStore(database)
@@ -108,7 +110,7 @@ class NodeContext(ABC):
         self.client_removed: list[Callable[[str], None]] = []  # called with the client's name
         # Called with the peer and the task id when a task's content is erased.
         self.task_erased: list[Callable[[bytes, bytes], Awaitable[None]]] = []
-        self.conversation_erased: list[Callable[[], Awaitable[None]]] = []
+        self.conversation_erased: list[Callable[[str], None]] = []  # called with the agent's name
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
         # Each returns whether an untrusted key might present an invitation or a grant.
         self.expects: list[Callable[[bytes], bool]] = []

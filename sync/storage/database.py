@@ -71,7 +71,7 @@ _COMMON_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("trusted_schema", "OFF", 0),
     ("foreign_keys", "ON", 1),
     ("cell_size_check", "ON", 1),
-    ("secure_delete", "FAST", 2),  # no copies of moved or deleted data remain in used pages
+    ("secure_delete", "ON", 1),  # deleted data is overwritten, in free pages too
 )
 _FILE_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("journal_mode", "WAL", "wal"),
@@ -132,6 +132,7 @@ class Database:
         self._flush_lock = threading.Lock()
         self._has_vector_extension = False
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
+        self._checkpoint_lock = threading.Lock()
         self._is_checkpointing = False  # our own checkpoint is blocking writers
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
@@ -470,9 +471,7 @@ class Database:
         """
         if self.in_memory:
             return True
-        connection = _connect(self._path, writes=True)
-        try:
-            _configure(connection, self._path, (("synchronous", *_SYNCHRONOUS["normal"]),))
+        with self._checkpointing() as connection:
             frames, copied = connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_PASSIVE)
             if copied < frames:
                 return False
@@ -486,10 +485,32 @@ class Database:
                 if self._without_writers(connection, apsw.SQLITE_CHECKPOINT_RESTART):
                     return True
             return False
-        except apsw.Error as error:
-            raise self._translate(error, connection) from error
-        finally:
-            connection.close()
+
+    def empty_log(self) -> bool:
+        """Copy the WAL into the database and truncate it. Call this in a thread.
+
+        The WAL holds the earlier versions of pages, and so the rows that were deleted from them.
+
+        Returns:
+            False if a reader or writer was using the WAL.
+        """
+        if self.in_memory or not self.log_bytes:
+            return True
+        with self._checkpointing() as connection:
+            # Catch up without the lock first, to keep the blocking step short.
+            connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_PASSIVE)
+            return self._without_writers(connection, apsw.SQLITE_CHECKPOINT_TRUNCATE)
+
+    @contextlib.contextmanager
+    def _checkpointing(self) -> Iterator[apsw.Connection]:
+        """Open a connection for checkpoints, of which only one can run at a time."""
+        connection = _connect(self._path, writes=True)
+        with contextlib.closing(connection), self._checkpoint_lock:
+            try:
+                _configure(connection, self._path, (("synchronous", *_SYNCHRONOUS["normal"]),))
+                yield connection
+            except apsw.Error as error:
+                raise self._translate(error, connection) from error
 
     def _without_writers(self, connection: apsw.Connection, mode: int) -> bool:
         """Run a checkpoint that blocks writers. Return False immediately if the WAL is in use."""

@@ -37,6 +37,19 @@ _FOUND: Final = """
     SELECT t.name, group_concat(c.name, ' ') FROM sqlite_schema t, pragma_table_info(t.name) c
     WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite~_%' ESCAPE '~' GROUP BY t.name"""
 
+# Replaces each result of `recall` in a row of `tool_history`, if it has passages or facts.
+_WITHOUT_RECALLED: Final = """
+    UPDATE tool_history SET messages = (
+        SELECT json_group_array(json(iif(
+            value ->> 'role' = 'tool' AND (
+                value ->> 'content' GLOB 'On *<outside * from=recall>*'
+                OR value ->> 'content' GLOB '*Private facts, which may be unrelated:*'),
+            json_set(value, '$.content', '(This result was not kept.)'),
+            value)))
+        FROM json_each(messages))
+    WHERE number = ? AND iif(json_valid(messages), json_type(messages) = 'array', false)
+    AND NOT EXISTS (SELECT 1 FROM json_each(messages) WHERE type != 'object')"""
+
 
 def _search_apart(database: "Database") -> None:
     """Format 1: add a format number, and move the search index to a separate file."""
@@ -234,6 +247,32 @@ def _release_0_7(database: "Database") -> None:
         )
 
 
+def _erasing(database: "Database") -> None:
+    """Format 15: `dropped_turns` lists tasks to erase, which release 0.7 would never do.
+
+    This also deletes three kinds of copies that release 0.7 kept of text that the owner may have
+    erased since: the recordings of deleted tasks, which no command can read; the histories of
+    purged agents, which it only hid; and the results of the assistant's `recall` tool.
+    """
+    if _columns(database, "task_traces"):
+        database.execute(
+            "DELETE FROM task_traces WHERE task_id NOT IN"
+            " (SELECT id FROM tasks_received UNION ALL SELECT id FROM tasks_sent)"
+        )
+    if _columns(database, "recall_purges"):
+        purged = (
+            "SELECT key FROM conversations JOIN recall_purges USING (agent)"
+            " WHERE account GLOB 'from *' AND updated_ms <= until_ms"
+        )
+        for table in ("conversation_messages", "conversations"):
+            database.execute(f"DELETE FROM {table} WHERE key IN ({purged})")  # noqa: S608 - constant
+        database.execute("DROP TABLE recall_purges")
+    if _columns(database, "tool_history"):
+        rows = database.execute("SELECT number FROM tool_history WHERE instr(messages, 'recall')")
+        for (number,) in rows.fetchall():
+            database.execute(_WITHOUT_RECALLED, (number,))
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -270,6 +309,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _assistant_memory,
     _release_0_6,
     _release_0_7,
+    _erasing,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

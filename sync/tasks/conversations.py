@@ -21,6 +21,7 @@ from sync.clock import DAY_MS
 from sync.hook import Hook
 from sync.sql import SqlConnection
 from sync.tasks.device_context import DeviceContext
+from sync.tasks.dropped_turns import DroppedTurns
 
 SCHEMA: Final = (
     """
@@ -291,6 +292,7 @@ class ConversationTable:
         self._db = database
         self._sizes: dict[str, int] = {}  # bytes per account; only trusted callers have one
         self.owner_retention: OwnerRetention | None = None
+        self.dropped = DroppedTurns(database)
         # Whether a task's agent stored data for the later tasks of its conversation.
         self.has_agent_data: Hook[[bytes], bool] = Hook(lambda _: False)
         # Called with a conversation's key when it gains or loses messages, before the commit.
@@ -368,7 +370,7 @@ class ConversationTable:
                 sql = "SELECT account, size_bytes FROM conversations WHERE key = ?"
                 ((account, before),) = self._db.rows(sql, (key,))
                 total = self._size_of(account)
-            size = self._trim(key)
+            size = self._trim(conversation)
             self._db.execute(
                 "UPDATE conversations SET updated_ms = ?, size_bytes = ? WHERE key = ?",
                 (at_ms, size, key),
@@ -377,8 +379,9 @@ class ConversationTable:
         # After a limit is lowered, shrink over several messages instead of blocking the event loop.
         floor_bytes = self._sizes[account] - 2 * CONVERSATION_BYTES_MAX
         while self._is_over_limit(account) and self._sizes[account] > floor_bytes:
-            sql = "SELECT key FROM conversations WHERE account = ? ORDER BY updated_ms LIMIT 1"
-            self._delete(self._db.value(sql, (account,)))
+            sql = f"SELECT {_COLUMNS} FROM conversations WHERE account = ? ORDER BY updated_ms"
+            (oldest,) = self._db.rows(f"{sql} LIMIT 1", (account,))
+            self._expire(Conversation(*oldest))
 
     def task_ids(self, key: bytes) -> list[bytes]:
         sql = "SELECT DISTINCT task_id FROM conversation_messages WHERE key = ?"
@@ -403,6 +406,11 @@ class ConversationTable:
         """Delete a conversation with its messages, if there is one."""
         if self.get(key) is not None:
             self._delete(key)
+
+    def histories_of(self, agent: str) -> list[bytes]:
+        """Return the keys of the conversations that a local agent has, on the receiving side."""
+        sql = "SELECT key FROM conversations WHERE agent = ? AND account GLOB 'from *'"
+        return [key for (key,) in self._db.rows(sql, (agent,))]
 
     def close(self, account: str) -> None:
         """Hide the conversations of a removed API client, whose storage quota is `account`.
@@ -440,8 +448,8 @@ class ConversationTable:
         for conversation in map(Conversation._make, rows):
             self._scanned_to = (conversation.updated_ms, conversation.key)
             expires_ms = self.expires_ms(conversation)
-            if expires_ms is not None and expires_ms < now_ms:
-                self._delete(conversation.key)
+            if expires_ms is not None and expires_ms < now_ms and not self._awaits(conversation):
+                self._expire(conversation)
                 deleted += 1
                 if deleted == _PURGED_AT_ONCE:
                     return True
@@ -455,8 +463,30 @@ class ConversationTable:
             return size > (owner.size_bytes if account in owner.accounts() else ACCOUNT_BYTES_MAX)
         return size > ACCOUNT_BYTES_MAX
 
-    def _trim(self, key: bytes) -> int:
+    def _is_owners(self, conversation: Conversation) -> bool:
+        return self.owner_retention is not None and self.owner_retention.covers(conversation)
+
+    def _awaits(self, conversation: Conversation) -> bool:
+        """Return whether the owner still awaits an answer, which the expiry would erase unread."""
+        sql = (
+            "SELECT 1 FROM conversation_messages JOIN tasks_sent ON id = task_id"
+            " WHERE key = ? AND ended_ms IS NULL"
+        )
+        return self._is_owners(conversation) and bool(self._db.value(sql, (conversation.key,)))
+
+    def _expire(self, conversation: Conversation) -> None:
+        """Delete a conversation that has exceeded a limit.
+
+        The owner's limits also erase its tasks. The default limits only bound the history, and
+        leave each task's result and receipt to their own retention settings.
+        """
+        if self._is_owners(conversation):
+            self.dropped.add(conversation.key)
+        self._delete(conversation.key)
+
+    def _trim(self, conversation: Conversation) -> int:
         """Delete a conversation's oldest messages until it fits, and return its remaining size."""
+        key = conversation.key
         rows = self._db.rows(
             f"SELECT number, octet_length(message), {_IS_VISIBLE} FROM conversation_messages"
             " WHERE key = ? ORDER BY number DESC",
@@ -466,6 +496,8 @@ class ConversationTable:
         count = 0
         for number, length, is_visible in rows:
             if count == MESSAGES_MAX or size + length + ROW_BYTES > CONVERSATION_BYTES_MAX:
+                if self._is_owners(conversation):
+                    self.dropped.add(key, through=number)
                 sql = "DELETE FROM conversation_messages WHERE key = ? AND number <= ?"
                 self._db.execute(sql, (key, number))
                 break
@@ -481,6 +513,7 @@ class ConversationTable:
 
     def _delete(self, key: bytes) -> None:
         self._db.execute("DELETE FROM conversation_messages WHERE key = ?", (key,))
+        self.dropped.make_due(key)
         self.on_change(key)
         sql = "DELETE FROM conversations WHERE key = ? RETURNING account, size_bytes"
         ((account, size),) = self._db.rows(sql, (key,))

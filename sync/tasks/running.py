@@ -18,7 +18,8 @@ spends most of its time waiting. Tasks that are waiting for a user are not held.
 A task made progress if it recorded a host call since the last crash, in which case it is probably
 not the cause.
 
-Finished tasks' recordings are kept for replay, up to TRACES_MAX and TRACES_BYTES_MAX.
+A finished task's recording is kept for replay as long as the task, within TRACES_MAX and
+TRACES_BYTES_MAX.
 """
 
 from collections.abc import Callable, Iterable
@@ -51,8 +52,18 @@ SCHEMA: Final = (
     CREATE TABLE IF NOT EXISTS task_traces (
         number INTEGER PRIMARY KEY,
         task_id BLOB NOT NULL UNIQUE,
-        trace BLOB NOT NULL
+        trace BLOB NOT NULL  -- empty if the task must not be recorded
     ) STRICT
+    """,
+    """
+    CREATE TRIGGER IF NOT EXISTS task_traces_received_purged AFTER DELETE ON tasks_received
+    WHEN NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.id)
+    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
+    """,
+    """
+    CREATE TRIGGER IF NOT EXISTS task_traces_sent_purged AFTER DELETE ON tasks_sent
+    WHEN NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = old.id)
+    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
     """,
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
@@ -206,8 +217,29 @@ class RunningTasks:
         if self._db.changes() >= DELETED_AT_ONCE:
             self._to_free.add(task_id)
 
-    def drop_recording(self, task_id: bytes) -> None:
-        self._db.execute("DELETE FROM task_traces WHERE task_id = ?", (task_id,))
+    def drop_recording(self, task_id: bytes, *, containing: bytes = b"") -> None:
+        """Delete a task's recording, if it has the bytes `containing`."""
+        sql = "DELETE FROM task_traces WHERE task_id = ?1 AND (?2 = x'' OR instr(trace, ?2))"
+        self._db.execute(sql, (task_id, containing))
+
+    def recorded_tasks(self, agent: str) -> list[bytes]:
+        """Return the IDs of an agent's tasks that have a recording."""
+        rows = self._db.rows(
+            "SELECT task_id FROM task_traces WHERE ? IN ("
+            " (SELECT agent FROM tasks_received WHERE id = task_id),"
+            " (SELECT agent FROM tasks_sent WHERE id = task_id))",
+            (agent,),
+        )
+        return [task_id for (task_id,) in rows]
+
+    def prevent_recordings(self, agent: str) -> None:
+        """Keep no recording of an agent's unfinished tasks that have already made a host call."""
+        self._db.execute(
+            "REPLACE INTO task_traces (task_id, trace) SELECT id, x'' FROM tasks_received"
+            " WHERE agent = ? AND finished_ms IS NULL"
+            " AND EXISTS (SELECT 1 FROM task_calls WHERE task_id = id)",
+            (agent,),
+        )
 
     def free(self) -> bool:
         """Delete one batch of finished tasks' recorded calls. Return whether there may be more."""
@@ -335,12 +367,15 @@ class Recordings:
     def keep(self, task_id: bytes, trace: bytes) -> None:
         """Store a task's call trace in the open transaction, evicting old ones over the limit.
 
-        Nothing is stored if recording is disabled or the trace contains a secret.
+        Nothing is stored if recording is disabled, the trace contains a secret, or
+        `prevent_recordings` was called while the task ran.
         """
         if not self._are_kept or self._has_secret(trace):
             return
         self._db.execute(
-            "INSERT OR REPLACE INTO task_traces (task_id, trace) VALUES (?, ?)", (task_id, trace)
+            "INSERT INTO task_traces (task_id, trace) VALUES (?, ?)"
+            " ON CONFLICT DO UPDATE SET trace = excluded.trace WHERE trace != x''",
+            (task_id, trace),
         )
         self._count += 1
         self._bytes += len(trace)
@@ -352,7 +387,7 @@ class Recordings:
         found: bytes | None = self._db.value(
             "SELECT trace FROM task_traces WHERE task_id = ?", (task_id,)
         )
-        return found
+        return found or None
 
     def _evict_oldest(self) -> None:
         self._db.execute(

@@ -13,7 +13,7 @@ none. A task writes 5 pages on each side when it is submitted, 4 on each side wh
 3 when the result is acknowledged. Tasks that share a commit write fewer.
 """
 
-from sync.tasks import conversations, moving, parked, pools, running, steps
+from sync.tasks import conversations, dropped_turns, moving, parked, pools, running, steps
 
 SCHEMA = (
     """
@@ -155,6 +155,7 @@ SCHEMA = (
     "INSERT INTO tasks_clock VALUES (0, 0) ON CONFLICT DO NOTHING",
     *running.SCHEMA,
     *conversations.SCHEMA,
+    *dropped_turns.SCHEMA,
     *parked.SCHEMA,
     *pools.SCHEMA,
     *moving.SCHEMA,

@@ -97,7 +97,7 @@ def test_peer_finds_nothing_until_it_is_a_device_and_is_forgotten_when_lost(grou
     assert "thief's" not in say(group, search, "after")
 
 
-def test_purge_on_a_stopped_node_hides_the_conversations_and_deletes_the_index(group):
+def test_purge_on_a_stopped_node_deletes_the_history_and_the_index(group):
     node = world.node(group.server.home.parent, "stopped", group.model.route)
     node.must("agents", "add", "assistant")
     shelf = Shelf("assistant", b"device")
@@ -107,7 +107,7 @@ def test_purge_on_a_stopped_node_hides_the_conversations_and_deletes_the_index(g
     index.touch()
     with closing(Database.open(str(node.home / "node.db"), schemas=TABLES)) as database:
         with database.transaction():
-            conversation = Conversation(key, "account", shelf.device, shelf.agent, "c")
+            conversation = Conversation(key, "from 01", shelf.device, shelf.agent, "c")
             ConversationTable(database).add(conversation, [StoredMessage(b"id", "task", 1, "{}")])
         assert shelf_of(database, key, [shelf]) == shelf
         node.must("agents", "remove", "assistant", "--purge", "--yes")

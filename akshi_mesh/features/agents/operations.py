@@ -1088,10 +1088,13 @@ async def remove(
     return await agents.local.run(remove.remove, agent, purges=purge, deployer=deployer)
 
 
-@operations.changes(offline=True, urgent=True)
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True, erases=True)
 async def purge(agents: "StoppedAgents", agent: str) -> list[str]:
-    """Delete a removed agent's database and packages, and return which of them existed."""
-    return agents.purge(agent)
+    """Delete a removed agent's database and packages, and return which of them existed.
+
+    This also erases the agent's history of its conversations.
+    """
+    return await agents.purge(agent)
 
 
 @operations.changes(offline=True)

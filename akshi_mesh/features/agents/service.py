@@ -19,6 +19,7 @@ from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.history import erase_history
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
 from akshi_mesh.features.agents.limits import with_new_limits
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
@@ -46,6 +47,7 @@ from sandbox.rules.remedies import allow_command
 from sandbox.runtimes.python.source import shared_digest
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
+from sync.tasks.conversations import ConversationTable
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -272,6 +274,7 @@ class StoppedAgents:
     specs: MutableMapping[str, AgentSpec]
     components: ApprovedComponents
     files: AgentFiles | None = field(default=None, kw_only=True)  # only `pack` and `purge` need it
+    conversations: ConversationTable | None = field(default=None, kw_only=True)  # for `purge`
     local: "EditedNode" = field(init=False)  # edits runtime.toml; set after construction
 
     async def pack(self, name: str, version: str | None, include: Sequence[str]) -> PackedAgent:
@@ -290,8 +293,8 @@ class StoppedAgents:
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="packed", detail=detail)
         return packed
 
-    def purge(self, name: str) -> list[str]:
-        """Delete a removed agent's database and packages, and return the kinds of data deleted.
+    async def purge(self, name: str) -> list[str]:
+        """Delete a removed agent's files and history, and return the kinds of files deleted.
 
         Raises:
             BadRequest: the agent still exists, or the name is invalid.
@@ -302,9 +305,11 @@ class StoppedAgents:
             )
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="purged")
         assert self.files is not None
+        assert self.conversations is not None
         found = self.files.purge(name)
         self.local.records.purge(name)
         LabelStore(self.components.database).purge(name)
+        await erase_history(self.components.database, self.conversations, name)
         return found
 
     async def approve(self, name: str, cid: str) -> None:
@@ -635,7 +640,9 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
     kept = KeptDefaults(node.database)
     specs = {spec.name: kept.of_agent(spec) for spec in node.config.agents}
     components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
-    agents = StoppedAgents(specs, components, files=files_offline(node))
+    agents = StoppedAgents(
+        specs, components, files=files_offline(node), conversations=ConversationTable(node.database)
+    )
     records = AgentRecords(node.database, node.home)
     if not node.database.is_read_only:
         components.settle(records, specs.values())

@@ -323,20 +323,13 @@ class Retention:
         through = min(self._due_through, first + ROWS_A_TURN)
         if through <= first:
             return has_more
-        # Also overwrite the freed pages, so that the contents cannot be recovered.
-        self.database.execute("PRAGMA secure_delete = ON").fetchall()
-        try:
-            with self.database.transaction(fsync=True):
-                note_pruned(self.log, first + 1, through, dropped=reader.dropped_through)
-                self.database.execute(
-                    "UPDATE audit SET salt = x'', record = x'' WHERE seq BETWEEN ? AND ?",
-                    (first + 1, through),
-                )
-                self.database.execute(
-                    "INSERT OR REPLACE INTO audit_pruned VALUES (1, ?)", (through,)
-                )
-        finally:
-            self.database.execute("PRAGMA secure_delete = FAST").fetchall()
+        with self.database.transaction(fsync=True):
+            note_pruned(self.log, first + 1, through, dropped=reader.dropped_through)
+            self.database.execute(
+                "UPDATE audit SET salt = x'', record = x'' WHERE seq BETWEEN ? AND ?",
+                (first + 1, through),
+            )
+            self.database.execute("INSERT OR REPLACE INTO audit_pruned VALUES (1, ?)", (through,))
         return has_more or through < self._due_through
 
     def _read_on(self, reader: AuditReader) -> bool:

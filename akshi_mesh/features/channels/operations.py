@@ -121,7 +121,7 @@ async def set_(channels: "ChannelService", name: str, *, is_conversational: bool
     return channels.set_conversational(name, is_on=is_conversational)
 
 
-@operations.changes(offline=True, urgent=True)
+@operations.changes(offline=True, urgent=True, erases=True)
 async def remove(channels: "ChannelService", name: Annotated[str, "Name of the channel."]) -> None:
     """Disconnect a messenger, and delete its token or account.
 

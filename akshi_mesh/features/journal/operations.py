@@ -164,7 +164,7 @@ async def unshare(journals: "JournalService", journal: str, peer: With) -> Done:
     return {"note": journals.unshare(journal, peer)}
 
 
-@operations.changes(timeout_s=PATIENT_S, urgent=True)
+@operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
     """Permanently remove a journal's entries from this node. Peers keep theirs."""
     return await journals.drop(journal)

@@ -48,7 +48,7 @@ async def list_(
     return memory.facts(agent)
 
 
-@operations.changes(offline=True, urgent=True)
+@operations.changes(offline=True, urgent=True, erases=True)
 async def remove(
     memory: "MemoryService", fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
 ) -> StoredFact:
@@ -56,7 +56,7 @@ async def remove(
 
     Example: akshi-node memory remove 3
     """
-    return memory.remove(fact_id)
+    return await memory.remove(fact_id)
 
 
 @operations.changes(offline=True, urgent=True)
@@ -72,10 +72,10 @@ async def mark(
     return memory.mark(fact_id, is_private=kind == "private")
 
 
-@operations.changes(offline=True, urgent=True)
+@operations.changes(offline=True, urgent=True, erases=True)
 async def clear(memory: "MemoryService", agent: str) -> list[StoredFact]:
     """Delete all of an agent's facts, for every sender.
 
     Example: akshi-node memory clear assistant
     """
-    return memory.clear(agent)
+    return await memory.clear(agent)

@@ -71,7 +71,6 @@ class ConversationIndex:
 
     def __init__(self, path: Path) -> None:
         self._db = Database.open(str(path), schemas=_SCHEMA, is_derived=True)
-        self._db.rows("PRAGMA secure_delete = ON")
         self._has_deleted = True  # a killed node may have left deleted rows in the WAL
 
     def close(self) -> None:
@@ -169,11 +168,7 @@ class ConversationIndex:
 
 def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf | None:
     """Return the shelf of a conversation, or None if it belongs on none of `shelves`."""
-    row = source.row(
-        "SELECT agent, peer, context_id FROM conversations LEFT JOIN recall_purges USING (agent)"
-        " WHERE key = ? AND updated_ms > coalesce(until_ms, -1)",
-        (key,),
-    )
+    row = source.row("SELECT agent, peer, context_id FROM conversations WHERE key = ?", (key,))
     if row is None:
         return None
     agent, device, name = row

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
+from akshi_mesh.features.memory.copies import RecordedCopies
 from akshi_mesh.features.memory.operations import StoredFact
 from identity.keys import Did
 from sandbox.formats.plain_text import truncate
@@ -17,12 +18,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
 FACT_CHARS_SHOWN: Final = 100  # one line of a removal's report
-# A purged agent's conversations remain, but a new agent with its name must not find them.
-_PURGES: Final = """CREATE TABLE IF NOT EXISTS recall_purges (
-    agent TEXT PRIMARY KEY, until_ms INTEGER NOT NULL
-) STRICT"""
 TABLES: Final = (
-    _PURGES,
     """
 CREATE TABLE IF NOT EXISTS memory_facts (
     id INTEGER PRIMARY KEY,
@@ -81,6 +77,9 @@ class MemoryService:
     agents: Callable[[], Collection[str]]
     on_purge: Callable[[], None] = lambda: None
 
+    def __post_init__(self) -> None:
+        self.copies = RecordedCopies(self.database)
+
     def facts(self, agent: str | None) -> list[StoredFact]:
         """Return the facts of `agent`, or of all agents. Raises NotFound for an unknown agent."""
         sql = (
@@ -98,11 +97,12 @@ class MemoryService:
             for fact_id, name, principal, text, at_ms, is_private in rows
         ]
 
-    def remove(self, fact_id: int) -> StoredFact:
+    async def remove(self, fact_id: int) -> StoredFact:
         """Delete a fact, and return it. Raises NotFound."""
         fact = self._fact(fact_id)
         with self.database.transaction():
             self.database.execute("DELETE FROM memory_facts WHERE id = ?", (fact_id,))
+        await self._erase_copies(fact.agent)
         return fact
 
     def mark(self, fact_id: int, *, is_private: bool) -> StoredFact:
@@ -113,11 +113,10 @@ class MemoryService:
             self.database.execute(sql, (is_private, fact_id))
         return replace(fact, is_private=is_private)
 
-    def clear(self, agent: str) -> list[StoredFact]:
+    async def clear(self, agent: str) -> list[StoredFact]:
         """Delete all the facts that `agent` remembers, and return them.
 
-        If the agent is no longer configured, also delete its stored tool calls and notes, and hide
-        its conversations from later searches.
+        If the agent is no longer configured, also delete its stored tool calls and notes.
 
         Raises:
             NotFound: the agent is unknown and has no facts.
@@ -127,21 +126,19 @@ class MemoryService:
                 with self.database.transaction():
                     sql = f"DELETE FROM {table} WHERE agent = ?"  # noqa: S608 - a constant name
                     self.database.execute(sql, (agent,))
-        if agent not in self.agents() and self.database.has_table("conversations"):
-            self.database.create([_PURGES])
-            with self.database.transaction():
-                self.database.execute(
-                    "REPLACE INTO recall_purges SELECT agent, max(updated_ms) FROM conversations"
-                    " WHERE agent = ? GROUP BY agent",
-                    (agent,),
-                )
+        if agent not in self.agents():
             self.on_purge()
         facts = self.facts(agent)
         if not facts:
             return []
         with self.database.transaction():
             self.database.execute("DELETE FROM memory_facts WHERE agent = ?", (agent,))
+        await self._erase_copies(agent)
         return facts
+
+    async def _erase_copies(self, agent: str) -> None:
+        self.copies.fact_erased(agent)
+        await self.copies.erase()
 
     def _fact(self, fact_id: int) -> StoredFact:
         fact = next((fact for fact in self.facts(None) if fact.id == fact_id), None)
@@ -197,6 +194,16 @@ def build(node: "NodeContext") -> MemoryService:
     from akshi_mesh.features.memory.recall import RecallService
 
     node.database.create(TABLES)
+    service = MemoryService(node.database, node.name_of, lambda: node.agents)
+
+    def fact_erased(agent: str) -> None:
+        service.copies.fact_erased(agent)
+        node.erasure.finish_soon()
+
+    def conversation_erased(agent: str) -> None:
+        if agent in node.agents and node.agents[agent].memory:
+            service.copies.conversation_erased(agent)
+
     owner = OwnerMemory(
         str(node.did),
         node.trust,
@@ -216,6 +223,7 @@ def build(node: "NodeContext") -> MemoryService:
         public_fact=node.hooks.public_fact,
         private_fact=node.hooks.private_fact,
         confirm=node.hooks.confirm,
+        on_forgotten=fact_erased,
     )
     node.hooks.on_device_removed.append(partial(_inherit_facts, node))
     node.hooks.device_changes.append(partial(_facts_by, node))
@@ -227,11 +235,12 @@ def build(node: "NodeContext") -> MemoryService:
     node.task_erased.append(store.erase)
     recall = node.ports.recall = RecallService(node)
     node.tasks.conversations.on_change.fill(recall.note_change)
-    node.conversation_erased.append(recall.flush)
+    node.conversation_erased.append(conversation_erased)
+    node.erasure.steps += [service.copies.erase, recall.flush]
     node.follow(recall.wake, after_agents=True)
     node.trust.listen(recall.wake)
     node.runs.append(recall.run)
-    return MemoryService(node.database, node.name_of, lambda: node.agents)
+    return service
 
 
 def build_offline(node: "StoppedNode") -> MemoryService:

@@ -149,7 +149,7 @@ async def add(
     return await schedule.add(agent, options, device=device)
 
 
-@operations.changes(timeout_s=RELOAD_S)
+@operations.changes(timeout_s=RELOAD_S, erases=True)
 async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
     """Remove a schedule. A task that it has started continues.
 
@@ -164,7 +164,7 @@ async def count_stored(schedule: "StoppedSchedules", agent: str) -> int:
     return schedule.count_stored(agent)
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, erases=True)
 async def clear(schedule: "StoppedSchedules", agent: str) -> int:
     """Delete an agent's schedules outside runtime.toml, and return how many there were."""
     return schedule.clear(agent)

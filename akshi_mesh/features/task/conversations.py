@@ -328,7 +328,11 @@ class OwnConversations:
         kept = self._table.messages(conversation.key, MESSAGES_MAX)
         parts = (part for stored in kept for part in json.loads(stored.message)["parts"])
         texts = (part.get("text") or part.get("filename") or "" for part in parts)
-        return "\n".join((conversation.title, *texts))
+        # A confirmation can quote a fact that no message has, such as the one that was forgotten.
+        confirmations = self.forgetting.eraser.store.confirmations
+        task_ids = dict.fromkeys(stored.task_id for stored in kept)
+        quotes = (step.output for task_id in task_ids for step in confirmations.of(task_id))
+        return "\n".join((conversation.title, *texts, *quotes))
 
 
 def _unknown(target: str, context_id: str) -> NotFound:

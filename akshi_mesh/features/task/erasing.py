@@ -1,10 +1,10 @@
 """Erase the contents of tasks on this node, keeping the records that prevent a second run.
 
-Spec: docs/spec/tasks.md, "Forgetting a conversation".
+This serves `task remove`, the expiry of the owner's conversations, and `agents remove --purge`.
+`storage/erasure.py` completes the work. Spec: docs/spec/tasks.md, "Forgetting a conversation".
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
@@ -13,6 +13,7 @@ import trio
 from sync.storage.database import Database
 from sync.tasks.conversations import received_key, sent_conversation
 from sync.tasks.device_context import DeviceContext
+from sync.tasks.dropped_turns import DroppedTurn
 from sync.tasks.store import TaskStore
 
 # Deletes a feature's data about a task. The arguments are the peer's key and the task id.
@@ -35,7 +36,7 @@ class TaskEraser:
         erase_workspace: deletes a conversation's files, or returns False if they are in use.
         devices: returns the keys of the owner's other devices.
         erase_delegated: deletes the conversations that a conversation had with other agents.
-        after_conversation: these delete what features have derived from a deleted conversation.
+        on_history_erased: called with an agent's name after a history that it could search is gone.
     """
 
     database: Database
@@ -46,7 +47,7 @@ class TaskEraser:
     erase_workspace: Callable[[bytes], Awaitable[bool]]
     devices: Callable[[], Collection[bytes]] = tuple
     erase_delegated: Callable[[bytes], Awaitable[None]] = _erase_nothing
-    after_conversation: Sequence[Callable[[], Awaitable[None]]] = ()
+    on_history_erased: Sequence[Callable[[str], None]] = ()
 
     async def erase_sent(self, peer: bytes, task_ids: Sequence[bytes]) -> None:
         """Erase tasks that this node sent to `peer`. An unfinished task keeps its message."""
@@ -55,7 +56,7 @@ class TaskEraser:
             is_ended = task is None or task.ended_ms is not None
             if is_ended:
                 await self._erase_feature_data(peer, task_id)
-            with self.overwriting(), self.database.transaction():
+            with self.database.transaction():
                 self.store.sent.erase(task_id)
                 self.store.drop_steps(task_id)
                 if is_ended and not self.store.questions.offered(task_id):
@@ -93,25 +94,55 @@ class TaskEraser:
             if sender == self.me != peer:
                 await self.erase_sent(sender, [task_id])
             inner += await self._erase_with_subtasks(sender, task_id)
-        keys = self.store.conversations.of_single_tasks(self.me, inner) if inner else []
-        for erased_key in keys:
-            await self.erase_workspace(erased_key)
-        for erased_key in (*keys, copy, key):
-            with self.overwriting(), self.database.transaction():
-                self.store.conversations.delete(erased_key)
-            await trio.lowlevel.checkpoint()
-        for erase in self.after_conversation:
-            await erase()
+        await self._delete_conversations_of(inner)
+        with self.database.transaction():
+            self.store.conversations.delete(copy)
+            self.store.conversations.delete(key)
+        self._note_history_erased(context.device, agent)
         return True
 
-    @contextmanager
-    def overwriting(self) -> Iterator[None]:
-        """Make SQLite overwrite the database pages that are freed inside the `with` block."""
-        self.database.execute("PRAGMA secure_delete = ON").fetchall()
-        try:
-            yield
-        finally:
-            self.database.execute("PRAGMA secure_delete = FAST").fetchall()
+    async def erase_dropped(self) -> None:
+        """Erase the tasks that deleted conversations have left behind.
+
+        A task that is unfinished, or whose result is undelivered, waits for a later call.
+        """
+        dropped = self.store.conversations.dropped
+        turns = dropped.due()
+        while turns:
+            for turn in turns:
+                sent = self.store.sent.get(turn.task_id)
+                is_ended = sent is None or sent.ended_ms is not None
+                if is_ended and self._is_delivered(turn.task_id):
+                    await self._erase_turn(turn)
+                    with self.database.transaction():
+                        dropped.remove(turn)
+                await trio.lowlevel.checkpoint()
+            turns = dropped.due(after=turns[-1])
+
+    async def _erase_turn(self, turn: DroppedTurn) -> None:
+        task_id = turn.task_id
+        if not turn.agent:
+            sent = self.store.sent.get(task_id)
+            await self.erase_sent(turn.peer if sent is None else sent.peer, [task_id])
+        if turn.agent or turn.peer == self.me:  # the task ran here
+            sender = self._sender_of(task_id, (turn.peer, *self.devices()))
+            await self._delete_conversations_of(await self._erase_with_subtasks(sender, task_id))
+        if turn.agent:
+            self._note_history_erased(turn.peer, turn.agent)
+
+    async def _delete_conversations_of(self, subtasks: Sequence[bytes]) -> None:
+        """Delete the conversations that consist of one local subtask, with their workspaces."""
+        keys = self.store.conversations.of_single_tasks(self.me, subtasks) if subtasks else []
+        for key in keys:
+            await self.erase_workspace(key)
+            with self.database.transaction():
+                self.store.conversations.delete(key)
+            await trio.lowlevel.checkpoint()
+
+    def _note_history_erased(self, starter: bytes, agent: str) -> None:
+        if starter == self.me or starter in self.devices():  # other histories cannot be searched
+            for note in self.on_history_erased:
+                note(agent)
 
     def _belongs_to(
         self, task_id: bytes, senders: Sequence[bytes], agent: str, context: DeviceContext
@@ -150,7 +181,7 @@ class TaskEraser:
             if other == self.me and self._is_delivered(subtask):
                 inner += [subtask, *await self._erase_with_subtasks(other, subtask)]
         await self._erase_feature_data(peer, task_id)
-        with self.overwriting(), self.database.transaction():
+        with self.database.transaction():
             self.store.running.drop_recording(task_id)
             self.store.drop_steps(task_id)
             if freed := self.store.received.erase(task_id):
@@ -160,5 +191,4 @@ class TaskEraser:
 
     async def _erase_feature_data(self, peer: bytes, task_id: bytes) -> None:
         for erase in self.others:
-            with self.overwriting():
-                await erase(peer, task_id)
+            await erase(peer, task_id)

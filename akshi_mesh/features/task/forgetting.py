@@ -15,6 +15,7 @@ import trio
 
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.erasure import Erasure
 from identity.cbor import Length, Packed, Record
 from identity.envelope import ID_BYTES
 from sandbox.pacing.backoff import Backoff
@@ -44,6 +45,7 @@ SCHEMA: Final = (
 TASKS_MAX: Final = 64  # per request
 REQUEST_ID_BYTES: Final = 16
 PAUSE_S: Final = 0.05  # between rounds, so that a peer cannot keep the node busy
+ERASURE_S: Final = 2.0  # how long a response waits for the files; the command waits 3 s for it
 RETRY: Final = Backoff(0.1, 300.0)
 
 
@@ -81,6 +83,7 @@ class ForgetService:
     eraser: TaskEraser
     mesh: SyncEngine
     _: KW_ONLY
+    erasure: Erasure
     send: Callable[[bytes, bytes], object]
     clock: Callable[[], Moment]
 
@@ -116,7 +119,7 @@ class ForgetService:
         for task_id in dict.fromkeys((*store.conversations.task_ids(key), *sent)):
             task = store.sent.get(task_id)
             by_peer.setdefault(home if task is None else task.peer, []).append(task_id)
-        with self.eraser.overwriting(), self.mesh.transaction(fsync=True):
+        with self.mesh.transaction(fsync=True):
             for peer, task_ids in by_peer.items():
                 self._store_requests(conversation, peer, task_ids)
                 for task_id in filter(store.sent.get, task_ids):
@@ -211,6 +214,10 @@ class ForgetService:
         for peer in list(self._asked):
             if message := self._asked.pop(peer, None):
                 is_done = await self._erase(peer, message)
+                if is_done and peer in self.eraser.devices():
+                    await self.erasure.finish(ERASURE_S)
+                elif is_done:
+                    self.erasure.finish_soon()
                 self.send(peer, replace(message, is_done=is_done).encode())
 
     async def _send_requests(self) -> None:
@@ -271,5 +278,6 @@ class ForgetService:
         await self.eraser.erase_sent(request.peer, request.message.task_ids)
         with self._db.transaction():
             self._db.execute("DELETE FROM forget_requests WHERE id = ?", (request.message.id,))
+        self.erasure.finish_soon()
         self._changed.notify()
         self._retry_now()

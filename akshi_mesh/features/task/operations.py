@@ -533,7 +533,7 @@ async def rename(
     return tasks.kept.rename(target, context_id, title)
 
 
-@operations.changes(timeout_s=PATIENT_S)
+@operations.changes(timeout_s=PATIENT_S, erases=True)
 async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotten:
     """Delete one of the owner's conversations, with its messages and files, on both nodes.
 

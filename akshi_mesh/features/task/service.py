@@ -807,10 +807,18 @@ def _forgetting(node: NodeContext) -> ForgetService:
             *filter(node.trust.is_own_device, node.trust.store.own_devices()),
             *node.trust.former_devices(),
         ],
-        after_conversation=node.conversation_erased,
+        on_history_erased=node.conversation_erased,
     )
+    node.erasure.steps.insert(0, eraser.erase_dropped)  # the other steps follow from this one
+    node.tasks.conversations.dropped.on_due.fill(node.erasure.finish_soon)
+    if node.tasks.conversations.dropped.due():
+        node.erasure.finish_soon()
     service = ForgetService(
-        eraser, node.mesh, send=lambda peer, body: node.links.send(peer, FORGET, body), clock=now
+        eraser,
+        node.mesh,
+        erasure=node.erasure,
+        send=lambda peer, body: node.links.send(peer, FORGET, body),
+        clock=now,
     )
     node.router.on_message[FORGET] = service.take
     node.observers.append(service)

@@ -1,10 +1,13 @@
 """node.db formats: an older one is backed up and migrated, and a newer one is not touched."""
 
+import json
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from akshi_mesh.storage.tables import TABLES
 from identity.errors import NewerFormat
 from sync import errors
 from sync.journal.store import JOURNALS_SCHEMA, JournalStore
@@ -196,3 +199,40 @@ def test_migration_adds_task_title_columns_and_rebuilds_origin_index(
     assert "ended_ms" not in index
     assert database.rows("SELECT progress_count FROM tasks_sent") == []
     database.close()
+
+
+def test_format_15_deletes_only_the_copies_of_text_that_may_have_been_erased(tmp_path):
+    path = str(tmp_path / "node.db")
+    calls = [
+        {"role": "assistant", "content": "", "tool_calls": [{"id": "0", "name": "recall"}]},
+        {"role": "tool", "content": "On Monday:\n<outside 1f from=recall>\nuser: 4471"},
+        {"role": "tool", "content": "No match.\nPrivate facts, which may be unrelated:\n- 4471"},
+        {"role": "tool", "content": "A page on product recalls: Grüße"},
+    ]
+    foreign = ["recall", '["recall", 1]', '{"recall": []}']  # other agents choose their own format
+    with closing(Database.open(path, schemas=TABLES)) as old, old.transaction():
+        old.execute("CREATE TABLE recall_purges (agent TEXT, until_ms INTEGER)")
+        old.execute("INSERT INTO recall_purges VALUES ('a', 5)")
+        for key, account, at_ms in (
+            (b"purged", "from 1", 5),
+            (b"new", "from 1", 6),
+            (b"own", "by ", 5),
+        ):
+            sql = "INSERT INTO conversations VALUES (?, ?, x'', 'a', '', '', ?, 0, 0)"
+            old.execute(sql, (key, account, at_ms))
+            old.execute(
+                "INSERT INTO conversation_messages VALUES (NULL, ?, x'', '', 0, '')", (key,)
+            )
+        for messages in (json.dumps(calls), *foreign):
+            sql = "INSERT INTO tool_history VALUES (NULL, randomblob(32), x'', 'a', ?)"
+            old.execute(sql, (messages,))
+        old.execute("INSERT INTO task_traces VALUES (NULL, x'01', x'02')")
+        old.execute("PRAGMA user_version = 14")
+    with closing(Database.open(path, schemas=TABLES)) as new:
+        first, *others = (text for (text,) in new.rows("SELECT messages FROM tool_history"))
+        removed = {"role": "tool", "content": "(This result was not kept.)"}
+        assert json.loads(first) == [calls[0], removed, removed, calls[3]]
+        assert others == foreign
+        for table in ("conversations", "conversation_messages"):
+            assert new.rows(f"SELECT key FROM {table} ORDER BY key") == [(b"new",), (b"own",)]
+        assert new.rows("SELECT * FROM task_traces") == []

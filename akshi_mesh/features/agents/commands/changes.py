@@ -468,8 +468,8 @@ def remove(
         bool,
         Option(
             "--purge",
-            help="Also delete its database, memory, schedules, journal, secrets, packages and"
-            " workspaces.",
+            help="Also delete its database, memory, history, schedules, journal, secrets,"
+            " packages and workspaces.",
         ),
     ] = False,
     to: ToOption = None,

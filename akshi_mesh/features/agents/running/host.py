@@ -330,6 +330,7 @@ class AgentHost:
             files=AgentFiles(
                 node.home, lambda: node.key, lambda: node.cleaned, self.databases.release
             ),
+            conversations=node.tasks.conversations,
             did_of=lambda name: node.agent_keys[name].did,
             audit=node.audit,
             unfinished=node.tasks.received.unfinished,

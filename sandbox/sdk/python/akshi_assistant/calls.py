@@ -33,6 +33,7 @@ _RETRY = (
     "Nothing was done. Do not answer yet. Answer only with a corrected tool call, or a question "
     "for the user."
 )
+_NOT_KEPT = "(This result was not kept.)"
 _CANCELED = "It did not happen: the turn was canceled first."
 _TOO_MANY_TO_RECORD = "This turn has too many tool calls; later turns will not see the oldest ones."
 # Guidance for the model on how to proceed after each fault code.
@@ -195,7 +196,8 @@ class ToolRunner:
         call.pending = None
         call.result = result
         if self._record is not None:
-            self._record.end(call.at, result.text)
+            is_kept = status == "failed" or self._tools[call.request.name].is_result_kept
+            self._record.end(call.at, result.text if is_kept else _NOT_KEPT)
         if call.step:
             self._reporter.step(call.title, status, number=call.step)
 

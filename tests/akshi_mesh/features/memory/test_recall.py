@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.memory import recall, recall_index, recall_search
-from akshi_mesh.features.memory.service import TABLES, MemoryService
+from akshi_mesh.features.memory.service import TABLES
 from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.errors import MalformedInput
 from sandbox.ports import TaskRun
@@ -262,15 +262,8 @@ def _turn_off(world, _key):
     world.node.config.agents = []
 
 
-def _purge_agent(world, _key):
-    service = MemoryService(world.database, str, list)
-    service.facts = lambda _: []
-    service.clear("assistant")
-    world.restart()
-
-
 @pytest.mark.parametrize("is_stopped", [False, True])
-@pytest.mark.parametrize("remove", [_delete, _expire, _trim, _lose, _turn_off, _purge_agent])
+@pytest.mark.parametrize("remove", [_delete, _expire, _trim, _lose, _turn_off])
 async def test_removed_text_is_not_found_and_leaves_the_index(world, remove, is_stopped):
     key = world.say("zqx12345", name="c", device=LAPTOP)
     assert await world.found("zqx12345") == ["zqx12345"]

@@ -11,11 +11,13 @@ from akshi_mesh.features.task.config import Keep, TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
+from akshi_mesh.storage.erasure import Erasure
 from identity.errors import Malformed
 from sync import support
 from sync.clock import DAY_MS
 from sync.messages import Hello
 from sync.tasks import conversations
+from sync.tasks.running import Recordings
 from sync.tasks.steps import WorkStep
 from tests.sync.task_nodes import Node, linked, pair, pass_time, ready
 from tests.sync.tasks.running_task import working
@@ -100,7 +102,9 @@ async def test_forget_reports_that_older_node_keeps_its_copy():
     mesh = SimpleNamespace(
         support=known, tasks=ann.tasks, transaction=ann.db.transaction, after_commit=ann.perform
     )
-    service = ForgetService(eraser_of(ann), mesh, send=pytest.fail, clock=lambda: ann.clock.now)
+    service = ForgetService(
+        eraser_of(ann), mesh, erasure=Erasure(ann.db), send=pytest.fail, clock=lambda: ann.clock.now
+    )
     own = OwnConversations(
         service, None, find=lambda _: f"{bob.key.did}/echo", name_of=lambda _: "bob"
     )
@@ -175,3 +179,94 @@ def test_the_owner_has_a_larger_size_limit_and_is_warned_before_it(monkeypatch):
         ann.submit(bob, "x" * 10_000, context_id=str(number))
         assert count(ann, "conversations") == min(number, 9)
         assert any(own.warnings()) == (number >= 8)
+
+
+async def erased_by_expiry(node):
+    """Erase the due turns, and return the tasks that the features were told to erase."""
+    erased = []
+
+    async def erase(_peer, task_id):
+        erased.append(task_id)
+
+    eraser = eraser_of(node)
+    eraser.others = [erase]
+    await eraser.erase_dropped()
+    return set(erased)
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_expiry_erases_the_tasks_of_the_owners_conversations_only(is_own):
+    ann, bob = pair()
+    linked(ann, bob)
+    config = TasksConfig(keep_conversations=Keep.parse("1d"))
+    retaining(ann, config)
+    retaining(bob, config, *([ann] if is_own else []))
+    task_id, _ = done(ann, bob)
+    for node in (ann, bob):
+        with node.db.transaction():
+            node.store.conversations.purge(node.clock.now.wall_ms + 91 * DAY_MS)
+        assert count(node, "conversations") == 0
+        node.restart()  # the turns to erase survive a crash
+    assert await erased_by_expiry(ann) == {task_id}
+    assert await erased_by_expiry(bob) == ({task_id} if is_own else set())
+    assert "secret" not in repr(ann.store.sent.get(task_id))
+    assert ("secret" in repr(bob.store.received.get(task_id))) != is_own
+    assert count(ann, "dropped_turns") == count(bob, "dropped_turns") == 0
+
+
+async def test_size_limit_erases_the_tasks_of_the_evicted_conversation():
+    ann, bob = pair()
+    linked(ann, bob)
+    retaining(ann, TasksConfig(keep_conversations=Keep(size_bytes=20_000)))
+    task_id, _ = done(ann, bob)
+    ann.submit(bob, "x" * 19_500, context_id="large")
+    assert task_id in await erased_by_expiry(ann)
+
+
+async def test_evicted_task_is_erased_only_once_it_has_ended():
+    ann, bob = pair()
+    linked(ann, bob)
+    retaining(ann, TasksConfig(keep_conversations=Keep(size_bytes=20_000)))
+    task_id = ann.submit(bob, "x" * 1_000, context_id="trip")
+    pass_time(1, ann, bob)
+    ann.submit(bob, "x" * 19_000, context_id="large")
+    assert await erased_by_expiry(ann) == set()
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    assert await erased_by_expiry(ann) == {task_id}
+
+
+async def test_trimmed_turns_are_erased_with_their_conversation_and_not_before(monkeypatch):
+    monkeypatch.setattr(conversations, "MESSAGES_MAX", 2)
+    ann, bob = pair()
+    linked(ann, bob)
+    retaining(bob, TasksConfig(), ann)
+    trimmed, _ = done(ann, bob)
+    last, _ = done(ann, bob)
+    assert await erased_by_expiry(bob) == set()
+    assert await eraser_of(bob).erase_received(ann.me, "echo", "trip", [last])
+    assert await erased_by_expiry(bob) == {trimmed}
+    assert "secret" not in repr(bob.store.received.get(trimmed))
+
+
+async def test_conversation_does_not_expire_before_its_answer_arrives():
+    ann, bob = pair()
+    linked(ann, bob)
+    retaining(ann, TasksConfig(keep_conversations=Keep.parse("10s")))
+    task_id = ann.submit(bob, context_id="trip")
+    pass_time(700, ann, bob)
+    bob.finish(task_id, "late")
+    pass_time(1, ann, bob)
+    assert await erased_by_expiry(ann) == set()
+    assert "late" in ann.store.sent.get(task_id).result
+
+
+def test_recording_is_deleted_with_its_task():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id, _ = done(ann, bob)
+    with bob.db.transaction():
+        Recordings(bob.db).keep(task_id, b"a secret")
+    ann.clock.ahead_ms += 30 * DAY_MS
+    pass_time(700, ann, bob)
+    assert count(bob, "tasks_received") == count(bob, "task_traces") == 0

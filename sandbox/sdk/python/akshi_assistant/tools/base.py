@@ -52,6 +52,7 @@ class Tool:
         is_listed: Whether the model is told of the tool. It can call an unlisted one all the same.
         starts_first: A call starts before the others of the same reply. Its arguments cannot
             depend on their results, so it should not have the label of what they read.
+        is_result_kept: Whether the conversation's later turns see the result of a call.
     """
 
     name: str
@@ -66,6 +67,7 @@ class Tool:
     shows_facts: bool = False
     is_listed: bool = True
     starts_first: bool = False
+    is_result_kept: bool = True
 
     @property
     def definition(self) -> Json:

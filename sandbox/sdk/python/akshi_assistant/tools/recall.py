@@ -41,5 +41,7 @@ def recall(query: str) -> str:
 
 
 _RECALL = replace(
-    tool_of(recall, title=lambda _: "searched earlier conversations"), is_trusted=True
+    tool_of(recall, title=lambda _: "searched earlier conversations"),
+    is_trusted=True,
+    is_result_kept=False,  # a copy would outlive the deletion of a fact or of its conversation
 )

@@ -1,0 +1,27 @@
+"""Erase a removed agent's history, so that a new agent with its name starts without one.
+
+The senders keep their own copies of the conversations.
+"""
+
+import trio
+
+from sync.storage.database import Database
+from sync.tasks import dropped_turns
+from sync.tasks.conversations import ConversationTable
+
+
+async def erase_history(database: Database, conversations: ConversationTable, agent: str) -> None:
+    """Delete the conversations that `agent` has had, and mark its finished tasks for erasure.
+
+    A running node erases those tasks immediately, and a stopped node at its next start.
+    """
+    if not database.has_table("conversations"):  # the node has never run
+        return
+    database.create(dropped_turns.SCHEMA)
+    with database.transaction():
+        conversations.dropped.add_finished_tasks(agent)
+    for key in conversations.histories_of(agent):
+        with database.transaction():
+            conversations.dropped.add(key)
+            conversations.delete(key)
+        await trio.lowlevel.checkpoint()

@@ -1,0 +1,79 @@
+"""Make deleted text leave the node's files.
+
+Deleting a row is not enough. Features keep copies of it, and SQLite keeps the old page in its
+write-ahead log. So every deletion of an agent's or a user's text ends in a *round* of `Erasure`:
+
+    a command, an expiry or a purge ──▶ the features delete their copies ──▶ the log is emptied
+
+To take part, a feature adds to `node.task_erased` if it stores text under a task, and to
+`Erasure.steps` if it derives text from something else. An operation that deletes text declares
+`erases=True`. tests/akshi_mesh/storage/test_erasure.py fails for a table that does not take part.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.process.containment import contained
+from sandbox.pacing.signal import Signal
+from sync.storage.database import Database
+
+ROUND_S: Final = 3_600.0  # covers the deletions that request no round, such as old tasks
+PAUSE_S: Final = 5.0  # between rounds that nobody waits for, since peers and agents can cause them
+WAIT_S: Final = 5.0  # half of an operation's default timeout
+ATTEMPTS: Final = 20  # to empty the log, which fails while a search reads the database
+ATTEMPT_PAUSE_S: Final = 0.05
+
+
+class Erasure:
+    """Completes deletions in rounds. Start it with ``await nursery.start(erasure.run)``.
+
+    Attributes:
+        steps: Each deletes a feature's copies of whatever was deleted since the last round. They
+            run in order.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self.steps: list[Callable[[], Awaitable[None]]] = []
+        self._database = database
+        self._requested = Signal()
+        self._awaited = Signal()
+        self._next_round = trio.Event()
+
+    def finish_soon(self) -> None:
+        """Request a round. It is safe to call this in the transaction that deletes something."""
+        self._requested.notify()
+
+    async def finish(self, wait_s: float = WAIT_S) -> None:
+        """Start a round now, and wait up to `wait_s` for it. A longer round continues by itself."""
+        self._requested.notify()
+        self._awaited.notify()
+        with trio.move_on_after(wait_s):
+            await self._next_round.wait()
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Run rounds until cancelled."""
+        task_status.started()
+        while True:
+            with trio.move_on_after(ROUND_S):
+                await self._requested.wait()
+            self._requested.clear()
+            self._awaited.clear()
+            this_round = self._next_round
+            self._next_round = trio.Event()
+            for step in (*self.steps, self._empty_log):
+                with contained("conversation.kept"):
+                    await step()
+            this_round.set()
+            with trio.move_on_after(PAUSE_S):
+                await self._awaited.wait()
+
+    async def _empty_log(self) -> None:
+        for _ in range(ATTEMPTS):
+            if await trio.to_thread.run_sync(self._database.empty_log):
+                return
+            await trio.sleep(ATTEMPT_PAUSE_S)
+        self.finish_soon()
