@@ -1,4 +1,8 @@
-"""Answer the commands that the owner writes in a chat."""
+"""Answer the commands that the owner writes in a chat.
+
+The channel handles /new, /stop and /help itself. Other commands, such as /status, are answered by
+the node that runs the agent. Any other text that starts with "/" goes to the agent.
+"""
 
 import re
 from collections.abc import Awaitable, Callable
@@ -28,9 +32,11 @@ HELP: Final = (
     "/new starts a new conversation. To continue an older one, reply to one of its messages.\n"
     "/stop cancels what the agent is doing."
 )
+# Telegram may append the bot's name to a command, as in /stop@my_bot.
 _COMMAND: Final = re.compile(r"(?is)/(new|stop|help|start)(?:@\w+)?(?:\s(.*))?")
 _NODE_COMMAND: Final = re.compile(r"(?is)/([a-z]+)(?:@\w+)?(?:\s(.*))?")
-# One word, so that a tap sends it. The task's ID keeps it apart from any agent's own commands.
+# The task's ID prefix is part of the command, because tapping a command sends only its first word.
+# The prefix also keeps the command from colliding with an agent's own commands.
 _RESUME: Final = re.compile(r"(?i)/resume_([0-9a-f]{8})(?:@\w+)?")
 
 
@@ -42,7 +48,7 @@ def help_for(row: ChannelRow) -> str:
 
 @dataclass(eq=False, repr=False)
 class ChatCommands:
-    """The commands of one channel."""
+    """Runs the commands of one channel. `before_stop` is awaited before /stop cancels any task."""
 
     node: NodeContext
     store: ChannelStore
@@ -67,7 +73,7 @@ class ChatCommands:
         return help_for(self.store.row)
 
     async def _answer_typed(self, text: str) -> str | None:
-        """Answer the commands that the agent's node implements."""
+        """Answer a command that the agent's node implements, or return None for other text."""
         if resume := _RESUME.fullmatch(text):
             for task in self.store.tasks():
                 if task.id.startswith(resume[1].lower()):

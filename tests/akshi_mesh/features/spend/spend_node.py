@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from akshi_mesh.features.spend.service import TABLES as SPEND_SCHEMA
 from akshi_mesh.features.spend.service import Payable, Rail, SpendService
+from akshi_mesh.features.spend.store import TABLES as SPEND_SCHEMA
 from akshi_mesh.storage.audit_log import SCHEMA as AUDIT_SCHEMA
 from akshi_mesh.storage.audit_log import AuditLog
 from sandbox.audit import AuditEvent, AuditRecord
