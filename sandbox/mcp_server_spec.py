@@ -1,0 +1,232 @@
+"""The validated configuration of an agent's MCP servers.
+
+Do not rename the class or its fields: `fingerprint` hashes the names into approvals.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+from typing import ClassVar, Final, Literal
+
+from identity.trust import matches
+from sandbox.errors import MalformedInput
+from sandbox.fingerprint import NOT_HASHED
+from sandbox.rules.defaults import HASHED_IF_SET
+
+# The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
+SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
+# The MCP specification's rule for tool names (2025-11-25, server/tools), except that a leading dot
+# is rejected. Allowing only ASCII prevents homoglyph attacks.
+TOOL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./-]{0,127}")
+_TOOL_PATTERN = re.compile(r"[A-Za-z0-9_*][A-Za-z0-9_./*-]{0,127}")
+_ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
+_PROGRAM = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*")
+URL_PATTERN = re.compile(r"https?://[\x21-\x7e]{1,2040}")
+
+SERVERS_MAX = 16  # MCP servers per agent; each may be a process
+ARGUMENTS_MAX = 64  # in an argv
+ARGUMENT_CHARS_MAX = 4_096
+TOOLS_MAX = 128
+ENV_MAX = 32
+STARS_MAX = 4  # wildcards per pattern; each multiplies the possible matches
+PATHS_MAX = 64
+TIMEOUT_S_MAX = 3_600.0
+SERVER_MEMORY_MB_MAX = 16_384
+PROCESSES_MAX = 1_024
+# Environment variables that hold the node's secrets, or that make a loader run other code.
+_ENV_NEVER = re.compile(r"AKSHI_.*|LD_.*|PYTHON.*|CREDENTIALS_DIRECTORY", re.DOTALL)
+# Commands that download a package and run it, with the registry of the package.
+PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
+    ("npx",): "npm",
+    ("bunx",): "npm",
+    ("pnpx",): "npm",
+    ("npm", "exec"): "npm",
+    ("pnpm", "dlx"): "npm",
+    ("yarn", "dlx"): "npm",
+    ("uvx",): "pypi",
+    ("uv", "tool", "run"): "pypi",
+    ("pipx", "run"): "pypi",
+}
+Ask = Literal["risk", "writes", "always"]
+World = Literal["own", "web", "both"]
+
+
+def variable_error(name: str, value: str) -> str | None:
+    """Return why this environment variable cannot be passed to a program, or None if it can."""
+    if not _ENV_NAME.fullmatch(name):
+        return f"{name[:80]!r} is not a valid environment variable name"
+    # READMEs often set PYTHON* variables, and a literal value leaks nothing about the node.
+    if _ENV_NEVER.fullmatch(name) and not name.startswith("PYTHON"):
+        return f"{name} is reserved and cannot be passed to a program"
+    if "\0" in value or len(value) > ARGUMENT_CHARS_MAX:
+        return f"the value of {name} is too long or contains a NUL"
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class McpServerSpec:
+    """The configuration of one MCP server, with its permissions and limits.
+
+    Every list is an allowlist: if empty, nothing is allowed.
+
+    Attributes:
+        argv: The program (a name or absolute path) and its arguments. Empty if `url` is set.
+        url: The URL of a remote server (streamable HTTP). None if `argv` is set.
+        tools: Allowed tool names, in which `*` is a wildcard.
+        env: Names of environment variables to inherit from the node.
+        read: Absolute paths that it may read, besides system libraries and its own program.
+        write: Absolute paths that it may read and write.
+        network: Whether it may make TCP and UDP connections.
+        timeout_s: The time limit for one call.
+        renews_timeout: Whether each progress report from the server restarts the time limit. True
+            unless the owner configured a timeout explicitly.
+        memory_mb: The private memory limit per process.
+        processes: The limit on concurrent processes and threads.
+        oauth_issuer: The issuer for `mcp login`, which may have a private address.
+        env_values: Environment variables with literal values.
+        env_secrets: Environment variables filled from the vault, with their secret names.
+        ask: Which tool calls need the user's approval. With "risk", the call's risk level decides.
+            With "writes", all do, except calls to tools that the owner has confirmed as read-only.
+            With "always", every call does.
+        world: What the server can reach, for data flow checks: the owner's data ("own"), the public
+            internet ("web"), or "both".
+    """
+
+    GONE: ClassVar[Mapping[str, str]] = {
+        **dict.fromkeys(("command", "args"), "use argv = [PROGRAM, ARGUMENT, …]"),
+        "headers": "configure a credential header under [[secrets]] for this url",
+    }
+
+    name: str
+    argv: tuple[str, ...] = ()
+    url: str | None = None
+    tools: tuple[str, ...] = ()
+    env: tuple[str, ...] = ()
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    network: bool = False
+    timeout_s: float = 30.0
+    memory_mb: int = 512
+    processes: int = 64
+    oauth_issuer: str | None = field(default=None, metadata=HASHED_IF_SET)
+    env_values: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
+    env_secrets: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
+    ask: Ask = field(default="risk", metadata=HASHED_IF_SET)
+    world: World = field(default="both", metadata=HASHED_IF_SET)
+    renews_timeout: bool = field(default=True, metadata=NOT_HASHED)
+
+    def __post_init__(self) -> None:
+        if not SERVER_NAME.fullmatch(self.name):
+            raise self._malformed(
+                "name", "expected 1 to 64 letters, digits, _, . or -, not starting with . or -"
+            )
+        if bool(self.argv) == (self.url is not None):
+            raise self._malformed("argv", "expected either an argv or a url")
+        self._check_program()
+        if self.url is not None and not URL_PATTERN.fullmatch(self.url):
+            raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
+        if self.oauth_issuer is not None and not (
+            self.url and URL_PATTERN.fullmatch(self.oauth_issuer)
+        ):
+            raise self._malformed(
+                "oauth_issuer", "expected https://host/path, for a server with a url"
+            )
+        self._check_list("tools", self.tools, TOOLS_MAX, _TOOL_PATTERN)
+        if any(pattern.count("*") > STARS_MAX for pattern in self.tools):
+            raise self._malformed("tools", f"more than {STARS_MAX} * in a pattern")
+        self._check_list("env", self.env, ENV_MAX, _ENV_NAME)
+        for name in self.env:
+            if _ENV_NEVER.fullmatch(name):
+                raise self._malformed(
+                    "env", f"{name} is reserved and cannot be passed to a program"
+                )
+        for key, paths in (("read", self.read), ("write", self.write)):
+            self._check_paths(key, paths)
+        # Negated, so that NaN also fails the check.
+        if not 0.1 <= self.timeout_s <= TIMEOUT_S_MAX:
+            raise self._malformed("timeout_s", f"expected 0.1 to {TIMEOUT_S_MAX:g} seconds")
+        if not 16 <= self.memory_mb <= SERVER_MEMORY_MB_MAX:
+            raise self._malformed("memory_mb", f"expected 16 to {SERVER_MEMORY_MB_MAX}")
+        if not 1 <= self.processes <= PROCESSES_MAX:
+            raise self._malformed("processes", f"expected 1 to {PROCESSES_MAX}")
+
+    def allows(self, tool: str) -> bool:
+        """Return whether a name or pattern in `tools` matches `tool`.
+
+        >>> spec = McpServerSpec("files", argv=("/bin/server",), tools=("read_*",))
+        >>> spec.allows("read_file"), spec.allows("write_file")
+        (True, False)
+        """
+        return bool(TOOL_NAME.fullmatch(tool)) and any(
+            matches(pattern, tool) for pattern in self.tools
+        )
+
+    def names(self, tool: str) -> bool:
+        """Return whether the `tools` allowlist names `tool` exactly, rather than by a wildcard."""
+        return tool in self.tools
+
+    def secret_place(self, variable: str) -> str:
+        """Return a placeholder URL for the secret that fills the environment variable `variable`.
+
+        The vault binds every secret to a URL. This one has a `.invalid` host name, which no real
+        server can have or get a certificate for (RFC 6761 §6.4).
+        """
+        return f"https://mcp.invalid/{self.name}/{variable}"
+
+    def _check_program(self) -> None:
+        if len(self.argv) > ARGUMENTS_MAX:
+            raise self._malformed("argv", f"more than {ARGUMENTS_MAX} arguments")
+        for word in self.argv:
+            if "\0" in word or len(word) > ARGUMENT_CHARS_MAX:
+                raise self._malformed("argv", "an argument is too long or contains a NUL")
+        if self.argv and not (is_absolute(self.argv[0]) or _PROGRAM.fullmatch(self.argv[0])):
+            why = f"expected the name or path of a program, not {self.argv[0][:80]!r}"
+            raise self._malformed("argv", why)
+        has_env = self.env or self.env_values or self.env_secrets
+        if self.url is not None and (has_env or self.read or self.write or self.network):
+            raise self._malformed(
+                "url",
+                "env, read, write and network only apply to a local server (argv), not to a url",
+            )
+
+    def _check_list(
+        self, key: str, entries: tuple[str, ...], limit: int, form: re.Pattern[str]
+    ) -> None:
+        if len(entries) > limit:
+            raise self._malformed(key, f"more than {limit} entries")
+        for entry in entries:
+            if not form.fullmatch(entry):
+                raise self._malformed(key, f"{entry[:80]!r} is not a valid name")
+
+    def _check_paths(self, key: str, paths: tuple[str, ...]) -> None:
+        if len(paths) > PATHS_MAX:
+            raise self._malformed(key, f"more than {PATHS_MAX} paths")
+        for path in paths:
+            if not is_absolute(path):
+                raise self._malformed(key, f"expected an absolute path, not {path[:80]!r}")
+            if len(PurePosixPath(path).parts) == 1:
+                raise self._malformed(key, "/ would expose the entire file system")
+
+    def _malformed(self, key: str, why: str) -> MalformedInput:
+        return MalformedInput(why, what="mcp server", text=self.name, key=key)
+
+
+def download_error(spec: McpServerSpec) -> str | None:
+    """Return an error message if an MCP server must download its package but has no network."""
+    argv = [PurePosixPath(word).name for word in spec.argv[:1]] + list(spec.argv[1:3])
+    runner = next(
+        (prefix for prefix in PACKAGE_RUNNERS if tuple(argv[: len(prefix)]) == prefix), None
+    )
+    if runner is None or spec.network or {"--offline", "--no-install"} & set(spec.argv):
+        return None
+    shown = " ".join(runner)
+    return (
+        f"{shown} downloads its package at each start, and the jail has no network; install it"
+        f" once: akshi-node mcp add {spec.name} --agent AGENT --replace -- {shown} …"
+    )
+
+
+def is_absolute(path: str) -> bool:
+    """Return whether `path` is absolute, and has no NUL and no `..`."""
+    return path.startswith("/") and "\0" not in path and ".." not in PurePosixPath(path).parts
