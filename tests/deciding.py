@@ -42,6 +42,7 @@ def tests() -> list[str]:
         "tests/sandbox/rules/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),
+        "tests/akshi_mesh/features/documents/notes/test_*.py",
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
         *(

@@ -9,6 +9,7 @@ import trio
 
 from akshi_mesh.features.documents.notes.folder import FolderFile
 from sandbox.rules.labels import CLEAN, Label, LabelRules
+from sandbox.rules.links import WORD_CHARS_MAX
 from sandbox.rules.notes import changes_loaded_urls
 from tests.akshi_mesh.features.documents.notes.notes_desk import BOTH, WEB
 from tests.sandbox.fakes import spec
@@ -150,6 +151,7 @@ async def test_remote_image_needs_approval_after_private_data_even_in_two_steps(
     ("before", "after"),
     [
         ("", "![](//a.example/1)"),
+        pytest.param("", f"![]({'a' * (WORD_CHARS_MAX + 1)})", id="too long to decode"),
         ("", "![a](x.png)![b](\n> h&#116;tps:a.example)"),
         ("![](https://a.example/1)", "![](https://a.example/2)"),
         ("![a]\n", "![a]\n\n[a]:\n https://a.example/1"),
