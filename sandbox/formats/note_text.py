@@ -17,7 +17,7 @@ LIST_ITEM: Final = re.compile(
 _AFTER_LINE: Final = re.compile(r"(?<=\n)|(?<=\r)(?!\n)")
 _PLAIN_LINE: Final = re.compile(r"(?![\s#>|]|```|~~~|---).{1,200}")  # could be a list item
 # The UTF-32 marks come first, because one of them starts with a UTF-16 mark.
-_MARKS: Final = {
+_BYTE_ORDER_MARKS: Final = {
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
@@ -45,16 +45,16 @@ class NoteText:
     """
 
     lines: tuple[str, ...]
-    mark: bytes
+    mark: bytes  # the byte order mark, if any
     encoding: str
     newline: str
     has_final_newline: bool
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Raises MalformedInput if `data` is not text."""
-        mark = next((mark for mark in _MARKS if data.startswith(mark)), b"")
-        encoding = _MARKS.get(mark) or _encoding_of(data)
+        """Detect the encoding and line ends of `data`. Raises MalformedInput if it is not text."""
+        mark = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
+        encoding = _BYTE_ORDER_MARKS.get(mark) or _encoding_of(data)
         try:
             text = data[len(mark) :].decode(encoding, "surrogateescape")
             is_text = "\0" not in text and mark + text.encode(encoding, "surrogateescape") == data
@@ -95,14 +95,15 @@ class NoteText:
         end = len(lines)
         while end and not lines[end - 1].strip():
             end -= 1
-        model = _last_outer_item(lines[:end])
-        if model and all(map(_PLAIN_LINE.fullmatch, added)):
-            added = [_like(model, line, offset) for offset, line in enumerate(added, start=1)]
+        is_plain = all(map(_PLAIN_LINE.fullmatch, added))
+        last_item = _last_outer_item(lines[:end])
+        if last_item and is_plain:
+            added = [_like(last_item, line, offset) for offset, line in enumerate(added, start=1)]
             return Splice(end, (), self._ended(added))
         if end and lines[end - 1].startswith("|") and added[0].startswith("|"):
             return Splice(end, (), self._ended(added))  # a blank line would end the table
-        if lines and end == len(lines) and not all(map(_PLAIN_LINE.fullmatch, added)):
-            added.insert(0, "")
+        if lines and end == len(lines) and not is_plain:
+            added.insert(0, "")  # a heading, a quote or a block starts its own paragraph
         return Splice(len(lines), (), self._ended(added))
 
     def replacing(self, old: str, new: str) -> Splice:
@@ -122,7 +123,7 @@ class NoteText:
         added = changed.removesuffix("\n").split("\n")
         item = LIST_ITEM.fullmatch(changed.rstrip())
         if not new.strip() and (not changed.strip() or (item and not item["words"])):
-            added = []
+            added = []  # nothing is left of the line or item, so remove it
         start = text.count("\n", 0, first)
         removed = self.lines[start : start + text.count("\n", first, last)]
         if bare(removed) == added:
@@ -142,8 +143,10 @@ class NoteText:
             MalformedInput: The passage has changed, or is ambiguous.
         """
         lines = bare(self.lines)
-        looser = () if is_repeated else ((above, ()), ((), below), ((), ()))
-        for before, after in ((above, below), *looser):
+        contexts = [(above, below)]
+        if not is_repeated:  # then one neighbor is enough, or even none
+            contexts += [(above, ()), ((), below), ((), ())]
+        for before, after in contexts:
             wanted = bare([*before, *splice.added, *after])
             starts = [at for at, line in enumerate(lines) if wanted and line == wanted[0]]
             starts = [at for at in starts if lines[at : at + len(wanted)] == wanted]
@@ -157,6 +160,7 @@ class NoteText:
         return tuple(line + self.newline for line in lines)
 
     def _in_same_form(self, text: str) -> str:
+        """Return `text` in the Unicode normalization form that the note uses."""
         is_decomposed = not all(unicodedata.is_normalized("NFC", line) for line in self.lines)
         return unicodedata.normalize("NFD" if is_decomposed else "NFC", text)
 
@@ -167,9 +171,10 @@ def bare(lines: Sequence[str]) -> list[str]:
 
 
 def _encoding_of(data: bytes) -> str:
+    """Guess the encoding of a file without a byte order mark."""
     if b"\0" in data:
         return "utf-16-be" if data[::2].count(0) > data[1::2].count(0) else "utf-16-le"
-    # With any other single-byte encoding, the existing bytes survive too.
+    # A wrong guess between single-byte encodings is harmless, since the existing bytes are kept.
     has_utf8 = data.isascii() or not data.decode(errors="ignore").isascii()
     return "utf-8" if has_utf8 else "cp1252"
 
@@ -184,9 +189,9 @@ def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:
     return min(items, key=lambda item: len(item["indent"]), default=None)
 
 
-def _like(model: re.Match[str], line: str, offset: int) -> str:
-    """Return `line` as the list item that comes `offset` places after `model`."""
+def _like(last: re.Match[str], line: str, offset: int) -> str:
+    """Return `line` as the list item that comes `offset` places after the item `last`."""
     item = LIST_ITEM.fullmatch(line)
-    marker = model["bullet"] or f"{int(model['number']) + offset}{model['dot']}"
-    box = (item and item["box"]) or ("[ ] " if model["box"] else "")
-    return f"{model['indent']}{marker} {box}{item['words'] if item else line}"
+    marker = last["bullet"] or f"{int(last['number']) + offset}{last['dot']}"
+    box = (item and item["box"]) or ("[ ] " if last["box"] else "")
+    return f"{last['indent']}{marker} {box}{item['words'] if item else line}"

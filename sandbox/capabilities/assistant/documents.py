@@ -32,17 +32,25 @@ def own_agents(context: CallContext, addresses: Iterable[str]) -> list[str]:
     The usual name counts too, since a device with release 0.6 does not say which agents are built
     in. A wrong guess costs only a request, which passes the gate like any other message.
     """
-    devices = context.ports.devices
+    if not may_get_files(context):
+        return []
     pinned = {pin.agent for pin in context.agent.peer_descriptions if pin.documents}
-    found = []
-    for address in addresses:
-        pattern = pattern_of(address)
-        if pattern.agents == DOCUMENTS or address in pinned:
-            node = pattern.did(me=context.me, resolve=context.resolve) or ""
-            key = Did.parse(node).public_key if node.startswith("did:") else b""
-            if node == context.me or (devices is not None and devices.role_of(key)):
-                found.append(address)
-    return found if may_get_files(context) else []
+    return [
+        address
+        for address in addresses
+        if (pattern_of(address).agents == DOCUMENTS or address in pinned)
+        and _is_on_own_device(context, address)
+    ]
+
+
+def _is_on_own_device(context: CallContext, address: str) -> bool:
+    node = pattern_of(address).did(me=context.me, resolve=context.resolve) or ""
+    if node == context.me:
+        return True
+    devices = context.ports.devices
+    if devices is None or not node.startswith("did:"):
+        return False
+    return bool(devices.role_of(Did.parse(node).public_key))
 
 
 def have_rules(context: CallContext, addresses: Iterable[str]) -> bool:

@@ -64,6 +64,7 @@ class LoadConversation(LoadToolHistory):
         waited_ms = 0
         while waited_ms < port.wait_for_earlier_turns_ms(context.task):
             waited_ms += _POLL_MS
+            # The condition never holds, so this sleeps until `waited_ms` after the call began.
             await context.wait_until(lambda: None, WaitTerms("an earlier turn", (), waited_ms))
         return json_response(port.conversation(context.task))
 
@@ -84,7 +85,7 @@ class HoldEarlierFile(LoadToolHistory):
         context.charge(CALL_MS)
         blob = blob_at(self.text)
         holder = conversations.earlier_task_with(context.task.id, blob.cid) if blob else None
-        if holder is not None:
+        if holder is not None:  # `share` takes JSON, and holds each blob that it mentions
             blobs.share(holder, f'"{blob}"', task_id=context.task.id)
         return json_response(holder is not None)
 

@@ -89,7 +89,8 @@ class _ChangeMemory(_MemoryCall):
         return (self.text,)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        # Without scopes, no allow rule matches. One would let injected text become a trusted fact.
+        # The egress has no scopes, so that no allow rule can match it. Such a rule would let
+        # injected text become a trusted fact.
         # Ordinary facts reach tasks without a label, so even deleting one can carry private data.
         reach = Reach.SENDS if agent.behaviors.hides_private_facts else Reach.CHANGES
         return Flow(exit=Egress(reach, MEMORY))

@@ -62,9 +62,11 @@ class ScheduleReport(NamedTuple):
 class ScheduleChangePort(Protocol):
     """Changes an agent's schedules. A `when` of None cancels. Methods raise ActFailed."""
 
-    def overview(self, agent: str) -> ScheduleReport: ...
+    def overview(self, agent: str) -> ScheduleReport:
+        """List the agent's schedules."""
 
-    def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch: ...
+    def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
+        """Return what `change` would affect, without changing it."""
 
     def change(
         self, task: "TaskRun", words: str, when: str | None, *, target: str, label: Label | None
@@ -74,9 +76,11 @@ class ScheduleChangePort(Protocol):
     def may_pause(self, task_id: bytes) -> bool:
         """Return whether the task is the run of a watcher that can be paused."""
 
-    def pause(self, task: "TaskRun", label: Label | None) -> str: ...
+    def pause(self, task: "TaskRun", label: Label | None) -> str:
+        """Pause the watcher that started the task, and return a confirmation."""
 
-    async def set_zone(self, task: "TaskRun", name: str) -> str: ...
+    async def set_zone(self, task: "TaskRun", name: str) -> str:
+        """Set the time zone of the task's agent, and return a confirmation."""
 
 
 def _port(ports: "Ports") -> ScheduleChangePort:
@@ -112,7 +116,8 @@ class CancelMatch(ScheduleCall):
 
     words: str
     when: str | None = None
-    # The gate also asks for the flow after the call, when the canceled reminder is gone.
+    # The labels that earlier searches found. The gate asks for the flow again after the call, when
+    # the canceled reminder and its label are gone.
     _searched: set[Label] = field(default_factory=set, compare=False, repr=False)
 
     @classmethod
@@ -158,7 +163,7 @@ class CancelMatch(ScheduleCall):
 
 @dataclass(frozen=True, slots=True)
 class MoveMatch(CancelMatch):
-    """Give the only schedule that has `words` a new time. A task always needs approval again."""
+    """Move the only schedule that has `words`. Moving a scheduled task always needs approval."""
 
     name = "schedule.move-match"
     past_tense = "moved a schedule"

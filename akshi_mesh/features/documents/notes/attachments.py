@@ -11,7 +11,7 @@ from typing import Any, Final
 from identity.blobs import blob_at
 from sandbox.errors import MalformedInput
 
-STEM_CHARS_MAX: Final = 50  # fits a file name, even with four bytes for each
+STEM_CHARS_MAX: Final = 50  # fits a file name, even if each character takes four bytes
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 _KEPT: Final = re.compile(
     r"\.(?:pdf|jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
@@ -32,7 +32,7 @@ class Attachment:
         return str(self.part.get("filename", ""))
 
     def stored_name(self) -> PurePosixPath:
-        """Raises MalformedInput if files of this type are not kept."""
+        """Return a safe file name. Raises MalformedInput if files of this type are not kept."""
         path = PurePosixPath(self.name.replace("\\", "/"))
         suffix = path.suffix.lower() or mimetypes.guess_extension(str(self.part.get("mediaType")))
         if not _KEPT.fullmatch(suffix or ""):
@@ -46,19 +46,22 @@ class Attachment:
 def attachments_in(task_id: bytes, message: Mapping[str, Any]) -> Iterator[Attachment]:
     """Yield the files of an A2A message, which may be several chat messages that were merged."""
     parts = message["parts"]
-    starts = (message.get("metadata") or {}).get("messageStarts")
-    starts = [at for at in starts if isinstance(at, int)] if isinstance(starts, list) else []
+    listed = (message.get("metadata") or {}).get("messageStarts")  # any sender can set this
+    starts = [at for at in listed if isinstance(at, int)] if isinstance(listed, list) else []
     for start, end in pairwise([0, *starts, len(parts)]):
-        written = parts[start:end]
-        typed = [at for at, part in enumerate(written) if part.keys() == {"text"}]
-        # The files of a quoted message come before the owner's text.
-        has_quote = any(part.get("filename") == "quote.txt" for part in written)
-        for at, part in enumerate(written):
-            if "raw" in part or blob_at(part.get("url")):
-                is_own = (
-                    bool(typed) and not part.get("metadata") and (typed[0] < at or not has_quote)
-                )
-                yield Attachment(task_id, part, is_own)
+        yield from _in_chat_message(task_id, parts[start:end])
+
+
+def _in_chat_message(task_id: bytes, parts: Sequence[Mapping[str, Any]]) -> Iterator[Attachment]:
+    # Text and files that the owner did not write, such as forwarded ones, have metadata.
+    typed_at = next((at for at, part in enumerate(parts) if part.keys() == {"text"}), None)
+    has_quote = any(part.get("filename") == "quote.txt" for part in parts)
+    for at, part in enumerate(parts):
+        if "raw" in part or blob_at(part.get("url")):
+            # The files of a quoted message come before the owner's text.
+            is_quoted = has_quote and typed_at is not None and at < typed_at
+            is_own = typed_at is not None and not is_quoted and not part.get("metadata")
+            yield Attachment(task_id, part, is_own)
 
 
 def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Attachment]:
@@ -76,7 +79,8 @@ def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Att
         for message in messages:
             if files := list(filter(fits, message)):
                 return files
-    # A model sees an image without its name.
+    # No name fits. A model sees an image without its name, and may describe any file in its own
+    # words, so fall back to the latest files if the choice is clear.
     latest = next(filter(None, messages), ())
     are_images = all(str(file.part.get("mediaType")).startswith("image/") for file in latest)
     if latest and (are_images or (len(latest) == 1 and not wanted.suffix)):

@@ -70,6 +70,7 @@ class FolderFile:
         return None
 
     def stage(self, data: bytes | None) -> None:
+        """Write the hidden file. If `data` is None, the swap will remove the target instead."""
         self.clear()
         if data is None:
             return
@@ -96,14 +97,16 @@ class FolderFile:
                 renames.exchange(directory, self._hidden_name, self._name)
 
     def settle(self, swap: Swap) -> bool:
-        """Return whether the change was made. If it displaced another program's, take it back."""
+        """Return whether the swap was made. If it displaced another program's save, revert it."""
         with self._directory() as directory:
             os.fsync(directory)
             displaced = _settled_digest(directory, self._hidden_name)
-            if displaced == swap.after:
+            if displaced == swap.after:  # the new content is still staged
                 return False
-            if displaced in {swap.before, b""}:
+            if displaced in {swap.before, b""}:  # the expected file, or none, was swapped out
                 return True
+            # Another program saved the file just before the swap. Put its version back, unless the
+            # file has changed yet again.
             is_taken_back = _settled_digest(directory, self._name) == swap.after
             if is_taken_back:
                 move = renames.exchange if swap.after else renames.rename_new
@@ -143,7 +146,7 @@ class FolderFile:
 
 
 def _settled_digest(directory: int, name: str) -> bytes | None:
-    """Return a file's digest, or None if it is not a plain file that nobody is writing to."""
+    """Return a file's digest, or None if it is a link, is special, or is open for writing."""
     try:
         found = os.stat(name, dir_fd=directory, follow_symlinks=False)
     except FileNotFoundError:

@@ -38,19 +38,26 @@ def note_path(root: str, name: str) -> str:
     new_path = _checked(f"{stem}.md")
     if has_suffix and os.path.lexists(Path(root, name)):
         return _checked(name)
-    notes = {note: note.rpartition(".")[0] for note in _notes_in(root)}
-    base_names = {note: PurePosixPath(found).name for note, found in notes.items()}
-    for key in (str, _key, lambda text: _key(text).removesuffix(" list")):
-        for names in (notes, base_names):
-            fitting = [note for note, found in names.items() if key(found) == key(stem)]
-            if len(fitting) > 1:
+    found = _best_match(list(_notes_in(root)), stem)
+    return new_path if found is None else _checked(found)
+
+
+def _best_match(notes: list[str], stem: str) -> str | None:
+    """Return the note that `stem` names, by the strictest comparison that finds any."""
+    paths = {note: note.rpartition(".")[0] for note in notes}
+    base_names = {note: PurePosixPath(path).name for note, path in paths.items()}
+    for normalize in (str, _folded, _without_list):
+        for names in (paths, base_names):
+            matches = [note for note, name in names.items() if normalize(name) == normalize(stem)]
+            if len(matches) > 1:
                 raise MalformedInput("several notes have that name; give the whole path of one")
-            if fitting:
-                return _checked(fitting[0])
-    return new_path
+            if matches:
+                return matches[0]
+    return None
 
 
 def _checked(below: str) -> str:
+    """Return `below`. Raises MalformedInput if an agent must not write to that path."""
     parts = unicodedata.normalize("NFKC", below).casefold().split("/")
     if any(part.strip()[:1] in {"", "."} for part in parts):
         raise MalformedInput("the name is empty or hidden")
@@ -61,8 +68,12 @@ def _checked(below: str) -> str:
     return below
 
 
-def _key(name: str) -> str:
+def _folded(name: str) -> str:
     return " ".join(re.split(r"[\s_-]+", unicodedata.normalize("NFC", name.casefold())))
+
+
+def _without_list(name: str) -> str:
+    return _folded(name).removesuffix(" list")
 
 
 def _notes_in(root: str) -> Iterator[str]:

@@ -35,10 +35,10 @@ def _content(part: Json) -> str:
 
 
 def _size(part: Json) -> int:
-    """Return the most bytes that an image takes once it is loaded."""
+    """Return the most bytes that an image takes once it is loaded. A large JPEG is scaled down."""
     if "raw" in part:
-        return len(part["raw"]) * 3 // 4
-    size_bytes = int(part["url"].rpartition("/")[2])
+        return len(part["raw"]) * 3 // 4  # base64
+    size_bytes = int(part["url"].rpartition("/")[2])  # a blob's URL ends with its size
     return min(size_bytes, LARGE_BYTES) if part["mediaType"] == "image/jpeg" else size_bytes
 
 
@@ -47,7 +47,7 @@ def _load(part: Json) -> Json | None:
     try:
         if "raw" not in part:
             call_node("hold-earlier-file", part["url"])
-            if _size(part) == LARGE_BYTES:
+            if _size(part) == LARGE_BYTES:  # `_size` has counted on a smaller copy
                 return smaller_copy(part)
         return akshi.files.image(part)
     except Fault as fault:

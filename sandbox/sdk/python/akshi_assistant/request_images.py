@@ -27,7 +27,7 @@ class _Image:
     shown: Json | None = None  # in the format of prompts
     is_large: bool = False
     may_shrink: bool = False
-    problem: str = ""
+    problem: str = ""  # what the user is told if the image is left out
 
 
 class RequestImages:
@@ -73,7 +73,11 @@ class RequestImages:
         return has_shrunk
 
     def drop(self, why: str, *, only_if_blamed: bool) -> bool:
-        """Leave out images after a prompt was rejected for `why`. Return whether there were any."""
+        """Leave out images after a prompt was rejected for `why`. Return whether there were any.
+
+        With `only_if_blamed`, they stay unless `why` points to them. Providers have no error code
+        for that, so their wording is matched.
+        """
         images = [image for image in self._images if image.shown and self._may_drop]
         is_about_size = bool(_ABOUT_SIZE.search(why))
         if is_about_size and (large := [image for image in images if image.is_large]):

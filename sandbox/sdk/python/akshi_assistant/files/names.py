@@ -1,5 +1,6 @@
-"""Match files with what a model wrote, and attach them. The documents agent uses this too."""
+"""Match files against the name or query that a model wrote. The documents agent does too."""
 
+import io
 import mimetypes
 import re
 import unicodedata
@@ -24,14 +25,15 @@ def folded(text: str) -> str:
     """Return `text` without letter case and accents."""
     if text.isascii():
         return text.lower()
-    return _ACCENTS.sub("", unicodedata.normalize("NFKD", text).casefold()).replace("\u0131", "i")
+    plain = _ACCENTS.sub("", unicodedata.normalize("NFKD", text).casefold())
+    return plain.replace("\u0131", "i")  # the Turkish dotless i
 
 
 def words_of(query: str) -> list[str]:
+    """Return the distinct folded words of `query`, without fillers unless it has only those."""
     words = _WORD.findall(folded(query))
-    return list(dict.fromkeys([word for word in words if word not in _FILLERS] or words))[
-        :_WORDS_MAX
-    ]
+    keywords = [word for word in words if word not in _FILLERS] or words
+    return list(dict.fromkeys(keywords))[:_WORDS_MAX]
 
 
 def absolute(path: str) -> str:
@@ -42,14 +44,15 @@ def absolute(path: str) -> str:
 def best_named(paths: Iterable[str], typed: str) -> list[str]:
     """Return the paths that `typed` names most closely.
 
-    From best to worst, it is the path, its end, its end without the suffix, or some of its words.
-    If nothing fits, a suffix is ignored, because models guess it.
+    From best to worst, `typed` is the whole path, the path's end, that end without the suffix, or
+    some of the path's words. If nothing fits, the suffix of `typed` is ignored, because models
+    guess it.
     """
     exact = absolute(_CITATION.sub("", typed.strip()))
     end = folded(exact)
     words = set(words_of(exact))
     paths = list(paths)
-    ranks: dict[int, list[str]] = {}
+    by_rank: dict[int, list[str]] = {}
     for path in paths:
         whole = folded(path)
         if words and all(word in whole for word in words):
@@ -58,21 +61,28 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
             has_words = is_in_name and words.issubset(_WORD.findall(whole))
             fits = [path == exact, whole.endswith(end), stem.endswith(end), has_words]
             if any(fits):
-                ranks.setdefault(fits.index(True), []).append(path)
-    if not ranks and (suffix := _SUFFIX.search(typed)):
+                by_rank.setdefault(fits.index(True), []).append(path)
+    if by_rank:
+        return by_rank[min(by_rank)]
+    if suffix := _SUFFIX.search(typed):
+        # The space keeps `_SUFFIX` from matching again, so only one suffix is ever removed.
         return best_named(paths, typed[: suffix.start()] + " ")
-    return ranks[min(ranks)] if ranks else []
+    return []
 
 
 def score(words: list[str], path: str, in_text: Iterable[str] = ()) -> int:
-    """Rate a file by the length of the words in its path, which count twice, and in its text."""
+    """Rate a file by the total length of the `words` that it has. Those in its path count twice.
+
+    `in_text` are the words that were found in its text. The granted folder's name does not count.
+    """
     below_folder = folded(path.split("/", 2)[-1])
     in_path = [word for word in words if word in below_folder]
-    return sum(map(len, [*in_path, *{*in_path, *in_text}]))
+    anywhere = {*in_path, *in_text}
+    return sum(map(len, anywhere)) + sum(map(len, in_path))
 
 
 def ranked(scores: Mapping[str, int], words: list[str]) -> list[str]:
-    """Return the best paths that have at least half of the top score, or any without `words`."""
+    """Return the best paths first. Unless `words` is empty, each has half the top score or more."""
     least = max([1, *scores.values()]) / 2 if words else 0
     good = [path for path in scores if scores[path] >= least]
     return sorted(good, key=lambda path: -scores[path])[:FOUND_MAX]
@@ -93,7 +103,7 @@ def part_of(path: str) -> Json:
     name = path.rpartition("/")[2]
     media_type = mimetypes.guess_type(name)[0] or "application/octet-stream"
     with akshi.filesystem.open(path, "rb") as file:
-        size = file.seek(0, 2)
+        size = file.seek(0, io.SEEK_END)
         if size == 0:
             raise ValueError("the file is empty")
         if size > FILE_BYTES_MAX:

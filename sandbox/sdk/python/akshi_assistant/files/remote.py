@@ -35,7 +35,10 @@ def split(typed: str, agents: list[str]) -> tuple[str, str]:
 
 
 class Request:
-    """A request that is sent at once, so that other work can go on until `answer` is called."""
+    """A request that is sent at once, so that other work can go on until `answer` is called.
+
+    `action` is "find" for a query, or "send" for the name of a file.
+    """
 
     def __init__(self, address: str, action: str, text: str) -> None:
         self._address = address
@@ -49,20 +52,22 @@ class Request:
             self._refusal = str(fault)
 
     def answer(self) -> Answer:
+        """Wait for the agent. If it cannot help, the answer has only a note that says why."""
         address = self._address
         if self._refusal:
             return Answer({}, [f"{address} was not asked:\n{marked('files', self._refusal)}"])
         ended = akshi.a2a.wait([self._id], WAIT_MS)
         if ended is None or ended.question is not None:
             akshi.a2a.cancel(self._id)
-            return Answer(
-                {}, [f"{address} is offline or busy, so its files are not available now."]
-            )
+            note = f"{address} is offline or busy, so its files are not available now."
+            return Answer({}, [note])
         if not ended.completed:
             return Answer({}, [f"{address} failed:\n{marked('files', ended.why)}"])
         match ended.parts:
             case [{"data": {"documents": {"files": dict(files), "problem": str(problem)}}}, *_]:
                 found = {f"{address}:{path}": str(text) for path, text in files.items()}
                 notes = [f"{address} reports:\n{marked('files', problem[:500])}"] if problem else []
-                return Answer(found, notes, next(iter(Task("", "", ended.parts).files), None))
+                attached = Task("", "", ended.parts).files
+                return Answer(found, notes, attached[0] if attached else None)
+        # The agent answered in prose, as it does for any sender that may not get whole files.
         return Answer({}, [f"{address} {_REFUSED}"])

@@ -1,6 +1,6 @@
 """Search the granted folders by name and text, with a bounded effort.
 
-Each function also returns notes for the model on what it did not search.
+A result comes with notes: sentences that tell the model what was not searched.
 """
 
 import re
@@ -15,23 +15,24 @@ LISTINGS_MAX = 1_000
 NAMES_MAX = 20_000
 READS_MAX = 1_000
 READING_MS = 10_000
-_OF_ONE_FILE = ("invalid", "not-allowed", "unavailable")  # other faults end the search
-_NOTES = (".md", ".txt", ".csv")  # quick to read, so they come first
+# These faults concern a single file, which is then skipped. Any other fault ends the search.
+_FILE_FAULTS = ("invalid", "not-allowed", "unavailable")
+_PLAIN_TEXT = (".md", ".txt", ".csv")  # quick to read, so they come first
 _MEDIA = (".jpg", ".jpeg", ".png", ".gif", ".heic", ".webp", ".mp3", ".mp4", ".mov", ".zip")
 _LIST_ITEM = re.compile(r"(?m)^\s?(?:[-*+]|\d+[.)]) ")
 _LIST_BYTES_MAX = 4_000  # a longer note is more than a list
 
 
 def named(folders: list[str], typed: str) -> tuple[list[str], list[str]]:
-    """Return the paths that `typed` names most closely. This reads no other file."""
+    """Return the paths that `typed` names most closely, and notes. This reads no other file."""
     path = names.absolute(typed)
     inside = [folder for folder in folders if path.startswith(f"{folder}/")]
     try:
         if inside:
-            akshi.filesystem.read_piece(path, 0, 1)
+            akshi.filesystem.read_piece(path, 0, 1)  # if the exact path exists, no walk is needed
             return [path], []
     except Fault as fault:
-        if fault.code not in _OF_ONE_FILE:
+        if fault.code not in _FILE_FAULTS:
             raise
     files, notes = _walk(inside or folders)
     return names.best_named(files, typed), notes
@@ -41,28 +42,32 @@ def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
     """Return the path and text of the one short list whose name is `query`. Read no other file."""
     wanted = set(names.words_of(query)) - {"list", "md"}
     files, _ = _walk(folders)
-    stems = {path: path.rpartition("/")[2][:-3] for path in files if path.endswith(".md")}
-    paths = [path for path, stem in stems.items() if set(names.words_of(stem)) - {"list"} == wanted]
+    paths = [path for path in files if path.endswith(".md") and _name_words(path) == wanted]
     if not wanted or len(paths) != 1 or files[paths[0]].bytes > _LIST_BYTES_MAX:
         return None
     try:
         text = akshi.files.text(paths[0]).text
     except Fault as fault:
-        if fault.code not in _OF_ONE_FILE:
+        if fault.code not in _FILE_FAULTS:
             raise
         return None
     return (paths[0], text) if _LIST_ITEM.search(text) else None
 
 
+def _name_words(path: str) -> set[str]:
+    stem = path.rpartition("/")[2].removesuffix(".md")
+    return set(names.words_of(stem)) - {"list"}
+
+
 def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
-    """Return the files that match `query` best, each with an excerpt if its text matches."""
+    """Return the best matches for `query`, as an excerpt or "" for each path, and notes."""
     words = names.words_of(query)
     files, notes = _walk(folders)
     newest = sorted(files, key=lambda path: -files[path].modified_ms)
     scores = {path: names.score(words, path) for path in newest}
     readable = [path for path in newest if words and not path.lower().endswith(_MEDIA)]
-    readable.sort(key=lambda path: (-scores[path], not path.lower().endswith(_NOTES)))
-    # The rest of a long file waits until each other file has had a turn.
+    readable.sort(key=lambda path: (-scores[path], not path.lower().endswith(_PLAIN_TEXT)))
+    # Each entry is a path and a cursor. The rest of a long file waits for the other files' turns.
     waiting = deque((path, "") for path in readable)
     in_text: dict[str, set[str]] = {}
     excerpts: dict[str, str] = {}
@@ -75,7 +80,7 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
         try:
             document = akshi.files.text(path, after=after)
         except Fault as fault:
-            if fault.code not in _OF_ONE_FILE:
+            if fault.code not in _FILE_FAULTS:
                 raise
             unread.add(path)
             continue
@@ -101,7 +106,7 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
 def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:
     """List the files in `folders` and their subfolders, breadth first, without hidden ones."""
     files: dict[str, File] = {}
-    waiting = deque((folder, "") for folder in folders)
+    waiting = deque((folder, "") for folder in folders)  # each with the cursor of its listing
     skipped = 0
     for _ in range(LISTINGS_MAX):
         if not waiting or len(files) + len(waiting) >= NAMES_MAX:
@@ -110,7 +115,7 @@ def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:
         try:
             entries, cursor = akshi.filesystem.list_files(folder, after=after)
         except Fault as fault:
-            if fault.code not in _OF_ONE_FILE:
+            if fault.code not in _FILE_FAULTS:
                 raise
             skipped += 1
             continue
@@ -124,6 +129,5 @@ def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:
             else:
                 files[f"{folder}/{entry.name}"] = entry
     skipped += len(waiting)
-    return files, [
-        f"{skipped} folders were not searched: too many, or unreadable."
-    ] if skipped else []
+    note = f"{skipped} folders were not searched: too many, or unreadable."
+    return files, [note] if skipped else []

@@ -47,14 +47,19 @@ def tools(grants: "Grants") -> list[Tool]:
 
 def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     """Read a text, PDF or office file."""
-    if remote.split(path, grants.documents)[0]:
-        return document_part(_locate(grants, path)[1], part)
-    if absolute(path).rstrip("/") in grants.folders:
+    address, _ = remote.split(path, grants.documents)
+    if address:
+        _, file = _locate(grants, path)
+        return document_part(file, part)
+    full_path = absolute(path)
+    if full_path.rstrip("/") in grants.folders:
         raise NotCalled("this is a folder; search it with find_files")
-    is_inside = any(absolute(path).startswith(f"{folder}/") for folder in grants.folders)
-    is_complete = is_inside and "." in path.rpartition("/")[2]
-    matches = [] if is_complete else search.named(grants.folders, path)[0]
-    if len(matches) == 1 and matches[0] != absolute(path):
+    is_inside = any(full_path.startswith(f"{folder}/") for folder in grants.folders)
+    has_suffix = "." in path.rpartition("/")[2]
+    matches: list[str] = []
+    if not (is_inside and has_suffix):  # the model wrote a name, such as "the lease"
+        matches, _ = search.named(grants.folders, path)
+    if len(matches) == 1 and matches[0] != full_path:
         return f"File {matches[0]}\n{document_part(matches[0], part)}"
     if grants.documents and not (matches or is_inside):
         found, file = _locate(grants, path)
@@ -64,9 +69,10 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
 
 def _find_files(grants: "Grants", query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
-    # Each other file or agent would add to the task's label, and make a tick need approval.
+    # Reading any other file or asking an agent would add to the task's label, and then ticking off
+    # an item of this list would need approval.
     if grants.has_documents_rules and (listed := search.list_named(grants.writable, query)):
-        return f"{_listed([*listed])}\nThis list has that name, so nothing else was searched."
+        return f"{_listed(list(listed))}\nThis list has that name, so nothing else was searched."
     # The agents are asked first, because the folders' label could make that need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
     found, notes = search.find(grants.folders, query)
@@ -127,24 +133,25 @@ def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
     """Return the path of the one file that `typed` names, and its local path or file part."""
     address, name = remote.split(typed, grants.documents)
     paths, notes = ([], []) if address else search.named(grants.folders, name)
-    files: dict[str, str | Json | None] = {path: path for path in paths}
-    end = folded(absolute(name))
-    if len(paths) == 1 and folded(paths[0]).endswith(end):
+    if len(paths) == 1 and folded(paths[0]).endswith(folded(absolute(name))):
         return paths[0], paths[0]
+    # The value is None for a remote file that its agent listed, but did not attach.
+    files: dict[str, str | Json | None] = {path: path for path in paths}
     for agent in [address] if address else grants.documents:
         answer = remote.Request(agent, "send", name).answer()
         files |= dict.fromkeys(answer.found, answer.file)
         notes += answer.notes
     best = best_named(files, name)
+    # If there are notes, the search was incomplete, so the user may mean a file that was not seen.
     if len(best) == 1 and not notes and (file := files[best[0]]):
         return best[0], file
-    # After a note, the file that the user means may be one that was not seen.
     if len(best) > 1 or any(files[path] for path in best):
         notes.append(f"give the whole path of one of these files:\n{_listed(best[:FOUND_MAX])}")
     raise NotCalled("\n".join(notes).rstrip(".") or "no file has this name; use find_files")
 
 
 def _attach(file: Json) -> None:
+    """Attach a file to the answer, unless the node would then refuse the whole answer."""
     urls = [part.get("url", "") for part in (*akshi._attached, file)]
     size = sum(int(url.rpartition("/")[2]) for url in urls if url.startswith("akshi-blob:"))
     if len(urls) > ATTACHED_MAX or size > ATTACHED_BYTES_MAX:
@@ -153,8 +160,9 @@ def _attach(file: Json) -> None:
 
 
 def _listed(lines: list[str]) -> str:
+    """Join lines that come from files, and mark them as untrusted."""
     text = "\n".join(lines)
-    return marked("files", text[:PART_CHARS]) + ("\n(Cut off.)" if text[PART_CHARS:] else "")
+    return marked("files", text[:PART_CHARS]) + ("\n(Cut off.)" if len(text) > PART_CHARS else "")
 
 
 def _with_grants(
@@ -162,7 +170,8 @@ def _with_grants(
 ) -> Callable[["Grants"], Tool]:
     """Like `tool_of`, for a function whose first parameter is the grants of a task.
 
-    With `is_trusted`, the function itself marks what others wrote.
+    The signature is read once, and the result builds the tool for a task. A call's title is `verb`
+    and its first argument. With `is_trusted`, the function itself marks what others wrote.
     """
     name = function.__name__.lstrip("_")
     parameters = list(inspect.signature(function).parameters.values())[1:]

@@ -85,7 +85,8 @@ class LinkedPageReader(PageReader):
             response = akshi._fetch(url, as_page=True)
             moved = _moved_to(response)
             place = moved.partition("?")[0] + "/"
-            # This only saves a refused request. The gate checks the new URL like any other.
+            # Stop unless it redirects to a granted host. This only spares a request that would
+            # be refused: the gate checks the new URL like any other.
             if not any(fnmatchcase(place, f"{prefix}/*") for prefix in self._hosts):
                 break
             url = checked_url(moved)
