@@ -40,42 +40,42 @@ class CommandHooks:
         # Returns a one-sentence summary of an approval request, and its details as lines.
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Runs `join INVITATION --name --accept --start`. False if it is not a fleet invitation.
-        self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
+        self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook()
         # Asks for consent, unless the last argument is true, and uses this or a public iroh relay.
         # Returns its URL.
         self.use_relay: Hook[[Session, str | None, bool], str] = Hook()
         # Asks how other devices may reach this one. The flags say whether --reachable was given,
         # whether to offer a relay, and whether a flag such as --yes rules out prompts.
-        self.offer_reachability: Hook[[Session, bool, bool, bool], None] = Hook(lambda *_: None)
+        self.offer_reachability: Hook[[Session, bool, bool, bool], None] = Hook()
         # Asks whether to use the models of the owner's other devices.
-        self.offer_models: Hook[[Session], None] = Hook(lambda _session: None)
+        self.offer_models: Hook[[Session], None] = Hook()
         # Lists the devices that this name or DID added earlier, if it is a restricted member.
-        self.note_restricted_device: Hook[[Session, str], None] = Hook(lambda *_: None)
+        self.note_restricted_device: Hook[[Session, str], None] = Hook()
         # Whether the node is in a device group with other members. Works on a stopped node.
-        self.has_other_devices: Hook[[Session], bool] = Hook(lambda _session: False)
+        self.has_other_devices: Hook[[Session], bool] = Hook()
         # Returns the `doctor` findings about the node's device group.
-        self.device_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
+        self.device_findings: Hook[[Session], Sequence[Finding]] = Hook()
         # Prints a `NewInvitation` for one of the owner's devices, and how to use it.
         self.print_invitation: Hook[[Session, Any], None] = Hook()
         # Offers to enable `[discovery] lan`, or enables it if the owner already agreed.
-        self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
+        self.offer_lan: Hook[[Session, bool], None] = Hook()
         # Warns if no member has a tag. The last argument is a fleet's DID, or empty for any fleet.
-        self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
+        self.note_unused_tag: Hook[[Session, str, str], None] = Hook()
         # Prints a note if a device that was removed may still get notifications.
-        self.note_notifications: Hook[[Session], None] = Hook(lambda _session: None)
+        self.note_notifications: Hook[[Session], None] = Hook()
         # Returns the `doctor` findings about the node's fleet.
-        self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
+        self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook()
         # Returns the `doctor` findings about the node's messengers.
-        self.channel_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
+        self.channel_findings: Hook[[Session], Sequence[Finding]] = Hook()
         # Finds and adds a default model, unless the node has one. Raises if none was added.
-        self.offer_first_model: Hook[[Session], None] = Hook(lambda _session: None)
+        self.offer_first_model: Hook[[Session], None] = Hook()
         # Asks for the settings of a first assistant, and adds it.
         self.set_up_assistant: Hook[[Session], None] = Hook()
         # Asks for a budget for each assistant that has none, if its model is paid. The flag says
         # whether Enter accepts a suggested amount.
         self.offer_budget: Hook[[Session, bool], None] = Hook()
         # Offers to connect a messenger to the assistant.
-        self.offer_messenger: Hook[[Session], None] = Hook(lambda _session: None)
+        self.offer_messenger: Hook[[Session], None] = Hook()
         # Restarts the node, after a command changed a setting that cannot be reloaded.
         self.restart_node: Hook[[Session], None] = Hook()
 

@@ -3,8 +3,9 @@
     node.hooks.schedules.fill(service.rules_by_agent)         # in the feature's `build`
     node.hooks.schedules()                                    # anywhere else, later
 
-A `Hook` has exactly one implementation, and filling it twice is an error. An unfilled hook behaves
-as if the feature were absent. Hooks that are lists accept any number of callbacks.
+A `Hook` has exactly one implementation, and filling it twice is an error. So is calling it before
+its feature is built, so a `build` function should only pass hooks on. Hooks that are lists accept
+any number of callbacks.
 
 `NodeHooks` belong to a running node. `HomeHooks` also work without one: a feature fills them in the
 `fill` function of its `hooks.py`, and imports the implementations lazily.
@@ -79,14 +80,6 @@ class Encoder(Protocol):
 
     def vectors(self, texts: Sequence[str]) -> list[list[float]]:
         """Return an embedding for each string. This call blocks."""
-
-
-async def _ask_nobody(_peer: bytes) -> None:
-    """Do nothing. This is the default for `ask_for_agents`, which fetches a peer's agent list."""
-
-
-async def _has_no_workspace(_key: bytes) -> bool:
-    return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,117 +187,77 @@ class MemberFinder(Protocol):
         """Return this node's credentials for a broker in its fleet, or "" for other brokers."""
 
 
-class _NoFleet:
-    """A `MemberFinder` that never finds a member, for a node that is not in a fleet."""
-
-    async def members_with(self, _tag: str) -> Sequence[Member]:
-        return ()
-
-    async def find_member(self, _who: str) -> Member | None:
-        return None
-
-    def member_named(self, _who: str) -> bytes | None:
-        return None
-
-    def require_registrar(self, _who: str) -> None:
-        """Do nothing: a node outside any fleet makes no member lookups that could fail."""
-
-    def is_known_non_member(self, _key: bytes) -> bool:
-        return False
-
-    def broker_login(self, _url: BrokerUrl) -> str:
-        return ""
-
-
-def _no_pool(tag: str) -> None:
-    from akshi_mesh.api.errors import NotFound
-
-    raise NotFound(f"@{tag}: this node has no pools, so it cannot address a group of nodes by tag")
-
-
-def _no_device_groups(_group: bytes) -> None:
-    from akshi_mesh.api.errors import Denied
-
-    raise Denied("this installation does not support device groups")
-
-
-async def _no_model(_agent: str, _name: str) -> ModelTraits:
-    from sandbox.errors import ActFailed, FaultCode
-
-    raise ActFailed(FaultCode.UNAVAILABLE, "this node has no models")
-
-
 class NodeHooks:
     """Callbacks through which the features of a running node call each other."""
 
     def __init__(self) -> None:
         # Each agent's schedule. Use `str` to format one.
-        self.schedules: Hook[[], Mapping[str, object]] = Hook(dict)
-        self.schedule_count: Hook[[], int] = Hook(int)  # including reminders
-        self.scheduled_runs: Hook[[], Sequence[ScheduledRuns]] = Hook(tuple)
+        self.schedules: Hook[[], Mapping[str, object]] = Hook()
+        self.schedule_count: Hook[[], int] = Hook()  # including reminders
+        self.scheduled_runs: Hook[[], Sequence[ScheduledRuns]] = Hook()
         # The node that asked for the schedule which started this task, or None for other tasks.
-        self.schedule_creator: Hook[[bytes], bytes | None] = Hook(lambda _task_id: None)
+        self.schedule_creator: Hook[[bytes], bytes | None] = Hook()
         # The schedule which started this task, in words, or "" for other tasks.
-        self.describe_scheduled_run: Hook[[bytes], str] = Hook(lambda _task_id: "")
+        self.describe_scheduled_run: Hook[[bytes], str] = Hook()
         # Whether a command, page or program has recently fetched this task's failure.
-        self.is_failure_seen: Hook[[bytes], bool] = Hook(lambda _task_id: False)
+        self.is_failure_seen: Hook[[bytes], bool] = Hook()
         # The model route names, the [embeddings] model, and the embedding model that agents use.
-        self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
-        self.encoder: Hook[[], Encoder | None] = Hook(lambda: None)
-        self.vector_model: Hook[[], str] = Hook(str)
+        self.model_routes: Hook[[], Sequence[str]] = Hook()
+        self.encoder: Hook[[], Encoder | None] = Hook()
+        self.vector_model: Hook[[], str] = Hook()
         # The features of the model that an agent gets when it requests the given name.
-        self.model_traits: Hook[[str, str], Awaitable[ModelTraits]] = Hook(_no_model)
+        self.model_traits: Hook[[str, str], Awaitable[ModelTraits]] = Hook()
         # The transcription route, if the owner has added one.
-        self.transcriber: Hook[[], Transcriber | None] = Hook(lambda: None)
+        self.transcriber: Hook[[], Transcriber | None] = Hook()
         # Whether payments are halted, and each agent's spending today.
-        self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
+        self.spent_today: Hook[[], SpentToday] = Hook()
         # The budget of an API client, such as `client.editor`.
-        self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
+        self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook()
         # The same for the account of a peer that calls this node's models.
-        self.budget_of_peer: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
+        self.budget_of_peer: Hook[[str], SpendPolicy | None] = Hook()
         # The limits on a peer's calls to a model that is shared with it.
         self.model_permissions: Hook[[bytes, str], tuple[Permissions, ...]] = Hook()
         # The token hash of `did:key:…/client.NAME`, or empty for another node's client.
-        self.token_of_client: Hook[[str], bytes] = Hook(lambda _: b"")
+        self.token_of_client: Hook[[str], bytes] = Hook()
         # The kinds of data that a running task has read, or None if its agent has no labels.
-        self.label_bits: Hook[[bytes], LabelBits | None] = Hook(lambda _: None)
+        self.label_bits: Hook[[bytes], LabelBits | None] = Hook()
         # The fact that this task's call with this number was approved to store as not private.
-        self.public_fact: Hook[[bytes, int], str | None] = Hook(lambda _task_id, _number: None)
+        self.public_fact: Hook[[bytes, int], str | None] = Hook()
         # Likewise, the fact that it was approved to store as private.
-        self.private_fact: Hook[[bytes, int], str | None] = Hook(lambda _task_id, _number: None)
+        self.private_fact: Hook[[bytes, int], str | None] = Hook()
         # Whether a subtask's result will be posted, because its parent has stopped waiting for it.
-        self.is_subtask_detached: Hook[[bytes], bool] = Hook(lambda _: False)
+        self.is_subtask_detached: Hook[[bytes], bool] = Hook()
         # Whether peer discovery is enabled.
-        self.has_discovery: Hook[[], bool] = Hook(lambda: False)
+        self.has_discovery: Hook[[], bool] = Hook()
         # A hint on how to find a peer on the local network.
-        self.lan_hint: Hook[[], str] = Hook(str)
+        self.lan_hint: Hook[[], str] = Hook()
         # Called with the name and agent card of an agent that is an A2A server.
-        self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
+        self.card_seen: Hook[[str, Profile], None] = Hook()
         # The workspace directory for an agent's name and a conversation's key. It may not exist.
-        self.workspace_of: Hook[[str, bytes], Path | None] = Hook(lambda _agent, _key: None)
+        self.workspace_of: Hook[[str, bytes], Path | None] = Hook()
         # The running process that uses this workspace.
         self.program_in: Hook[[Path], ProgramProcess | None] = Hook()
         # Stops the process that uses this workspace, and waits for it to exit.
         self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
         # Deletes the workspace of the conversation with this key. Returns False if it is in use.
-        self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook(_has_no_workspace)
+        self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook()
         # An agent's document indexing progress, and the state of all agents.
-        self.reading: Hook[[str], str] = Hook(lambda _agent: "")
+        self.reading: Hook[[str], str] = Hook()
         self.agent_infos: Hook[[], Sequence[AgentInfo]] = Hook()
         # Whether an agent with this name was installed here, and is not purged.
         self.has_agent_records: Hook[[str], bool] = Hook()
         # The state that a peer recently reported for one of its agents, or an empty string.
-        self.state_there: Hook[[bytes, str], str] = Hook(lambda _peer, _agent: "")
+        self.state_there: Hook[[bytes, str], str] = Hook()
         # Asks a peer for the state of its agents, and waits briefly.
-        self.ask_for_agents: Hook[[bytes], Awaitable[None]] = Hook(_ask_nobody)
+        self.ask_for_agents: Hook[[bytes], Awaitable[None]] = Hook()
         # Looks up the members of this node's fleet.
-        self.members: Hook[[], MemberFinder] = Hook(_NoFleet)
+        self.members: Hook[[], MemberFinder] = Hook()
         # Asks the registrars at a broker for revocations that this node has missed; waits briefly.
         self.catch_up_revocations: Hook[[BrokerSession], Awaitable[None]] = Hook()
         # Why mail cannot be sent to a peer, and a hint. Both are empty if no problem is known.
-        self.mail_error: Hook[[bytes], tuple[str, str]] = Hook(lambda _peer: ("", ""))
+        self.mail_error: Hook[[bytes], tuple[str, str]] = Hook()
         # Whether a receipt proves that this node ran the task for the peer.
-        self.has_served: Hook[[bytes, bytes], bool] = Hook(lambda _peer, _task_id: False)
+        self.has_served: Hook[[bytes, bytes], bool] = Hook()
         # Whether this journal can be shared with a new peer immediately.
         self.may_share: Hook[[str], bool] = Hook()
         # Fetches a journal's entries from its keepers, if any, waiting a few seconds.
@@ -312,14 +265,14 @@ class NodeHooks:
         # Stores a secret that the node obtained itself.
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
         # The dashboard URL for notifications, or empty if it has no stable address.
-        self.dashboard_url: Hook[[], str] = Hook(str)
+        self.dashboard_url: Hook[[], str] = Hook()
         # The dashboard's configured port, and whether a browser may have its cookie for a host.
-        self.dashboard_port: Hook[[], int | None] = Hook(lambda: None)
-        self.is_dashboard_host: Hook[[str], bool] = Hook(lambda _host: False)
+        self.dashboard_port: Hook[[], int | None] = Hook()
+        self.is_dashboard_host: Hook[[str], bool] = Hook()
         # Whether the node with this DID may answer approval requests (own device or operator).
-        self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
+        self.is_operator: Hook[[str], bool] = Hook()
         # Whether the peer has a pending approval request that this node may answer.
-        self.has_open_request_from: Hook[[bytes], bool] = Hook(lambda _peer: False)
+        self.has_open_request_from: Hook[[bytes], bool] = Hook()
         # Yields the requests that need the user's attention, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
         # Describes the approval request with this `NODE/ID`. Raises NotFound.
@@ -332,17 +285,17 @@ class NodeHooks:
     def _add_chat_hooks(self) -> None:
         """Add the hooks for the commands that the node answers in a chat."""
         # The models that take prompts, and those that an agent gets if it names none, in order.
-        self.prompt_models: Hook[[], Sequence[str]] = Hook(tuple)
-        self.usual_models: Hook[[str], Sequence[str]] = Hook(lambda _agent: ())
+        self.prompt_models: Hook[[], Sequence[str]] = Hook()
+        self.usual_models: Hook[[str], Sequence[str]] = Hook()
         # The ID and text of each fact that an agent recalls in a chat on the owner's device.
         self.recalled_facts: Hook[[str, bytes], Sequence[tuple[int, str, bool]]] = Hook()
         # Reverses an agent's latest change to a folder; see `NoteService.undo`.
         self.undo_note: Hook[[str], Awaitable[tuple[str, str] | None]] = Hook()
         self.older_note_change: Hook[[str], str] = Hook()  # see `NoteService.older_change`
         # Whether a peer is a full device of the group, and has all the rights of that role here.
-        self.is_unrestricted_device: Hook[[bytes], bool] = Hook(lambda _peer: False)
+        self.is_unrestricted_device: Hook[[bytes], bool] = Hook()
         # Whether the owner removed a device, and said that it was not lost.
-        self.is_retired_device: Hook[[bytes], bool] = Hook(lambda _peer: False)
+        self.is_retired_device: Hook[[bytes], bool] = Hook()
 
     def _add_post_hooks(self) -> None:
         """Add the hooks through which features reach the owner without being asked."""
@@ -350,60 +303,62 @@ class NodeHooks:
         self.posts: Hook[[], Posts] = Hook()
         # Confirms a task's change to the owner; see `ConfirmationPort.confirm`.
         self.confirm: Hook[[TaskRun, str, str], None] = Hook()
-        # See `OwnerReach.will_tell`. Call the second hook after a destination is turned on or off.
+        # See `OwnerReach.will_tell`.
         self.will_tell_owner: Hook[[str | None, bytes | None], bool] = Hook()
+        # Call this after a destination is turned on or off. It has a default because `channels`
+        # calls it before `task` is built.
         self.destinations_changed: Hook[[], None] = Hook(lambda: None)
         # Whether [notify] has a destination.
-        self.has_notifications: Hook[[], bool] = Hook(lambda: False)
+        self.has_notifications: Hook[[], bool] = Hook()
         # Notifies the owner of a problem, given its subject and a sentence without private data.
-        self.announce_problem: Hook[[str, str], None] = Hook(lambda _who, _sentence: None)
+        self.announce_problem: Hook[[str, str], None] = Hook()
         # Further destinations for notices. Call the second hook after one is turned on or off.
         self.notice_sinks: list[NoticeSink] = []
-        self.notice_sinks_changed: Hook[[], None] = Hook(lambda: None)
+        self.notice_sinks_changed: Hook[[], None] = Hook()
 
     def _add_device_hooks(self) -> None:
         """Add the hooks that connect the owner's device group to other features."""
         # Raises Denied if this node cannot join the group with this ID.
-        self.check_group: Hook[[bytes], None] = Hook(_no_device_groups)
+        self.check_group: Hook[[bytes], None] = Hook()
         # Joins a group, given a trusted member's key and the group's ID.
         self.join_group: Hook[[bytes, bytes], Awaitable[GroupJoined]] = Hook()
         # A peer's role in the group, or empty if it is not a member.
-        self.device_role: Hook[[bytes], str] = Hook(lambda _peer: "")
+        self.device_role: Hook[[bytes], str] = Hook()
         # Whether a node's agent is the built-in documents agent, and the node is this one or an
         # unrestricted full device.
-        self.is_own_documents_agent: Hook[[bytes, str], bool] = Hook(lambda _node, _agent: False)
+        self.is_own_documents_agent: Hook[[bytes, str], bool] = Hook()
         # Sends the owner a notification that a device was added.
-        self.announce_device: Hook[[str], None] = Hook(lambda _sentence: None)
+        self.announce_device: Hook[[str], None] = Hook()
         # Called when a removal takes effect here. A crash can repeat a call.
         self.on_device_removed: list[Callable[[RemovedDevice], None]] = []
         # Each returns what the device with this key has changed here, and is still in effect.
         self.device_changes: list[Callable[[bytes], Iterable[DeviceChange]]] = []
         # The key that used an invitation: empty while it is open, None once it is void.
-        self.invited_peer: Hook[[bytes], bytes | None] = Hook(lambda _invitation: None)
+        self.invited_peer: Hook[[bytes], bytes | None] = Hook()
         # Withdraws the invitation with this hexadecimal ID, and the trust that it created.
         self.undo_invitation: Hook[[str], object] = Hook()
         # When a peer was last connected, or None.
-        self.last_seen_ms: Hook[[bytes], int | None] = Hook(lambda _peer: None)
+        self.last_seen_ms: Hook[[bytes], int | None] = Hook()
 
     def _add_pool_hooks(self) -> None:
         """Add the hooks for pools, which assign each task to one of the nodes with a given tag."""
         # Each feature adds a check for missing prerequisites. `lacks_of` combines their results.
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
-        self.lacks_of: Hook[[str], Sequence[Lack]] = Hook(lambda _agent: ())
+        self.lacks_of: Hook[[str], Sequence[Lack]] = Hook()
         # The secrets that are bound to an agent or to `route.NAME`, and cannot be used.
-        self.missing_secrets: Hook[[str], Iterable[Lack]] = Hook(lambda _user: ())
+        self.missing_secrets: Hook[[str], Iterable[Lack]] = Hook()
         # How many of an agent's recent tasks failed, and the time of the last failure.
-        self.failures_of: Hook[[str], tuple[int, float]] = Hook(lambda _agent: (0, 0.0))
+        self.failures_of: Hook[[str], tuple[int, float]] = Hook()
         # Called on a registrar when a member has joined or has started.
         self.on_member_seen: list[Callable[[], None]] = []
         # How many tasks a local agent runs concurrently.
         self.capacity_of: Hook[[str], int] = Hook()
         # Raises NotFound if no task for the pool with this tag could ever get a member.
-        self.require_pool: Hook[[str], None] = Hook(_no_pool)
+        self.require_pool: Hook[[str], None] = Hook()
         # Whether this node has stopped accepting pool tasks.
-        self.is_draining: Hook[[], bool] = Hook(lambda: False)
+        self.is_draining: Hook[[], bool] = Hook()
         # Why a pool task has not been assigned to a member, and a hint.
-        self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook(lambda view: (view.reason, ""))
+        self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook()
 
 
 class AgentProblem(Protocol):
@@ -425,9 +380,9 @@ class HomeHooks:
         self.withdraw_grants: Hook[[StoppedNode, bytes], bool] = Hook()
         # The secrets and proxy settings of a stopped node, for commands that make requests.
         self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
-        self.use_proxy: Hook[[Config, SecretsPort], None] = Hook(lambda _config, _secrets: None)
+        self.use_proxy: Hook[[Config, SecretsPort], None] = Hook()
         # Returns a notice if the environment names a proxy that the node does not use.
-        self.unused_proxy: Hook[[Config], str | None] = Hook(lambda _config: None)
+        self.unused_proxy: Hook[[Config], str | None] = Hook()
         # The agents whose code is not approved in the database at this path.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
         # Writes portable versions of `security/` files for a backup, and returns their names.
@@ -438,9 +393,9 @@ class HomeHooks:
         # Unreadable agent records, each with a suggested fix.
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
         # Returns the `doctor` findings about the configured models.
-        self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
+        self.model_findings: Hook[[Config], Sequence[Finding]] = Hook()
         # Returns the `doctor` findings about the home's systemd unit.
-        self.service_findings: Hook[[Home], Sequence[Finding]] = Hook(lambda _home: ())
+        self.service_findings: Hook[[Home], Sequence[Finding]] = Hook()
         # Loads an embedding model from a directory, as [embeddings] does.
         self.load_encoder: Hook[[Path], Encoder] = Hook()
         # Called with the key of a peer before it is removed.

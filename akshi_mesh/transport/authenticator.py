@@ -98,7 +98,7 @@ class _ForRegistrar(Exception):
 
 
 async def _no_registrar(_request: bytes) -> None:
-    """Ignore a request to the fleet's membership service, on a node without the fleet feature."""
+    """Ignore a request to the fleet's membership service, until a handler is set."""
 
 
 class Authenticator:

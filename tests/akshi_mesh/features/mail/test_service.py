@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
-from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.features.mail import mailbox
 from akshi_mesh.features.mail.mailbox import TIMEOUT_S, ReadWatch
 from akshi_mesh.features.mail.service import MailService
@@ -68,7 +68,7 @@ class Mailer(Node):
             trust,
             urls=self.urls.copy,
             waiting=self.store.outbox.peers,
-            find_member=NodeHooks().members().find_member,
+            find_member=AsyncMock(return_value=None),
             catch_up=lambda _: trio.lowlevel.checkpoint(),
             clock=now,
         )

@@ -1,10 +1,11 @@
 """The copy of a delivered reminder goes with its conversation, its creator and its agent."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from akshi_mesh.context.hooks import NodeHooks, RemovedDevice
+from akshi_mesh.context.hooks import RemovedDevice
 from akshi_mesh.features.task.erasing import TaskEraser
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.store import TaskStore
@@ -39,7 +40,7 @@ async def test_deleting_a_conversation_erases_its_delivered_reminders(node):
         NODE.public_key,
         [],
         has_served=lambda _peer, _task_id: False,
-        erase_workspace=NodeHooks().erase_workspace,
+        erase_workspace=AsyncMock(return_value=True),
         devices=lambda: node.devices,
     )
     assert await eraser.erase_received(LAPTOP.public_key, "assistant", CHAT.name, [])

@@ -3,10 +3,10 @@
 import random
 from contextlib import suppress
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.features.task.config import Keep, TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.erasing import TaskEraser
@@ -25,7 +25,12 @@ from tests.sync.tasks.running_task import working
 
 def eraser_of(node):
     return TaskEraser(
-        node.db, node.store, node.me, [], lambda _peer, _task_id: False, NodeHooks().erase_workspace
+        node.db,
+        node.store,
+        node.me,
+        [],
+        lambda _peer, _task_id: False,
+        AsyncMock(return_value=True),
     )
 
 
