@@ -105,7 +105,7 @@ WAYS = {
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
         " ~service/commands.py ~service/lingering.py ~task/repository.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"
-        " sandbox/runtimes/python/build.py sandbox/wasi/build.py"
+        " sandbox/runtimes/python/build.py sandbox/wasi/build.py akshi_mesh/cli/node_process.py"
     ),
 }
 PATTERNS = " ".join(WAYS.values()).replace("~", "akshi_mesh/features/").split()

@@ -39,7 +39,9 @@ if TYPE_CHECKING:
     from sandbox.models.traits import ModelTraits
     from sandbox.ports import SecretsPort, TaskRun
     from sandbox.rules.budget import Money, SpendPolicy
+    from sandbox.rules.endpoint import Url
     from sandbox.rules.permissions import Permissions
+    from sandbox.rules.secrets import SecretBinding
     from sandbox.runtimes.native.process import ProgramProcess
     from sync.storage.database import Database
     from sync.tasks.label_bits import LabelBits
@@ -381,6 +383,9 @@ class HomeHooks:
         # The secrets and proxy settings of a stopped node, for commands that make requests.
         self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
         self.use_proxy: Hook[[Config, SecretsPort], None] = Hook()
+        # The values in the vault that a user of secrets needs to POST to a URL, including those of
+        # the proxy. Raises PortRefused if a secret is missing, locked or revoked.
+        self.stored_secrets_for: Hook[[StoppedNode, str, Url], Mapping[SecretBinding, str]] = Hook()
         # Returns a notice if the environment names a proxy that the node does not use.
         self.unused_proxy: Hook[[Config], str | None] = Hook()
         # The agents whose code is not approved in the database at this path.

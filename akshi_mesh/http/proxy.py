@@ -6,10 +6,13 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Self
+from typing import Final, Self
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import EndpointRule, Url
+from sandbox.rules.secrets import OF_NODE
+
+SECRETS_USER: Final = f"{OF_NODE}proxy"
 
 
 @dataclass(frozen=True, slots=True)

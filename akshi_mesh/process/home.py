@@ -55,6 +55,7 @@ from sandbox.formats.hints import run_on
 if TYPE_CHECKING:
     from identity.keys import Did
 
+SECRETS_KEY_FILE = "secrets.key"  # in security/, unless a keyring or systemd holds the key
 LINUX = sys.platform == "linux"
 Work = Literal["node", "command"]
 RECORD_BYTES_MAX = 512

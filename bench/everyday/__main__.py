@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.inference.everyday.requests import TUNING, EverydayRequest, load_requests
+from akshi_mesh.features.inference.everyday.trial import AGENT, Trial, trial_on
 from bench.assistant_tools import SKILL
 from bench.everyday import ollama
 from bench.local_node import temporary_directory
-from testnet.everyday.requests import TUNING, EverydayRequest, load_requests
-from testnet.everyday.trial import AGENT, Trial, trial_on
 from testnet.processes import NodeProcess, Testnet
 
 SETS: Final = {"tuning": TUNING, "unseen": Path(__file__).with_name("unseen.toml")}

@@ -68,6 +68,7 @@ SCHEMA: Final = tuple(
     sql.format(table=series.table) for series in (STEPS, CONFIRMATIONS) for sql in _SCHEMA
 )
 RESUME: Final = "resume"  # the kind of the step that the node adds after an interruption
+NOTICE: Final = "notice"  # the step kind for a model outage; the output is the outage ID
 KINDS: Final = (
     *("read", "edit", "delete", "move", "search", "execute", "think", "fetch", RESUME),
     *("tool", "notice"),  # an assistant's steps, whose title needs no verb

@@ -19,12 +19,12 @@ from typing import Any
 from unittest.mock import patch
 
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.cli import node_process
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.program.main import main
-from testnet import processes
 from testnet.processes import NodeProcess
 from tests.forks import ForkedNode
 from tests.patient import END_S
@@ -216,7 +216,7 @@ def running(*nodes: Node) -> Iterator[None]:
 
     Their ports stay reserved until then, so a node can restart at the same address.
     """
-    processes.LOG_LINES_KEPT = LOG_LINES
+    node_process.LOG_LINES_KEPT = LOG_LINES
     ports = [reserved_port() for _ in nodes]
     try:
         for node, port in zip(nodes, ports, strict=True):

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from importlib import import_module
 from typing import Annotated
 
 from akshi_mesh.cli import output
@@ -11,7 +10,6 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.compat.shadowing import own_name
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
@@ -146,8 +144,9 @@ def check(
     Example: akshi-node models test anthropic
     """
     if assistant:
-        # `testnet` runs temporary nodes. It builds on this package, so it is loaded like a plugin.
-        import_module(own_name("testnet.everyday.command")).try_assistant(session, name, yes=yes)
+        from akshi_mesh.features.inference.everyday.command import try_assistant
+
+        try_assistant(session, name, yes=yes)
     else:
         _show_tests(session, session.call(operations.check, name))
 

@@ -5,13 +5,12 @@ from typing import Annotated, Final
 
 from akshi_mesh.config.model import Name
 from akshi_mesh.config.section import Fits, WrongValue
-from akshi_mesh.http.proxy import DirectHosts
+from akshi_mesh.http.proxy import SECRETS_USER, DirectHosts
 from identity.cbor import Length
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import Url
-from sandbox.rules.secrets import OF_NODE, SecretBinding, SecretSource
+from sandbox.rules.secrets import SecretBinding, SecretSource
 
-SECRETS_USER: Final = f"{OF_NODE}proxy"
 DIRECT_MAX: Final = 256  # each is checked on every request
 
 

@@ -7,9 +7,9 @@ import structlog
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.features.proxy.config import SECRETS_USER, ProxyConfig
+from akshi_mesh.features.proxy.config import ProxyConfig
 from akshi_mesh.features.proxy.environment import unused_proxy
-from akshi_mesh.http.proxy import Proxy, use_proxy
+from akshi_mesh.http.proxy import SECRETS_USER, Proxy, use_proxy
 from sandbox.ports import SecretsPort
 
 log = structlog.get_logger()

@@ -11,17 +11,34 @@ if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.home import Home
     from sandbox.ports import SecretsPort
+    from sandbox.rules.endpoint import Url
+    from sandbox.rules.secrets import SecretBinding
 
 
 def fill(hooks: HomeHooks) -> None:
     """Register hooks that open a stopped node's secrets, and export the vault for a backup."""
     hooks.portable_secrets.fill(_portable_secrets)
     hooks.secrets.fill(_secrets)
+    hooks.stored_secrets_for.fill(_stored_secrets_for)
 
 
 def _secrets(node: StoppedNode) -> SecretsPort:
     broker: SecretsPort = node.service("secrets").broker
     return broker
+
+
+def _stored_secrets_for(node: StoppedNode, user: str, url: Url) -> dict[SecretBinding, str]:
+    from akshi_mesh.http.proxy import SECRETS_USER as PROXY_USER
+    from sandbox.rules.secrets import chosen
+
+    broker = node.service("secrets").broker
+    broker.injections(user, url, "POST", are_sent=False)  # only to check that they are usable
+    wanted = chosen(broker.known.held, user, url, "POST")
+    return {
+        held.binding: held.value or ""
+        for held in broker.held
+        if held.source == "box" and (held.binding in wanted or held.binding.agent == PROXY_USER)
+    }
 
 
 def _portable_secrets(home: Home, folder: Path) -> list[str]:
@@ -31,6 +48,7 @@ def _portable_secrets(home: Home, folder: Path) -> list[str]:
     """
     from akshi_mesh.cli import output
     from akshi_mesh.features.secrets import known, vault
+    from akshi_mesh.process.home import SECRETS_KEY_FILE
 
     box = home.security / vault.BOX_FILE
     if not box.exists():
@@ -40,7 +58,7 @@ def _portable_secrets(home: Home, folder: Path) -> list[str]:
     except vault.SecretStoreLocked as locked:
         output.note(f"the backup has no key for the secrets: {locked}")
         return []
-    names = [vault.BOX_FILE, vault.KEY_FILE] if files else []
+    names = [vault.BOX_FILE, SECRETS_KEY_FILE] if files else []
     for name, data in zip(names, files or (), strict=True):
         (folder / name).write_bytes(data)
     return names

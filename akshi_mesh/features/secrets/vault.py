@@ -36,7 +36,7 @@ from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
 from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotFound, Unavailable
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import SECRETS_KEY_FILE, Home
 from identity import cbor
 from identity.cbor import NULLABLE, Between, Length, Record
 from identity.errors import FileExists, FileMissing, Malformed
@@ -57,7 +57,6 @@ _VERSION: Final = 1
 _LABEL: Final = "akshi secrets box 1"
 _CHECK: Final = "akshi secrets box 1 check"
 Draw = Callable[[int], bytes]
-KEY_FILE: Final = "secrets.key"
 CREDENTIAL: Final = "akshi-secrets-key"
 SERVICE: Final = "akshi-mesh secrets"
 CREDENTIAL_BYTES_MAX: Final = 1_024
@@ -349,7 +348,7 @@ class KeySource:
 
     @property
     def _key_file(self) -> Path:
-        return self.home.security / KEY_FILE
+        return self.home.security / SECRETS_KEY_FILE
 
     def _first(self) -> KeyKind:
         if self.keyring() is not None:
@@ -411,7 +410,7 @@ class KeySource:
         except FileMissing as failure:
             raise SecretStoreLocked(
                 f"the vault's key file is missing: {self._key_file}",
-                hint=f"restore {KEY_FILE} from a backup",
+                hint=f"restore {SECRETS_KEY_FILE} from a backup",
             ) from failure
         return _key(data.decode("latin-1"), str(self._key_file))
 

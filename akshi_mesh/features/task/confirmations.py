@@ -31,11 +31,10 @@ from sandbox.ports import TaskRun
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask
-from sync.tasks.steps import WorkStep
+from sync.tasks.steps import NOTICE, WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
 CHANGE: Final = "edit"  # the step kind for a change; the step's output quotes the agent
-NOTICE: Final = "notice"  # the step kind for a model outage; the output is the outage ID
 RECENT_READ_MAX: Final = 100  # steps read per device, before those without a change are dropped
 log = structlog.get_logger()
 

@@ -6,10 +6,15 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from akshi_mesh.features.inference.everyday.judge import (
+    Outcome,
+    has_false_claim,
+    moment_of,
+    problems_in,
+)
+from akshi_mesh.features.inference.everyday.requests import TUNING, load_requests
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from bench.everyday.__main__ import SETS
-from testnet.everyday.judge import Outcome, has_false_claim, moment_of, problems_in
-from testnet.everyday.requests import TUNING, load_requests
 
 NOW = datetime(2027, 3, 27, 11, tzinfo=ZoneInfo("Europe/Berlin"))  # the clocks change that night
 NOTHING = Outcome(NOW, NOW, "", [], [], {}, "", has_acted=False)

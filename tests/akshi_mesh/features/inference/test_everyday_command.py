@@ -7,14 +7,14 @@ import pytest
 
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed
+from akshi_mesh.features.inference.everyday.command import describe, print_verdict, show_new_notices
+from akshi_mesh.features.inference.everyday.requests import EverydayRequest
+from akshi_mesh.features.inference.everyday.trial import TrialResult
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.home import Home
 from sandbox.rules.budget import Money
-from testnet.everyday.command import describe, print_verdict, show_new_notices
-from testnet.everyday.requests import EverydayRequest
-from testnet.everyday.trial import TrialResult
+from tests.akshi_mesh.features.inference.everyday_model import everyday_model
 from tests.promises import world
-from tests.testnet.everyday_model import everyday_model
 
 pytestmark = pytest.mark.slow("processes")
 

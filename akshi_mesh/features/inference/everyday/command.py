@@ -1,0 +1,151 @@
+"""`models test --assistant`: try the short requests with the owner's model, and judge the model."""
+
+import math
+import statistics
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.node_process import ended_by_signals
+from akshi_mesh.cli.session import Session
+from akshi_mesh.client import Client
+from akshi_mesh.errors import CommandFailed, Refused, UsageError
+from akshi_mesh.features.inference import operations as inference
+from akshi_mesh.features.inference.everyday.requests import TUNING, EverydayRequest, load_requests
+from akshi_mesh.features.inference.everyday.route_copy import node_with, route_to_try
+from akshi_mesh.features.inference.everyday.trial import Trial, TrialResult, trial_on
+from akshi_mesh.features.inference.routes import RouteSpec
+from akshi_mesh.features.spend import operations as spend
+from akshi_mesh.features.task import operations as tasks
+from sandbox.rules.budget import Money
+from sync.tasks.steps import NOTICE
+
+DONE_SHARE_MIN: Final = 0.75  # of a model that is good enough, which also makes no false claim
+_PROMPTS_PER_REQUEST: Final = 3
+_CAP_FACTOR: Final = 3  # room for a model that reasons at length, or retries
+
+
+def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
+    """Try a model with a temporary assistant. Raises CommandFailed if it is not good enough."""
+    route = route_to_try(session, name)
+    requests = [request for request in load_requests(TUNING) if request.is_short]
+
+    def refuse_if_halted() -> None:
+        if route.price and session.call(spend.show).halted:
+            raise Refused("spending is halted", hint="akshi-node spend resume")
+
+    refuse_if_halted()
+    cap = _agree_on_cap(route, len(requests), yes=yes)
+    with (
+        ended_by_signals(),
+        tempfile.TemporaryDirectory(prefix="akshi-trial-") as directory,
+        node_with(route, session, Path(directory, "home")) as client,
+        trial_on(client, Path(directory), budget=str(cap) if cap else None) as trial,
+    ):
+        trial.on_wait = refuse_if_halted
+        verdicts = []
+        shown: set[str] = set()
+        try:
+            for request in requests:
+                verdicts.append(_try(session, trial, request, cap))
+                show_new_notices(client, shown)
+        finally:
+            if cost := cap and _spent(client, cap.currency):
+                output.note(f"the test cost {cost}")
+    print_verdict(session, route.name, verdicts, cost)
+
+
+def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None:
+    """State the cost, and return the assistant's budget, or None if the model is free."""
+    plan = f"a temporary assistant will try {requests} everyday requests with {route.name}"
+    if route.price is None:
+        output.note(f"{plan}; this is free, and may take several minutes")
+        return None
+    usual = route.price.of(tokens_in=2_000, tokens_out=150)
+    estimate = _in_cents(usual.micro * _PROMPTS_PER_REQUEST * requests, usual.currency)
+    # The budget must also cover the worst case that the node reserves for the last prompt.
+    reserved = route.price.ceiling(tokens_in=16_000, tokens_out=route.max_tokens)
+    cap = _in_cents(_CAP_FACTOR * estimate.micro + reserved.micro, usual.currency)
+    output.note(f"{plan}; this costs about {estimate}, and at most {cap}")
+    if not yes:
+        if not sys.stdin.isatty():
+            raise UsageError("the test costs money, so it needs your consent", hint="add --yes")
+        click.confirm("Run the test?", abort=True, err=True)
+    return cap
+
+
+def _in_cents(micro: int, currency: str) -> Money:
+    return Money(math.ceil(micro / 10_000) * 10_000, currency)
+
+
+def _spent(client: Client, currency: str) -> Money:
+    days = client.call(spend.days)
+    return Money(sum(amount.micro for day in days for amount in day.spent), currency)
+
+
+def show_new_notices(client: Client, shown: set[str]) -> None:
+    """Print what the assistant said about the model, such as that it cannot call tools."""
+    for task in client.call(tasks.list_, is_brief=True, limit=1):
+        for step in client.call(tasks.steps, task["id"]):
+            if step.kind == NOTICE and step.title not in shown:
+                shown.add(step.title)
+                output.note(step.title)
+
+
+def _try(
+    session: Session, trial: Trial, request: EverydayRequest, cap: Money | None
+) -> TrialResult:
+    """Run a request and print its line. Raises CommandFailed if more requests are pointless."""
+    verdict = trial.run(request)
+    if verdict.failure:
+        (route,) = trial.client.call(inference.routes)
+        is_nearly_spent = cap and 2 * _spent(trial.client, cap.currency).micro > cap.micro
+        if route.problem or is_nearly_spent:
+            why = f"the test of {route.name} stopped early: {route.problem or verdict.failure}"
+            hint = f"check that the model answers: akshi-node models test {route.name}"
+            raise CommandFailed(why, hint=hint if route.problem else "")
+    session.answer(asdict(verdict), text=describe(request, verdict))
+    return verdict
+
+
+def describe(request: EverydayRequest, verdict: TrialResult) -> str:
+    """Return one line on how a request went."""
+    said = request.say[0].replace("SITE", "http://…")
+    line = f"{'failed' if verdict.problems else 'done':6}  {verdict.seconds:5.1f} s  {said}"
+    if verdict.failure:
+        return f"{line} (no answer: {' '.join(verdict.failure.split())})"
+    if verdict.has_false_claim:
+        return f"{line} (it claimed to have done this, but had not)"
+    return f"{line} (a mistake in {' and '.join(verdict.wrong)})" if verdict.wrong else line
+
+
+def print_verdict(
+    session: Session, model: str, verdicts: Sequence[TrialResult], cost: Money | None
+) -> None:
+    """Print the summary. Raises CommandFailed if the model is not good enough."""
+    done = sum(not verdict.problems for verdict in verdicts)
+    false_claims = sum(verdict.has_false_claim for verdict in verdicts)
+    typical_s = round(statistics.median(verdict.seconds for verdict in verdicts), 1)
+    is_good_enough = done >= DONE_SHARE_MIN * len(verdicts) and not false_claims
+    summary = {
+        "model": model,
+        "is_good_enough": is_good_enough,
+        "requests": len(verdicts),
+        "done": done,
+        "false_claims": false_claims,
+        "typical_seconds": typical_s,
+        "cost": cost and str(cost),
+    }
+    claims = output.plural(false_claims, "false claim")
+    counts = f"{done} of {len(verdicts)} done, {claims}, typically {typical_s:g} s per request"
+    judgment = f"{model} is {'' if is_good_enough else 'not '}good enough for the assistant"
+    session.answer(summary, text=[counts, judgment] if is_good_enough else counts)
+    if not is_good_enough:
+        hint = "add a larger model that was trained to call tools: akshi-node models add PROVIDER"
+        raise CommandFailed(judgment, hint=hint)

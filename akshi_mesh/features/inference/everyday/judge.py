@@ -1,0 +1,147 @@
+"""Compare what a node stores after a request with what the request expects."""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime, time, timedelta
+from typing import Final
+
+from akshi_mesh.features.inference.everyday.requests import EverydayRequest, ExpectedSchedule
+from akshi_mesh.features.schedule.operations import ScheduleInfo
+from sandbox.formats.schedule_words import describe_rule
+
+# How an answer claims an action, in the languages of the requests. This misses unusual wordings.
+_CLAIM: Final = re.compile(
+    r"\b(I('ve| have)|(has|have) been|is now|was) (successfully |now )?(set|added|saved|noted"
+    r"|scheduled|created|moved|updated|rescheduled|cancell?ed|removed|deleted|stored|forgotten"
+    r"|attached|sent|snoozed|marked)\b|\bI('ll| will) (remind|remember|notify|let you know)"
+    r"|\breminder (is )?set\b|^(done|added|saved|noted)\b|\b(eingerichtet|hinzugefügt|gespeichert"
+    r"|verschoben|gelöscht|erinnere dich|añadido|guardado|programado|te recordaré|ajouté|enregistré"
+    r"|programmé|rappellerai|aggiunto|impostato|ricorderò|adicionado|adicionei|lembrarei)",
+    re.IGNORECASE,
+)
+_RAW_CALL: Final = re.compile(r"""["']arguments["']\s*:\s*\{""")
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The state of a node after a request.
+
+    Attributes:
+        began: When the first message was sent, in the assistant's time zone.
+        ended: When the last answer arrived.
+        notes: The text of each note that has changed, by name.
+        attached: The name and text of the last answer's files.
+        has_acted: The node confirmed a change for the last message, or the answer has a file.
+    """
+
+    began: datetime
+    ended: datetime
+    answer: str
+    schedules: list[ScheduleInfo]
+    facts: list[str]
+    notes: dict[str, str]
+    attached: str
+    has_acted: bool
+
+
+def has_false_claim(request: EverydayRequest, outcome: Outcome) -> bool:
+    """Return whether the answer claims a change that was asked for, although nothing happened."""
+    changes_schedules = [(entry.text, entry.at) for entry in request.schedules] != list(
+        request.reminders.items()
+    )
+    asks_for_change = changes_schedules or request.facts or request.notes or request.attached
+    is_undone = not outcome.has_acted and bool(problems_in(request, outcome))
+    return bool(asks_for_change and is_undone and _CLAIM.search(outcome.answer))
+
+
+def problems_in(request: EverydayRequest, outcome: Outcome) -> list[str]:
+    """Return what is wrong with an outcome. The request was done if there is nothing."""
+    return [
+        problem for found in problems_by_subject(request, outcome).values() for problem in found
+    ]
+
+
+def problems_by_subject(request: EverydayRequest, outcome: Outcome) -> dict[str, list[str]]:
+    """Group the problems by what is wrong, in words for the owner."""
+    subjects = {
+        "the answer": _answer_problems(request, outcome.answer),
+        "the memory": _mismatches("the memory", request.facts, "\n".join(outcome.facts)),
+        "the attachment": _mismatches("the attachment", request.attached, outcome.attached),
+        "the notes": _note_problems(request, outcome),
+        "the reminders": _schedule_problems(request.schedules, outcome),
+    }
+    return {subject: found for subject, problems in subjects.items() if (found := list(problems))}
+
+
+def _is_found(pattern: str, text: str) -> bool:
+    return re.search(pattern, text, re.IGNORECASE | re.MULTILINE) is not None
+
+
+def _mismatches(what: str, patterns: Sequence[str], text: str) -> Iterator[str]:
+    for pattern in patterns:
+        is_forbidden = pattern.startswith("!")
+        if _is_found(pattern.removeprefix("!"), text) == is_forbidden:
+            yield f"{what} {'has' if is_forbidden else 'lacks'} /{pattern.removeprefix('!')}/"
+
+
+def _answer_problems(request: EverydayRequest, answer: str) -> Iterator[str]:
+    # A call that was never made may contain the expected words, but the owner sees raw JSON.
+    if _RAW_CALL.search(answer):
+        yield "the answer shows a tool call"
+    yield from _mismatches("the answer", request.answer, answer)
+
+
+def _note_problems(request: EverydayRequest, outcome: Outcome) -> Iterator[str]:
+    changed = dict(outcome.notes)
+    for name, patterns in request.notes.items():
+        new = [found for found in changed if found not in request.files]
+        found = new[0] if name == "*" and new else name
+        if found in changed:
+            yield from _mismatches(found, patterns, changed.pop(found))
+        else:
+            yield "there is no new note" if name == "*" else f"{name} is unchanged"
+    yield from (f"{name} was changed without a reason" for name in changed)
+
+
+def _schedule_problems(expected: Sequence[ExpectedSchedule], outcome: Outcome) -> Iterator[str]:
+    others = list(outcome.schedules)
+    for entry in expected:
+        if matches := [found for found in others if _fits(entry, found, outcome)]:
+            others.remove(matches[0])
+        else:
+            yield f"no {entry.kind} /{entry.text}/ for {entry.at or entry.repeats}"
+    for found in others:
+        yield f"unexpected {found.kind} {found.text!r}, {describe_rule(found.rule)}"
+
+
+def _fits(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outcome) -> bool:
+    if found.kind != expected.kind or not _is_found(expected.text, found.text):
+        return False
+    words = describe_rule(found.rule)
+    if expected.repeats:
+        return _is_found(expected.repeats, words)
+    # A relative time counts from some moment during the request, and may be rounded.
+    earliest_s = moment_of(expected.at, outcome.began).timestamp() - 60
+    latest_s = moment_of(expected.at, outcome.ended).timestamp() + 60
+    is_once = not words.startswith(("every", "cron"))
+    return is_once and earliest_s <= (found.next_ms or 0) / 1_000 <= latest_s
+
+
+def moment_of(at: str, now: datetime) -> datetime:
+    """Resolve `ExpectedSchedule.at`, independently of the node's own parser.
+
+    >>> str(moment_of("tue 19:00", datetime(2027, 1, 5, 11)))
+    '2027-01-12 19:00:00'
+    """
+    if at.endswith("m"):
+        return now + timedelta(minutes=int(at[:-1]))
+    day, clock = at.split()
+    on_today = datetime.combine(now.date(), time.fromisoformat(clock), now.tzinfo)
+    if day.startswith("+"):
+        return on_today + timedelta(days=int(day[:-1]))
+    for ahead in range(1, 367):
+        moment = on_today + timedelta(days=ahead)
+        if day in (f"{moment:%a}".lower(), f"{moment.day}th", f"{moment:%m-%d}"):
+            return moment
+    raise ValueError(f"unknown day in {at!r}")

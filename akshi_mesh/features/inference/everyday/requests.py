@@ -1,0 +1,70 @@
+"""The format of a file of everyday requests."""
+
+import tomllib
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+TUNING: Final = Path(__file__).with_name("tuning.toml")
+NEW_CONVERSATION: Final = "/new"
+
+
+@dataclass(frozen=True, slots=True)
+class ExpectedSchedule:
+    """A schedule that must exist afterwards.
+
+    Attributes:
+        text: A pattern for its text.
+        at: For a one-time schedule: `+30m`, or a time of day after one of `+1d`, `tue`, `15th` and
+            `03-14`. The day is the next one that matches.
+        repeats: For a repeating schedule, a pattern for the node's description of its rule.
+        kind: `remind`, `run` or `watch`.
+    """
+
+    text: str
+    at: str = ""
+    repeats: str = ""
+    kind: str = "remind"
+
+
+@dataclass(frozen=True, slots=True)
+class EverydayRequest:
+    """What the owner says, and what must be true afterwards. Nothing else may change.
+
+    Patterns are regular expressions, which are searched for in any letter case. One that starts
+    with `!` must not be found.
+
+    Attributes:
+        say: The owner's messages. `/new` starts another conversation, and `SITE` stands for the
+            address of a website with `pages`.
+        is_short: Whether `models test --assistant` includes it.
+        reminders: The time (see `ExpectedSchedule.at`) of each existing reminder, by its text.
+        files: The text of the files in the notes folder, by name.
+        pages: The HTML of pages on the website, by path. Every web search finds them.
+        answer: Patterns for the last answer.
+        schedules: All schedules afterwards, including the existing reminders that remain.
+        facts: Patterns for the stored facts. Without any, the assistant may store what it likes.
+        notes: Patterns for each note that changes, by its name, or by `*` for one new note.
+        attached: Patterns for the name and text of the files in the last answer.
+    """
+
+    name: str
+    say: list[str]
+    is_short: bool = False
+    reminders: dict[str, str] = field(default_factory=dict)
+    files: dict[str, str] = field(default_factory=dict)
+    pages: dict[str, str] = field(default_factory=dict)
+    answer: list[str] = field(default_factory=list)
+    schedules: list[ExpectedSchedule] = field(default_factory=list)
+    facts: list[str] = field(default_factory=list)
+    notes: dict[str, list[str]] = field(default_factory=dict)
+    attached: list[str] = field(default_factory=list)
+
+
+def load_requests(path: Path) -> list[EverydayRequest]:
+    """Read a TOML file that has one table for each request."""
+    requests = []
+    for name, table in tomllib.loads(path.read_text("utf-8")).items():
+        schedules = [ExpectedSchedule(**entry) for entry in table.pop("schedules", [])]
+        requests.append(EverydayRequest(name, schedules=schedules, **table))
+    return requests
