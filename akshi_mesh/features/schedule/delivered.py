@@ -1,7 +1,10 @@
-"""Keep one-time reminders after their delivery, in case a fast clock delivered them early.
+"""Keep delivered one-time reminders for a month, in case a wrong clock delivered them early.
 
-While a delivery is in the future, its reminder is in both tables, and so is due again. A trigger
-deletes the copy here with its conversation.
+Suppose that the clock is ten days ahead, so that next week's reminder is delivered today. Once the
+clock is corrected, that delivery lies in the future. `follow_clock` then copies the reminder back
+to `stored_schedules`, and it is delivered again at the right time.
+
+Deleting a conversation deletes its delivered reminders, through a trigger in `rows.py`.
 """
 
 from collections.abc import Callable
@@ -13,15 +16,17 @@ from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, sele
 from sync.clock import CORRECTION_MS
 from sync.storage.database import Database
 
-# A reminder that was both set and delivered under the fast clock was on time if it named a delay.
-# If the clock was months off, the date that it named is meaningless too.
+# Selects the reminders to restore at the time ?1: those whose due time and delivery (`last_ms`) are
+# both in the future. `planned_ms` excludes two kinds that were also created under the wrong clock.
+# A delay such as "in 20 minutes" had the right length anyway. A date that was chosen while the
+# clock was over a month ahead is probably not the date that the owner meant.
 _EARLY: Final = f"""
 SELECT number, agent, name FROM delivered_reminders
 WHERE due_ms > ?1 AND last_ms > ?1 + {CORRECTION_MS}
     AND planned_ms <= ?1 + iif(is_delay, 0, {GAP_MS})
     AND number NOT IN (SELECT number FROM stored_schedules)
 """  # noqa: S608 - constants
-_PENDING_AGAIN: Final = f"""
+_RESTORE: Final = f"""
 INSERT INTO stored_schedules SELECT number, {COLUMN_NAMES} FROM delivered_reminders WHERE number = ?
 """  # noqa: S608 - a constant
 
@@ -45,29 +50,35 @@ class DeliveredReminders:
         return list(select(self.database, recent, agent, since_ms, limit=limit, table=table))
 
     def follow_clock(self, now_ms: int, unused_name: Callable[[str, str], str]) -> None:
-        """Make exactly those reminders pending again whose delivery is in the future."""
+        """Restore the reminders that were delivered early, after the clock jumped to `now_ms`.
+
+        `unused_name(agent, name)` returns a free name, as a newer schedule may have taken the old.
+        """
+        # If the clock was only behind for a while, take back the reminders that were restored then.
         self.database.execute(
             "DELETE FROM stored_schedules"
             " WHERE number IN (SELECT number FROM delivered_reminders WHERE last_ms <= ?)",
             (now_ms,),
         )
         for number, agent, name in self.database.rows(_EARLY, (now_ms,)):
-            sql = "UPDATE delivered_reminders SET name = ? WHERE number = ?"
-            self.database.execute(sql, (unused_name(agent, name), number))
-            self.database.execute(_PENDING_AGAIN, (number,))
-            sql = "UPDATE stored_schedules SET last_ms = NULL WHERE number = ?"
-            self.database.execute(sql, (number,))
+            rename = "UPDATE delivered_reminders SET name = ? WHERE number = ?"
+            self.database.execute(rename, (unused_name(agent, name), number))
+            self.database.execute(_RESTORE, (number,))
+            mark_unsent = "UPDATE stored_schedules SET last_ms = NULL WHERE number = ?"
+            self.database.execute(mark_unsent, (number,))
 
     def forget(self, column: str, value: object) -> None:
-        """Delete the reminders with this value in a column, so that they never return."""
+        """Delete the reminders that have `value` in `column`, so that they cannot be restored."""
         sql = f"DELETE FROM delivered_reminders WHERE {column} = ?"  # noqa: S608 - a constant name
         self.database.execute(sql, (value,))
 
-    def pass_on(self, creator: bytes, heir: bytes) -> None:
+    def pass_on(self, creator: bytes, new_creator: bytes) -> None:
+        """Transfer a retired device's reminders to the node `new_creator`."""
         sql = "UPDATE delivered_reminders SET creator = ? WHERE creator = ?"
-        self.database.execute(sql, (heir, creator))
+        self.database.execute(sql, (new_creator, creator))
 
     def forget_old(self, now_ms: int) -> None:
+        """Delete the reminders that were delivered over a month ago."""
         sql = "DELETE FROM delivered_reminders WHERE last_ms < ?"
         self.database.execute(sql, (now_ms - GAP_MS,))
 

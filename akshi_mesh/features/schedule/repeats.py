@@ -1,10 +1,20 @@
-"""Parse a repeating time as people say it, such as `every other Tuesday at 10:30`."""
+"""Parse a repeating time as people say it, such as `every other Tuesday at 10:30`.
+
+The result is the simplest kind of rule that can express the text:
+
+    Interval     every 90 minutes          counts from now
+    Cron         every weekday at 7:00     has no start, and cannot skip weeks or months
+    Recurrence   every other Tuesday       has a start, but only one day in each period
+
+As in `time_words.py`, the helpers raise ValueError for text that they do not know. The message of a
+MalformedInput continues a sentence that starts with the user's text.
+"""
 
 import re
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, tzinfo
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.features.schedule.moments import (
     Once,
@@ -24,10 +34,12 @@ from akshi_mesh.features.schedule.time_words import (
 from akshi_mesh.features.schedule.times import CRON_FIELDS, MACHINE_ZONE, Cron, Interval, Recurrence
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import MONTHS, SHORTEST_MONTH_DAYS, WEEKDAYS
+from sync.clock import DAY_MS
 
-# A repeating time reads a bare hour on the 24-hour clock, unless that would be at night.
-_BARE_HOURS: Final = range(6, 13)
+# "Every day at 7" means 7:00. An earlier hour, as in "at 3", is refused as ambiguous.
+_MORNING_HOURS: Final = range(6, 13)
 _FORMS: Final = "every DAY at HH:MM, every N hours, or cron and five fields"
+# These reduce the ways to say "every" to that one word.
 _REWRITES: Final = (
     (re.compile(r"\beach\b|\bonce (1|per)\b"), "every"),
     (re.compile(r"(?<=every )(day|night) (at )?midnight"), "day at 0:00"),
@@ -41,6 +53,7 @@ _REWRITES: Final = (
     (re.compile(r"\bevery other\b"), "every 2"),
     (re.compile(r"\bevery (every ){1,2}"), "every "),
 )
+# Matches what follows "every", such as "2 weeks". In "every 14 March", 14 is not a count.
 _PERIOD: Final = re.compile(
     r"(?:(?P<count>[1-9]\d?\d?) (?!jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))?"
     r"(?:(?P<unit>day|week|month|year)s?\b)?"
@@ -49,19 +62,31 @@ _END: Final = re.compile(
     r"\b(until|till|ending) (?!\d\d?(:| ?[ap]m|$))"  # but not a time of day
     r"|\bfor (the next )?\d+ ?(minute|hour|day|week|month|year)|\d times$"
 )
+_START: Final = re.compile(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? ")
 _NO_END: Final = (
     "has an end, but a repeating schedule cannot end automatically; leave out the end, and add "
     "one reminder on the last day that says to cancel it"
 )
 _MONTH_ENDS: Final = {"last day": "L", "last weekday": "LW", "last workday": "LW"}
 _UNITS: Final = {"d": "days", "w": "weeks"}
-_GROUPS: Final = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7)}
+_DAY_GROUPS: Final = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7)}
+
+
+class _Days(NamedTuple):
+    """The days on which a schedule is due, in the terms of both Cron and Recurrence."""
+
+    cron_fields: str | None  # day, month and weekday; None if cron cannot express the days
+    unit: str  # the period: "d", "w", "mo" or "y"
+    first: date | None  # None if a Recurrence cannot express the days
 
 
 def parse_rule(
     when: str, now_ms: int, zone: tzinfo | None, old: time | None = None
 ) -> Once | Interval | Cron | Recurrence:
-    """Parse a repeating time, `cron FIELDS` or a point in time. Raises MalformedInput."""
+    """Parse a repeating time, `cron FIELDS` or a point in time. Raises MalformedInput.
+
+    When a schedule is moved, `old` is its time of day, which stays unless `when` names another.
+    """
     word, _, rest = " ".join(when.split()).partition(" ")
     if word.lower() == "cron":
         return Cron.parse(rest)
@@ -79,49 +104,46 @@ def is_repeating(when: str) -> bool:
 def parse_repeat(
     when: str, now_ms: int, zone: tzinfo | None, old: time | None = None
 ) -> Interval | Cron | Recurrence:
-    """Parse a repeating time, which may replace the time of day `old`. Raises MalformedInput."""
+    """Parse a repeating time. See `parse_rule` for `old`. Raises MalformedInput."""
     with explaining(when, _FORMS):
         text = _rewritten(without_own_zone(when, now_ms, zone))
         if _END.search(text):
             raise MalformedInput(_NO_END)
-        text, *start = re.split(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? ", text)
-        span = re.sub(r"^every (?=[a-z])", "every 1 ", text).removeprefix("every ")
-        interval = None
-        with suppress(MalformedInput):
-            interval = Interval.parse(span.replace(" and ", " "))
+        text, *start = _START.split(text)
+        interval = _parse_interval(text)
         if interval is not None and not start:
             return interval
         if re.fullmatch(r"every( \d+)?", text):
             raise ValueError(text)
+
         now = local_time(now_ms, zone).replace(tzinfo=None)
-        start_text, start_clock = split_clock(" ".join(start))
-        start_day = days_named(start_text, now.date())[0]
+        start_day_text, start_clock = split_clock(" ".join(start))
+        start_day = days_named(start_day_text, now.date())[0]  # today, unless a day is named
         if start_day < now.date():
             raise past_error(now_ms, zone)
-        if interval is not None and interval.ms % 86_400_000:
-            minutes, rest_ms = divmod(interval.ms, 60_000)
-            if rest_ms:
-                raise ValueError(text)
-            first = datetime.combine(start_day, start_clock or MORNING)
-            count, unit = (minutes, "m") if minutes % 60 else (minutes // 60, "h")
-            return Recurrence(count, unit, first)
-        text = re.sub(r"^every (\d+) ?([dw])\b", lambda m: f"every {m[1]} {_UNITS[m[2]]}", text)
-        day_text, clock = split_clock(
-            text, partial(is_near, old) if old else _BARE_HOURS.__contains__
-        )
+        if interval is not None and interval.ms % DAY_MS:  # whole days follow the calendar instead
+            return _interval_from(datetime.combine(start_day, start_clock or MORNING), interval)
+
+        day_text, clock = _split_time_of_day(text, old)
         if clock and start_clock and clock != start_clock:
             raise MalformedInput("has two times of day; write one")
         earliest = datetime.combine(start_day, clock or start_clock or old or MORNING)
-        if earliest <= now and not start_text:
+        if earliest <= now and not start_day_text:
             earliest += timedelta(days=1)
-        cron, recurrence = _calendar_rules(day_text, earliest, has_start=bool(start))
-        if cron is not None:  # runtime.toml can hold it, but it cannot wait for a start
+        count, days = _parse_period(day_text, earliest.date(), has_start=bool(start))
+
+        # Prefer cron, which runtime.toml can hold, unless it would first be due before the start.
+        if days.cron_fields and count == 1:
+            cron = Cron.parse(f"{earliest.minute} {earliest.hour} {days.cron_fields}")
             first_ms = cron.after(now_ms, zone or MACHINE_ZONE) or now_ms
             if local_time(first_ms, zone).date() >= start_day:
                 return cron
-        if recurrence is None:
+        if days.first is None:
             raise MalformedInput("cannot have a later start or a gap; write a single day for that")
-        return recurrence
+        first = datetime.combine(days.first, earliest.time())
+        if days.unit == "y":
+            return Recurrence(12 * count, "mo", first)
+        return Recurrence(count, days.unit, first)
 
 
 def _rewritten(when: str) -> str:
@@ -131,68 +153,95 @@ def _rewritten(when: str) -> str:
     return text
 
 
-def _calendar_rules(
-    text: str, earliest: datetime, *, has_start: bool
-) -> tuple[Cron | None, Recurrence | None]:
-    """Express a repetition of days as each kind of rule that can hold it."""
+def _parse_interval(text: str) -> Interval | None:
+    """Parse a plain duration, as in `every hour` or `every 1 hour and 30 minutes`."""
+    duration = re.sub(r"^every (?=[a-z])", "every 1 ", text).removeprefix("every ")
+    with suppress(MalformedInput):
+        return Interval.parse(duration.replace(" and ", " "))
+    return None
+
+
+def _interval_from(first: datetime, interval: Interval) -> Recurrence:
+    """Return a rule that is due at `first`, and then at each interval."""
+    minutes, rest_ms = divmod(interval.ms, 60_000)
+    if rest_ms:
+        raise ValueError(interval)
+    if minutes % 60:
+        return Recurrence(minutes, "m", first)
+    return Recurrence(minutes // 60, "h", first)
+
+
+def _split_time_of_day(text: str, old: time | None) -> tuple[str, time | None]:
+    """Split `every 2w at 7` into `every 2 weeks` and 7:00, or 19:00 if that is near `old`."""
+    text = re.sub(r"^every (\d+) ?([dw])\b", lambda m: f"every {m[1]} {_UNITS[m[2]]}", text)
+    if old is not None:
+        return split_clock(text, partial(is_near, old))
+    return split_clock(text, lambda hour: hour in _MORNING_HOURS)
+
+
+def _parse_period(text: str, earliest: date, *, has_start: bool) -> tuple[int, _Days]:
+    """Parse a text such as `every 2 weeks monday` into its count, here 2, and its days."""
     before, every, after = text.partition("every")
-    found = _PERIOD.match(after.strip())
-    if not every or found is None:
+    after = after.strip()
+    period = _PERIOD.match(after)
+    if not every or period is None:
         raise ValueError(text)
-    count = int(found["count"] or 1)
-    unit = found["unit"] or ("month" if text.endswith(" month") else "")
-    days = f"{before} {found.string[found.end() :]}".replace("every ", "").removesuffix(" month")
-    days = days.strip()
+    # The days may come first ("1st every month"), and the unit last ("every 15th month", from
+    # "every 15th of the month").
+    unit = period["unit"] or ("month" if text.endswith(" month") else "")
+    days = f"{before} {after[period.end() :]}".replace("every ", "").removesuffix(" month").strip()
     if not days and unit not in ("", "day") and not has_start:
         raise MalformedInput("is ambiguous; write on which day")
-    fields, step, first = _pattern(days, unit, earliest.date())
-    cron = None
-    if fields and count == 1:
-        cron = Cron.parse(f"{earliest.minute} {earliest.hour} {fields}")
-    if first is None:
-        return cron, None
-    start = datetime.combine(first, earliest.time())
-    return cron, Recurrence(12 * count, "mo", start) if step == "y" else Recurrence(
-        count, step, start
-    )
+    return int(period["count"] or 1), _parse_days(days, unit, earliest)
 
 
-def _pattern(days: str, unit: str, earliest: date) -> tuple[str, str, date | None]:
-    """Return cron's three fields for the days or "", the period, and its only day or None."""
-    if not days and unit in ("", "day"):
-        return "* * *", "d", earliest
-    if unit in ("", "day", "week") and (
-        weekdays := _weekdays(days) if days else [earliest.weekday()]
-    ):
+def _parse_days(text: str, unit: str, earliest: date) -> _Days:
+    """Parse the days within a week, month or year, such as `mon-wed`, `15th` or `14 march`.
+
+    If `unit` is empty, the text implies it. If `text` is empty, `earliest` supplies the day.
+    """
+    if not text and unit in ("", "day"):
+        return _Days("* * *", "d", earliest)
+
+    weekdays = _weekdays(text) if text else [earliest.weekday()]
+    if unit in ("", "day", "week") and weekdays:
         names = ",".join(WEEKDAYS[day][:3].lower() for day in weekdays)
         first = earliest + timedelta(days=(weekdays[0] - earliest.weekday()) % 7)
-        return f"* * {names}", "w", first if len(weekdays) == 1 else None
-    if unit == "month" and days in _MONTH_ENDS:
-        return f"{_MONTH_ENDS[days]} * *", "mo", None
-    days = days.replace("first", "1st")
-    ordinal = re.fullmatch(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?", days)
-    if unit in ("", "month") and (ordinal or not days):
+        return _Days(f"* * {names}", "w", first if len(weekdays) == 1 else None)
+
+    if unit == "month" and text in _MONTH_ENDS:
+        return _Days(f"{_MONTH_ENDS[text]} * *", "mo", None)
+    text = text.replace("first", "1st")
+    ordinal = re.fullmatch(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?", text)
+    if unit in ("", "month") and (ordinal or not text):
         first = days_named(f"{ordinal[1]}th" if ordinal else "", earliest)[0]
-        # Cron would skip the months that lack the day.
-        return f"{first.day} * *" if first.day <= SHORTEST_MONTH_DAYS else "", "mo", first
-    months = [word for word in days.split() if index_of(word, MONTHS) is not None]
-    if unit not in ("", "year") or (days and not (months and len(days.split()) == 2)):
-        raise ValueError(days)
-    first = days_named(days, earliest)[0]
-    return f"{first.day} {first.month} *", "y", first
+        # Cron would skip the months that are too short, whereas a Recurrence uses their last day.
+        is_in_every_month = first.day <= SHORTEST_MONTH_DAYS
+        return _Days(f"{first.day} * *" if is_in_every_month else None, "mo", first)
+
+    words = text.split()
+    is_date = len(words) == 2 and any(index_of(word, MONTHS) is not None for word in words)
+    if unit in ("", "year") and (is_date or not text):
+        first = days_named(text, earliest)[0]
+        return _Days(f"{first.day} {first.month} *", "y", first)
+    raise ValueError(text)
 
 
 def _weekdays(text: str) -> list[int]:
-    """Return the days in a text such as `mon-wed and fridays`, or nothing if it has other words."""
+    """Return the weekdays in a text such as `mon-wed and fridays`, where Monday is 0.
+
+    The list is empty if the text has any other word.
+    """
     days: set[int] = set()
     for word in re.sub(r" (to|through|-) ", "-", text).replace(" and ", " ").split():
         first, dash, last = word.removesuffix("s").partition("-")
         start = index_of(first, WEEKDAYS)
         end = index_of(last, WEEKDAYS) if dash else start
-        if first in _GROUPS and not dash:
-            days.update(_GROUPS[first])
+        if first in _DAY_GROUPS and not dash:
+            days.update(_DAY_GROUPS[first])
         elif start is None or end is None:
             return []
         else:
-            days.update((start + offset) % 7 for offset in range((end - start) % 7 + 1))
+            length = (end - start) % 7 + 1  # a range such as fri-mon wraps around
+            days.update((start + offset) % 7 for offset in range(length))
     return sorted(days)
