@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Self
 
+import h11
 from nats.aio.transport import Transport
 from wsproto import ConnectionType, WSConnection, events
 
@@ -93,9 +94,20 @@ class NatsWire(Transport):
 
     async def _tunnel(self, end: str, login: str | None) -> None:
         """Ask the proxy to connect to `end`. RFC 9110 §9.3.6."""
-        header = f"Proxy-Authorization: {login}\r\n" if login else ""
-        self._writer.write(f"CONNECT {end} HTTP/1.1\r\nHost: {end}\r\n{header}\r\n".encode())
-        status = (await self._reader.readuntil(b"\r\n\r\n"))[9:12].decode("ascii", "replace")
+        http = h11.Connection(h11.CLIENT)
+        headers = [("Host", end), ("Proxy-Authorization", login)] if login else [("Host", end)]
+        self._writer.write(http.send(h11.Request(method="CONNECT", target=end, headers=headers)))
+        http.receive_data(await self._reader.readuntil(b"\r\n\r\n"))
+        try:
+            response = http.next_event()
+        except h11.RemoteProtocolError as malformed:
+            raise BrokerLost(
+                "could not open a tunnel: the proxy does not speak HTTP"
+            ) from malformed
+        assert isinstance(response, h11.Response | h11.InformationalResponse), (
+            "the head is complete"
+        )
+        status = str(response.status_code)
         if status == "407" and login:
             hint = (
                 "store USER:PASSWORD again, as the secret of [proxy]: akshi-node secrets set NAME"
