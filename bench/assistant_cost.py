@@ -30,11 +30,12 @@ SETTLE_S = 2.0  # for work that follows an answer, such as indexing it and reapi
 FACT = "The user lives in Berlin."
 TOOLS = {"ask_agent", "read_file", "read_page", "read_skill", "remember", "research", "run_python"}
 NEW_TOOLS = {"append_note", "recall", "set_reminder", "total_table"}
-# The model obeys these calls when the research agent asks. The escape hides them from it before.
+# The scripted model makes each `call …;` that it finds in a prompt. Escaping the semicolons hides
+# these two calls until the research agent has decoded its question.
 _RESEARCH = json.dumps(
     'call search {"query": "pocket"}; call read_page {"url": "http://shop.example/reader"};'
 ).replace(";", r"\u003b")
-# Each request makes the model call a tool, and only that tool can supply the text beside it.
+# Requests that make the model call a tool, each with a text that only that tool can supply.
 USES = {
     f'call research {{"question": {_RESEARCH}}};': "In stock",
     'call run_python {"code": "print(1234 * 5678)"};': "7006652",
@@ -93,7 +94,7 @@ def _pid(node: NodeProcess) -> int:
 
 @contextmanager
 def _pairs() -> Iterator[Iterator[list[NodeProcess]]]:
-    """Yield an iterator that starts pairs of the current commit and the previous release."""
+    """Yield an iterator whose every step starts two nodes: HEAD, and the previous release."""
     # The tests are available only in a source checkout.
     with (
         temporary_directory() as path,

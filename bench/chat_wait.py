@@ -1,7 +1,7 @@
 """Measure how much longer a single chat message waits for its answer than with release 0.6.
 
-The commit that is checked out runs a conversational channel, which waits for the rest of a burst.
-Both nodes have an echo agent and a fake of Telegram's API, and they take turns.
+The current commit runs a conversational channel, which waits briefly in case more messages follow.
+Both nodes have an echo agent and a fake Telegram server, and get each message in turn.
 """
 
 import statistics

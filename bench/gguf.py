@@ -2,8 +2,8 @@
 
     metadata ─▶ name, shape and place of each tensor ─▶ the tensors
 
-Position is encoded by rotating pairs of rows of the query and key weights. The pairs are neighbours
-in llama.cpp, and half a head apart in the original.
+Rotary position embeddings (RoPE) work on pairs of rows of the query and key weights. llama.cpp
+expects each pair to be adjacent, whereas Hugging Face stores its rows half a head apart.
 """
 
 import json
@@ -14,11 +14,13 @@ from typing import Any, NamedTuple
 
 Value = str | int | float | list[str] | list[int]
 
+GGUF_VERSION = 3
 ALIGNMENT = 32
-FLOAT32, BFLOAT16 = 0, 30
+FLOAT32, BFLOAT16 = 0, 30  # types of tensors
+UINT32, INT32, FLOAT, BOOL, STRING, ARRAY = 4, 5, 6, 7, 8, 9  # types of metadata values
 NORMAL, CONTROL, USER_DEFINED = 1, 3, 4  # kinds of tokens
 PRE_TOKENIZERS = {"llama": "smollm", "smollm3": "llama-bpe", "granite": "refact"}
-BLOCK = {
+LAYER_TENSORS = {
     "input_layernorm": "attn_norm",
     "self_attn.q_proj": "attn_q",
     "self_attn.k_proj": "attn_k",
@@ -42,10 +44,10 @@ class _Tensor(NamedTuple):
 def convert(source: Path, target: Path, settings: Mapping[str, Value]) -> None:
     """Write the model in the directory `source` to the file `target`, with further metadata."""
     config = json.loads((source / "config.json").read_bytes())
-    fields = [*_shape(config), *_tokens(source, config), *settings.items()]
+    fields = [*_hyperparameters(config), *_tokens(source, config), *settings.items()]
     tensors = list(_tensors(source))
     with target.open("wb") as out:
-        out.write(b"GGUF" + struct.pack("<IQQ", 3, len(tensors), len(fields)))
+        out.write(b"GGUF" + struct.pack("<IQQ", GGUF_VERSION, len(tensors), len(fields)))
         for key, value in fields:
             out.write(_text(key) + _value(value))
         at = 0
@@ -80,7 +82,7 @@ def _tensors(source: Path) -> Iterator[_Tensor]:
             yield _Tensor(name, tensor["shape"], file, 8 + size + begin, end - begin)
 
 
-def _shape(config: dict[str, Any]) -> Iterator[tuple[str, Value]]:
+def _hyperparameters(config: dict[str, Any]) -> Iterator[tuple[str, Value]]:
     architecture = config["model_type"]
     yield "general.architecture", architecture
     for key, name in {
@@ -130,12 +132,13 @@ def _name(name: str) -> str:
             "model.norm.weight": "output_norm.weight",
         }[name]
     _, _, layer, rest = name.split(".", 3)
-    return f"blk.{layer}.{BLOCK[rest.removesuffix('.weight')]}.weight"
+    return f"blk.{layer}.{LAYER_TENSORS[rest.removesuffix('.weight')]}.weight"
 
 
 def _paired(data: bytes, rows: int, heads: int) -> bytes:
     """Return the rows of each head in the order first, middle, second, middle + 1, …"""
-    width, half = len(data) // rows, rows // heads // 2
+    width = len(data) // rows
+    half = rows // heads // 2
     order = (
         head * 2 * half + part * half + i
         for head in range(heads)
@@ -146,7 +149,7 @@ def _paired(data: bytes, rows: int, heads: int) -> bytes:
 
 
 def _padded(size: int) -> int:
-    return -(-size // ALIGNMENT) * ALIGNMENT
+    return size + -size % ALIGNMENT
 
 
 def _text(text: str) -> bytes:
@@ -156,14 +159,14 @@ def _text(text: str) -> bytes:
 
 def _value(value: Value) -> bytes:
     if isinstance(value, str):
-        return struct.pack("<I", 8) + _text(value)
+        return struct.pack("<I", STRING) + _text(value)
     if isinstance(value, bool):
-        return struct.pack("<I?", 7, value)
+        return struct.pack("<I?", BOOL, value)
     if isinstance(value, float):
-        return struct.pack("<If", 6, value)
+        return struct.pack("<If", FLOAT, value)
     if isinstance(value, int):
-        return struct.pack("<II", 4, value)
+        return struct.pack("<II", UINT32, value)
     texts = [item for item in value if isinstance(item, str)]
     if texts:
-        return struct.pack("<IIQ", 9, 8, len(texts)) + b"".join(map(_text, texts))
-    return struct.pack(f"<IIQ{len(value)}i", 9, 5, len(value), *value)
+        return struct.pack("<IIQ", ARRAY, STRING, len(texts)) + b"".join(map(_text, texts))
+    return struct.pack(f"<IIQ{len(value)}i", ARRAY, INT32, len(value), *value)

@@ -30,7 +30,7 @@ VOCABULARY: Final = 30_000
 CONVERSATION_MESSAGES: Final = 20
 MESSAGE_WORDS: Final = {"task": 12, "answer": 50}
 MESSAGE_GAP_MS: Final = 60_000
-QUERY_RANKS: Final = (10, 100, 1_000, 10_000)  # a query has one of the N most frequent words
+QUERY_RANKS: Final = (10, 100, 1_000, 10_000)  # a query takes one word from each top N
 QUERIES: Final = 100
 TURNS: Final = 60
 WARM_UP_TURNS: Final = 5
@@ -57,7 +57,7 @@ def _fill(node: NodeProcess, count: int, words: list[str], now_ms: int) -> None:
                     messages.append(StoredMessage(task_id, kind, at_ms, message))
             name = f"chat {first}"
             key = received_key(shelf.device, shelf.agent, name)
-            # An account of its own keeps each conversation from being evicted.
+            # Each conversation has its own storage quota, so that none is evicted.
             with database.transaction():
                 table.add(Conversation(key, name, shelf.device, shelf.agent, name), messages)
             index.update(database, key, [shelf])

@@ -1,7 +1,8 @@
-"""Compare 1,000 waiting tasks with the previous release, each as a share of DBOS's time.
+"""Time 1,000 tasks that wait for a slow model, in this release and in the previous one.
 
-The result and its baseline are the two releases' shares, each at its worst wait. DBOS runs once
-per round and wait, between the two releases, which take turns to go first.
+Each time is divided by the time that DBOS takes for the same work. Several model delays are tried,
+and each release is judged by its worst ratio. For a fair comparison, DBOS runs between the two
+releases, and they take turns to go first.
 """
 
 import sys

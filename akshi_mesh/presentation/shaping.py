@@ -1,9 +1,12 @@
-"""The positions at which a script or an emoji needs an invisible character.
+"""Find the invisible characters that a script or an emoji does not need, and that could hide data.
 
 A joiner or selector is needed only where it changes what is drawn: it separates two Persian letters
 that would connect, selects the form of an Indic conjunct, or makes one emoji out of several. The
 rules narrow those of RFC 5892 and UTS #51 to what common fonts draw differently. Each rule matches
 a few characters, so a search takes linear time.
+
+Unicode's grapheme clusters cannot replace these tables, because they accept a joiner between any
+two emoji and after any letter, where it has no visible effect.
 """
 
 from collections.abc import Callable

@@ -35,6 +35,7 @@ extra_body = {{ options = {{ temperature = 0, num_thread = {threads} }} }}
 # The score should not depend on this machine's speed. Research replaces the assistant's prompt in
 # Ollama's cache, and a CPU then needs minutes to read that prompt again.
 _ANSWER_S: Final = 900
+# The last two prompts of this warm-up show how much of the cache survives storing a fact.
 _NEW_FACT: Final = ["Remember that I live in Lisbon", "Thanks!", "/new", "Hello"]
 
 
@@ -70,8 +71,8 @@ def _measure(model: str, requests: list[EverydayRequest], path: Path, *, threads
         "requests": len(verdicts),
         "done": sum(not verdict.problems for verdict in verdicts),
         "false_claims": sum(verdict.has_false_claim for verdict in verdicts),
-        "first_prompt_tokens": sizes[0][0],
-        "read_again_percent": round(max(100 * read / tokens for tokens, read in sizes[-2:]), 1),
+        "first_prompt_tokens": sizes[0].tokens,
+        "read_again_percent": round(max(100 * s.uncached / s.tokens for s in sizes[-2:]), 1),
     }
     print(json.dumps(summary), flush=True)
 

@@ -14,7 +14,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.gguf import convert
 
@@ -53,10 +53,15 @@ def serving(log: Path) -> Iterator[None]:
             run.terminate()
 
 
-def prompt_sizes(log: Path) -> list[tuple[int, int]]:
-    """Return the tokens of each prompt so far, and how many of them the server had to read."""
+class PromptSize(NamedTuple):
+    tokens: int
+    uncached: int  # the tokens that the server had to process
+
+
+def prompt_sizes(log: Path) -> list[PromptSize]:
+    """Return the size of each prompt so far."""
     found = re.findall(r'"loading cache slot".* prompt=(\d+) .*remaining=(\d+)', log.read_text())
-    return [(int(tokens), int(read)) for tokens, read in found]
+    return [PromptSize(int(tokens), int(uncached)) for tokens, uncached in found]
 
 
 def install() -> None:

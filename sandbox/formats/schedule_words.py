@@ -1,4 +1,4 @@
-"""Describe a schedule's rule in words. This needs no clock and no time zone, so any device can."""
+"""Describe a schedule's rule in words. No clock or time zone is needed."""
 
 import re
 from collections.abc import Sequence
@@ -55,6 +55,7 @@ def describe_rule(rule: str) -> str:
 
 
 def _every(span: str) -> str:
+    """Describe a duration such as `1h30m`."""
     parts = [(int(count), _UNITS[unit]) for count, unit in _PART.findall(span)]
     if len(parts) == 1 and parts[0][0] == 1:
         return f"every {parts[0][1]}"
@@ -67,12 +68,12 @@ def _with_start(span: str, start: datetime) -> str:
     starting = f"starting {start.day} {MONTHS[start.month - 1]} {start.year}"
     if span.endswith(("h", "m", "s")):
         return f"{_every(span)}, {starting} {clock}"
-    days = {"1w": f"every {weekday}", "2w": f"every other {weekday}", "12mo": "every year"}
+    idioms = {"1w": f"every {weekday}", "2w": f"every other {weekday}", "12mo": "every year"}
     on = f" on {weekday}" if span.endswith("w") else ""
     if span.endswith("mo"):
         on = f" on the {_ordinal(start.day)}"
         on += " (or the month's last day)" if start.day > SHORTEST_MONTH_DAYS else ""
-    return f"{days.get(span, _every(span) + on)} {clock}, {starting}"
+    return f"{idioms.get(span, _every(span) + on)} {clock}, {starting}"
 
 
 def _cron(*fields: str) -> str:
@@ -83,6 +84,7 @@ def _cron(*fields: str) -> str:
     hours = _values(hour, range(24))
     if len(minutes) * len(hours) <= LISTED_MAX:
         return f"{days} at {_joined([f'{h}:{m:02}' for h in hours for m in minutes])}"
+    # Too many times to list. They need consecutive hours and evenly spaced minutes.
     step = 60 // len(minutes)
     if hours != list(range(hours[0], hours[-1] + 1)) or 60 % len(minutes):
         raise ValueError(hour)
@@ -95,6 +97,7 @@ def _cron(*fields: str) -> str:
 
 
 def _days(day: str, month: str, weekday: str) -> str:
+    """Describe the last three cron fields. Raises ValueError if they have no plain form."""
     if (day, month) == ("*", "*"):
         numbers = _values(weekday, range(8), (WEEKDAYS[-1], *WEEKDAYS[:-1]))  # 0 and 7 are Sunday
         names = tuple(WEEKDAYS[index] for index in sorted({(n - 1) % 7 for n in numbers}))
@@ -108,10 +111,11 @@ def _days(day: str, month: str, weekday: str) -> str:
     if month == "*":
         months = "month that has the day," if days[-1] > SHORTEST_MONTH_DAYS else "month"
         return f"every {months} on the {_joined([_ordinal(number) for number in days])}"
-    (number,) = _values(month, range(1, 13), MONTHS)
-    (only,) = days
-    years = "leap year" if date(2000, number, only) == date(2000, 2, 29) else "year"
-    return f"every {years} on {only} {MONTHS[number - 1]}"
+    # Each of these lines raises ValueError unless the fields name one valid date.
+    (month_number,) = _values(month, range(1, 13), MONTHS)
+    (day_number,) = days
+    years = "leap year" if date(2000, month_number, day_number) == date(2000, 2, 29) else "year"
+    return f"every {years} on {day_number} {MONTHS[month_number - 1]}"
 
 
 def _values(field: str, allowed: range, names: Sequence[str] = ()) -> list[int]:

@@ -20,7 +20,9 @@ LINKS_HEADING: Final = "More links"
 LINKS_MAX: Final = 5_000  # a long Wikipedia article has 3,000
 ADDRESS_CHARS_MAX: Final = 1_000  # a model cannot copy a longer one
 HEADLINE_CHARS: Final = 25  # a link with this much text is content, not a menu item
-INLINE_CHARS_MAX: Final = 1_500  # for the addresses of all shorter links: an eighth of a part
+INLINE_CHARS_MAX: Final = (
+    1_500  # the total for inline addresses of shorter links; the rest are listed
+)
 _HEADLINE_ADDRESS_MAX: Final = 200  # a longer one is mostly tracking parameters
 _TABLE_DEPTH_MAX: Final = 12  # layout tables of the 1990s reach about 8
 _LABEL_CHARS_MAX: Final = 200
@@ -33,7 +35,7 @@ _BREAKS_ADDRESS: Final = re.compile(r"[\s<>]")
 
 
 def _walk(root: Element, is_leaf: Callable[[Element], bool]) -> Iterator[Element]:
-    """Yield `root` and its descendants in order, without entering those that are a leaf."""
+    """Yield `root` and its descendants in order, without descending into leaves."""
     waiting = [root]
     while waiting:
         element = waiting.pop()
@@ -43,13 +45,14 @@ def _walk(root: Element, is_leaf: Callable[[Element], bool]) -> Iterator[Element
 
 
 def flatten_deep_tables(root: Element) -> None:
-    """Turn deeply nested tables into paragraphs, since each table searches all that it contains."""
+    """Turn deeply nested tables into paragraphs. Rendering them would take quadratic time."""
     waiting = [(root, 0)]
     while waiting:
         element, depth = waiting.pop()
         if name_of(element) == "table":
             depth += 1
-            element.tag = "div" if depth > _TABLE_DEPTH_MAX else element.tag
+            if depth > _TABLE_DEPTH_MAX:
+                element.tag = "div"
         waiting += [(child, depth) for child in element]
 
 
@@ -59,8 +62,8 @@ class PageLayout:
     def __init__(self, root: Element, dialect: Dialect) -> None:
         self._root = root
         self._dialect = dialect
-        self._chars: dict[Element, int] = {}  # of text, without menu items
-        self._titled: set[Element] = set()  # the elements with an h1 that is not a link
+        self._chars: dict[Element, int] = {}  # the length of its text, without menu items
+        self._titled: set[Element] = set()  # the elements that contain the page's main heading
 
     def put_content_first(self) -> int:
         """Order the page as title, main content, other text and menus.
@@ -68,10 +71,13 @@ class PageLayout:
         Returns the number of characters in the content and the other text.
         """
         root = self._root
-        outermost = list(_walk(root, lambda element: self._is_whole(element) or _is_main(element)))
+        outermost = list(
+            _walk(root, lambda element: self._is_indivisible(element) or _is_main(element))
+        )
         titles = [element for element in outermost if element.tag == "title"]
         mains = [main for main in outermost if _is_main(main) and not self._is_hidden(main)]
         root[:0] = [_lift(element) for element in (*titles[:1], *mains)]
+        # In reverse document order, each element comes after its descendants.
         for element in reversed(list(_walk(root, self._is_skipped))):
             self._measure(element)
         menus = list(self._menus())
@@ -107,7 +113,8 @@ class PageLayout:
             if link in in_code or not (is_headline or len(address) <= room):
                 listed.append(f"{label} <{address}>")
                 continue
-            room -= 0 if is_headline else len(address)
+            if not is_headline:
+                room -= len(address)
             link.tail = f" <{address}>{link.tail or ''}"
         if listed:
             SubElement(root, "h1").text = LINKS_HEADING
@@ -119,8 +126,8 @@ class PageLayout:
     def _is_hidden(self, element: Element) -> bool:
         return bool(self._dialect.marks_of(element, PLAIN) & HIDDEN)
 
-    def _is_whole(self, element: Element) -> bool:
-        """Return whether a descendant of `element` would read differently outside it."""
+    def _is_indivisible(self, element: Element) -> bool:
+        """Return whether moving a descendant out of `element` would change its meaning."""
         is_marked = self._dialect.marks_of(element, PLAIN) != PLAIN
         return is_marked or self._is_skipped(element) or element.tag in ("a", "pre", "textarea")
 
@@ -138,13 +145,13 @@ class PageLayout:
             self._titled.add(element)
 
     def _menus(self) -> Iterator[Element]:
-        """Yield the outermost elements that surround the page's content."""
+        """Yield the menus, sidebars and footers, but not those that are nested in another."""
         waiting = [(self._root, False)]
         while waiting:
             element, is_in_section = waiting.pop()
             if self._is_menu(element, is_in_section=is_in_section):
                 yield element
-            elif not self._is_whole(element):
+            elif not self._is_indivisible(element):
                 is_in_section = is_in_section or element.tag in _SECTIONS or _is_main(element)
                 waiting += [(child, is_in_section) for child in reversed(element)]
 

@@ -54,7 +54,8 @@ def scaled_photo(file: IO[bytes]) -> Iterator[TextSection]:
 
 def _rendered(jpeg: bytes, edge_pixels: int) -> pypdfium2.PdfBitmap:
     found = _ORIENTATION.search(jpeg, 0, _HEADER_BYTES)
-    matrix = pypdfium2.PdfMatrix(*_UPRIGHT[ord(found[1] or found[2]) if found else 1])
+    orientation = ord(found[1] or found[2]) if found else 1
+    matrix = pypdfium2.PdfMatrix(*_UPRIGHT[orientation])
     with pypdfium2.PdfDocument.new() as pdf:
         image = pypdfium2.PdfImage.new(pdf)
         image.load_jpeg(io.BytesIO(jpeg), inline=True)
@@ -70,10 +71,12 @@ def _rendered(jpeg: bytes, edge_pixels: int) -> pypdfium2.PdfBitmap:
 
 
 def _png(bitmap: pypdfium2.PdfBitmap) -> bytes:
-    """Encode an RGB bitmap."""
+    """Encode an RGB bitmap as a PNG."""
     pixels = bytes(bitmap.buffer).translate(_HIGH_BITS)
     starts = range(0, bitmap.height * bitmap.stride, bitmap.stride)
+    # Each row starts with its filter type, and 0 means unfiltered.
     rows = b"".join(b"\0" + pixels[start : start + 3 * bitmap.width] for start in starts)
+    # 8 bits per channel, color type 2 (RGB), and the default compression, filter and interlacing.
     header = struct.pack(">II5B", bitmap.width, bitmap.height, 8, 2, 0, 0, 0)
     chunks = (b"IHDR" + header, b"IDAT" + zlib.compress(rows), b"IEND")
     return b"\x89PNG\r\n\x1a\n" + b"".join(

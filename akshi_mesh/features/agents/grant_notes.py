@@ -73,7 +73,7 @@ def _note_unused(given: operations.RightsGiven) -> None:
 
 
 def _note_pinned(session: Session, given: operations.RightsGiven) -> None:
-    """Show the descriptions that the model will trust, and name granted agents without one."""
+    """Show how each granted agent is described to the model, or why that is unknown."""
     pinned = [pin for pin in given.pinned if pin.description or session.home.is_held()]
     for pin in pinned:
         about = f"is described as: {pin.description}" if pin.description else "has no description"
@@ -83,6 +83,7 @@ def _note_pinned(session: Session, given: operations.RightsGiven) -> None:
     asker = next((spec for spec in specs if spec.name == given.agent), None)
     if asker is None or not asker.behaviors.grant_tools:
         return
+    # These need no description: they have a built-in tool, or were already reported as missing.
     has_own_tool = {PYTHON_ADDRESS, *(f"self/{spec.name}" for spec in specs if spec.world)}
     missing = {warning.right.partition(":")[2] for warning in given.warnings}
     for target in targets:

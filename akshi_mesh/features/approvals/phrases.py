@@ -1,8 +1,8 @@
-"""What each kind of call wants to do, in words. To word a new kind, add one entry to `KINDS`.
+"""Describe the call in an approval request. To describe a new kind, add an entry to `KINDS`.
 
-A phrase completes "AGENT wants to". The heading stands above the request's values, so it repeats
-none of them and has no free text from the agent. A row in a list has no values below it, so it may
-quote the main one.
+A phrase completes "AGENT wants to", and has two forms. The heading ("remember this fact") is shown
+above the call's values, so it repeats none of them and has no free text from the agent. The row
+("remember “I live in Oslo”") is for lists, which show no values, so it may quote the main value.
 """
 
 import re
@@ -99,6 +99,7 @@ def money(text: str) -> str:
 
 
 def is_research(info: ApprovalInfo) -> bool:
+    """Return whether the call sends a question to an agent that searches the web."""
     objection = info.get("objection")
     is_to_web = objection is not None and objection.get("place") == THE_WEB
     return is_to_web and info["function"] == "a2a.send"
@@ -110,6 +111,7 @@ def _name(text: str) -> str:
 
 
 def _without(parts: Parts, *stated: tuple[str, str]) -> Parts:
+    """Drop the values that the phrase already states. A value that differs is kept."""
     return tuple(part for part in parts if part not in stated)
 
 
@@ -161,28 +163,40 @@ def _use_tool(info: ApprovalInfo, parts: Parts) -> Phrase:
         (re.sub("^ ", SPACE_SIGN, name.removeprefix("arguments.")), text)
         for name, text in _without(parts, *stated)
     )
-    verb, *things = split_identifier(tool).split(" ")
+    verb, *nouns = split_identifier(tool).split(" ")
     if not info.get("objection") or verb not in _VERBS.split():
         wants = f"use the tool {_name(tool)} of {_name(server)}"
         return Phrase(wants, wants, parts)
-    named = [
+    short_values = [
         (plain_name(name.partition(" ")[0]), text)
         for name, text in parts
         if 0 < len(text) <= WHOLE_CHARS_MAX
     ]
-    receivers = [
-        _name(text) for name, text in named if name in _RECEIVERS and text not in ("null", "[]")
-    ]
-    if (more := len(receivers) - RECEIVERS_MAX) > 0:
-        receivers = [*receivers[:RECEIVERS_MAX], f"{more} more"]
-    found = dict(named)
-    what = found.get("path", "").rpartition("/")[2] or found.get("url", "").partition("?")[0]
-    if len(things) == 1 and things[0].isalpha() and not things[0].endswith("s"):
-        things.insert(0, "the" if what else "an" if things[0][0] in "aeio" else "a")
-    action = " ".join((verb, *things))
-    to = f"{'to' if verb in ('forward', 'post', 'send') else 'for'} {joined(receivers)}"
-    row = " ".join(filter(None, (action, _name(what), to if receivers else "")))
+    values = dict(short_values)
+    subject = values.get("path", "").rpartition("/")[2] or values.get("url", "").partition("?")[0]
+    action = _action(verb, nouns, is_definite=bool(subject))
+    row = " ".join(filter(None, (action, _name(subject), _receivers(verb, short_values))))
     return Phrase(f"{action}, using {_name(server)}", f"{row}, using {_name(server)}", parts)
+
+
+def _action(verb: str, nouns: list[str], *, is_definite: bool) -> str:
+    """Join a tool name's words, adding an article before a single singular noun."""
+    if len(nouns) != 1 or not nouns[0].isalpha() or nouns[0].endswith("s"):
+        return " ".join((verb, *nouns))
+    indefinite = "an" if nouns[0][0] in "aeio" else "a"
+    return f"{verb} {'the' if is_definite else indefinite} {nouns[0]}"
+
+
+def _receivers(verb: str, values: list[tuple[str, str]]) -> str:
+    """Name a tool call's recipients, as in "to ann and bob", or return "" if it has none."""
+    names = [
+        _name(text) for name, text in values if name in _RECEIVERS and text not in ("null", "[]")
+    ]
+    if not names:
+        return ""
+    if len(names) > RECEIVERS_MAX:
+        names = [*names[:RECEIVERS_MAX], f"{len(names) - RECEIVERS_MAX} more"]
+    return f"{'to' if verb in ('forward', 'post', 'send') else 'for'} {joined(names)}"
 
 
 def tool_outline(info: ApprovalInfo) -> Phrase:

@@ -21,6 +21,7 @@ class ConfirmationPrinter:
             return
         with suppress(NotFound):  # the task was deleted, or the node is older than this command
             for confirmation in self._session.call(tasks.confirmations, task_id):
+                # A lasting condition, such as a model's outage, is shown once for all tasks.
                 key = confirmation.condition or f"{task_id} {confirmation.number}"
                 if key not in self._shown:
                     self._shown.add(key)

@@ -1,9 +1,9 @@
-"""Word the answers to /status, /cost, /model, /reminders, /memory and /undo for a small screen."""
+"""Answer /status, /cost, /model, /reminders, /memory and /undo, briefly enough for a phone."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import lacks_of
@@ -11,6 +11,10 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.operations import NODE_COMMANDS, CommandReply
+from akshi_mesh.features.inference import operations as inference
+from akshi_mesh.features.memory import operations as memory
+from akshi_mesh.features.schedule import operations as schedule
+from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
@@ -24,9 +28,6 @@ from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.budget import MICRO, Money
 from sandbox.rules.time_zone import LOCAL, zone_named
 
-if TYPE_CHECKING:
-    from akshi_mesh.features.schedule.operations import ScheduleInfo
-
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
@@ -34,7 +35,10 @@ SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
 
 @dataclass(eq=False, repr=False)
 class NodeCommands:
-    """The commands about the local agent `spec`, in a chat on the owner's device `asker`."""
+    """The commands about the local agent `spec`, in a chat on the owner's device `asker`.
+
+    Unless the chat `is_trusted`, commands change nothing, and show only what the agent could see.
+    """
 
     node: NodeContext
     spec: AgentSpec
@@ -43,7 +47,7 @@ class NodeCommands:
 
     async def answer(self, name: str, argument: str) -> CommandReply:
         match name, argument.split():
-            case "kind", []:
+            case "kind", []:  # not for users; see `operations.is_assistant`
                 return CommandReply(self.spec.builtin)
             case "status", []:
                 return await self._status()
@@ -105,8 +109,6 @@ class NodeCommands:
         return CommandReply("\n".join(lines), problems[0][1] if problems else "")
 
     async def _cost(self) -> CommandReply:
-        from akshi_mesh.features.spend import operations as spend
-
         self._require_trust("see costs")
         info = await self.node.call(spend.show)
         name = self.spec.name
@@ -147,8 +149,6 @@ class NodeCommands:
             )
 
     async def _show_model(self) -> CommandReply:
-        from akshi_mesh.features.inference import operations as inference
-
         self._require_assistant()
         current = f"Model: {self._current_model()}"
         if not self.is_trusted:
@@ -167,8 +167,6 @@ class NodeCommands:
         return CommandReply("\n".join([current, "", *choices[:LISTED_MAX], *more, "", how]))
 
     async def _switch_model(self, typed: str) -> CommandReply:
-        from akshi_mesh.features.inference import operations as inference
-
         self._require_trust("switch the model")
         self._require_assistant()
         name = self.spec.name
@@ -177,7 +175,8 @@ class NodeCommands:
         # A phone capitalizes words, and the list also shows the provider's name for each model.
         spellings = {route.model.lower(): route.name for route in routes if route.name in usable}
         spellings |= {model.lower(): model for model in usable}
-        model = typed if typed in usable else ({"default": ""} | spellings).get(typed.lower())
+        spellings.setdefault("default", "")
+        model = typed if typed in usable else spellings.get(typed.lower())
         if model is None:
             raise NotFound(f"there is no model {typed[:64]!r} to chat with; /model lists them")
         for route in routes:
@@ -192,17 +191,15 @@ class NodeCommands:
 
     # --- reminders --------------------------------------------------------------------------------
 
-    async def _schedules(self) -> dict[str, "ScheduleInfo"]:
+    async def _schedules(self) -> dict[str, schedule.ScheduleInfo]:
         """Return the agent's schedules by their short IDs, the next one first."""
-        from akshi_mesh.features.schedule import operations as schedule
-
         if not (self.spec.timezone and Capability.INFERENCE in self.spec.capabilities):
             self._require_trust("see reminders that the agent cannot see")
         found = await self.node.call(schedule.list_, agent=self.spec.name, limit=SCHEDULES_MAX)
         found.sort(key=lambda info: (info.next_ms is None, info.next_ms))
         return {info.name or info.agent: info for info in found}
 
-    def _describe_schedule(self, info: "ScheduleInfo") -> str:
+    def _describe_schedule(self, info: schedule.ScheduleInfo) -> str:
         due = info.why.partition(":")[0] if info.why.startswith(("held:", "paused:")) else ""
         if info.next_ms is not None:
             due = self._time(info.next_ms)
@@ -224,8 +221,6 @@ class NodeCommands:
         return self._listing(title, lines, "/reminders", "cancel")
 
     async def _cancel_reminder(self, typed: str) -> CommandReply:
-        from akshi_mesh.features.schedule import operations as schedule
-
         self._require_trust("cancel a reminder")
         if not typed:
             raise BadRequest("usage: /reminders cancel ID")
@@ -241,6 +236,7 @@ class NodeCommands:
     # --- memory -----------------------------------------------------------------------------------
 
     def _facts(self) -> Sequence[tuple[int, str, bool]]:
+        """Return the ID and text of each fact, and whether it is private."""
         return self.node.hooks.recalled_facts(self.spec.name, self.asker)
 
     def _list_facts(self, word: str) -> CommandReply:
@@ -248,7 +244,7 @@ class NodeCommands:
         if not self.spec.behaviors.memory:
             hint = f"akshi-node memory on {name}" if self.spec.builtin == ASSISTANT else ""
             return CommandReply(f"Memory is off for {name}.", hint)
-        # Devices may share a fact.
+        # Several devices may have stored the same fact, which is listed once.
         numbers = {(text, is_private): number for number, text, is_private in self._facts()}
         lines = [
             f"{number} · {'private' if is_private else 'ordinary'} · {self._quoted(text)}"
@@ -260,8 +256,6 @@ class NodeCommands:
         return self._listing(f"{name} remembers, newest first", lines, "/memory", "forget")
 
     async def _change_fact(self, verb: str, typed: str) -> CommandReply:
-        from akshi_mesh.features.memory import operations as memory
-
         self._require_trust("forget a fact" if verb == "forget" else "make a fact private")
         if not typed:
             raise BadRequest(f"usage: /memory {verb} ID")
@@ -290,7 +284,7 @@ class NodeCommands:
     async def _undo(self, *, is_confirmed: bool) -> CommandReply:
         self._require_trust("undo a change")
         try:
-            # The owner may mean something else that the last turn did, such as a reminder.
+            # Ask before undoing an older change: the owner may have meant, say, the last reminder.
             if not is_confirmed and (older := self.node.hooks.older_note_change(self.spec.name)):
                 return CommandReply(
                     f"Only changes to notes can be undone. The last one is {self._quoted(older)}, "
@@ -342,7 +336,7 @@ class NodeCommands:
 
 
 def _total(amounts: Iterable[Money]) -> str:
-    """Add up amounts by currency. One below a cent keeps two digits, so it does not read as zero.
+    """Add up amounts by currency. A sum below a cent is shown with two significant digits.
 
     >>> _total([Money(1_204_000, "USD"), Money(3_149, "EUR"), Money(30_000, "USD")])
     '1.23 USD + 0.0031 EUR'

@@ -69,7 +69,8 @@ class ChatService:
             with trio.fail_after(COMMAND_S if may_change else READ_S):
                 response = await self._exchange(peer, request)
         except StreamRefused as refusal:
-            node.mesh.support.require(peer, Feature.CHAT_COMMANDS, name=device)  # after a hello
+            # The device's features may only have become known when the link was opened.
+            node.mesh.support.require(peer, Feature.CHAT_COMMANDS, name=device)
             raise PeerSilent(f"could not ask {device}: {refusal}") from None
         except (StreamReset, trio.TooSlowError):
             doubt = "; it may still have made the change" if may_change else ""
@@ -97,10 +98,12 @@ class ChatService:
             return None
 
     def check(self, stream: LinkStream) -> None:
+        """Raise StreamRefused unless the stream's peer may use commands here."""
         if not self.node.hooks.is_unrestricted_device(stream.peer):
             raise StreamRefused("only an unrestricted full device of its group may use commands")
 
     async def serve(self, stream: LinkStream) -> None:
+        """Answer one command from another device."""
         match stream.request:
             case {
                 "agent": str(agent),
@@ -108,7 +111,7 @@ class ChatService:
                 "argument": str(argument),
                 "is_trusted": bool(is_trusted),
             }:
-                await stream.receive_some()  # the opener's END; from here on, it is not a refusal
+                await stream.receive_some()  # read EOF, so that later errors are not refusals
             case _:
                 raise StreamRefused("the command is malformed")
         is_error = False

@@ -1,4 +1,8 @@
-"""The node's `ScheduleChangePort`. Spec: "Changing schedules" in docs/spec/schedules.md."""
+"""Let an agent list, cancel, move and snooze its schedules, by words from their text.
+
+A change takes two calls: `search` names the schedule for the approval request, and `change` acts
+only if the words still select that schedule. Spec: "Changing schedules" in docs/spec/schedules.md.
+"""
 
 import secrets
 from collections.abc import Awaitable, Callable
@@ -29,7 +33,7 @@ from sandbox.ports import TaskRun
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 
-SEARCHED_MAX: Final = 2 * PENDING_MAX  # leaves room for those that the owner added
+SEARCHED_MAX: Final = 2 * PENDING_MAX  # leaves room for schedules that the owner added
 QUOTED_CHARS_MAX: Final = 200
 
 
@@ -58,13 +62,14 @@ class ScheduleChanges:
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         found, label = self._find(agent, words, when)
         if len(found) == 1:
-            with suppress(MalformedInput):  # `change` reports it, with the label
+            with suppress(MalformedInput):  # a bad time; `change` reports it once the label applies
                 moved = None if when is None else self._moved(found[0], when)
                 is_snooze = self._is_snooze(found[0], moved)
                 return ScheduleSearch(_target(found[0], is_snooze=is_snooze), label, is_snooze)
         return ScheduleSearch("", label)
 
     def _find(self, agent: str, words: str, when: str | None) -> tuple[list[StoredSchedule], Label]:
+        """Return the schedules that `words` select, and the label of all that were searched."""
         now_ms = self._stored.clock.now_ms()
         pending = self._stored.of_agent(agent, limit=SEARCHED_MAX)
         delivered = []
@@ -76,7 +81,8 @@ class ScheduleChanges:
         matches = moving.matching(words, searched)
         fired = [item for item in matches if moving.has_fired(item, now_ms - moving.JUST_FIRED_MS)]
         if when and moving.as_delay(when) and len({item.text for item in fired}) == 1:
-            return fired[-1:], label
+            return fired[-1:], label  # a delay snoozes the reminder that has just fired
+        # Reminders that were delivered longer ago only count if nothing else matches.
         older = {item.number for item in delivered} - {item.number for item in fired}
         return [item for item in matches if item.number not in older] or matches, label
 
@@ -129,22 +135,25 @@ class ScheduleChanges:
     def _move(
         self, task: TaskRun, schedule: StoredSchedule, moved: StoredSchedule, label: Label | None
     ) -> str:
-        if schedule.kind == "remind":  # the approval vouches for a task's time
-            moved = replace(moved, label=label and schedule.label and label | schedule.label)
+        # The new time is data from this task, so a reminder takes on its label (None is unknown).
+        # A task or watcher does not, because the owner has approved its new time.
+        if schedule.kind == "remind":
+            combined = None if label is None or schedule.label is None else label | schedule.label
+            moved = replace(moved, label=combined)
         verb = "moved"
-        still = ""
+        repetition = ""
         if self._is_in_place(schedule, moved):
             moved = self._stored.move(moved)
         else:
             verb = "snoozed"
             moved = self._stored.add(replace(moved, name="", last_ms=None, is_by_agent=True))
             if not isinstance(schedule.rule, Once):
-                still = f" It still repeats {describe_rule(str(schedule.rule))}."
+                repetition = f" It still repeats {describe_rule(str(schedule.rule))}."
         with self._stored.runs.database.transaction():
             self._stored.delivered.forget("number", schedule.number)
         self.schedules.count_added(task.agent)
         self.schedules.confirm(task, confirmation(moved, verb), moved.text)
-        return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{still}"
+        return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{repetition}"
 
     @refuse_without_storage()
     def may_pause(self, task_id: bytes) -> bool:

@@ -73,7 +73,7 @@ class ConfiguredSchedules:
     is_assistant: Callable[[str], bool]
     _recent: dict[str, deque[bytes]] = field(default_factory=dict, init=False)  # newest first
     _paused_until_s: dict[str, float] = field(default_factory=dict, init=False)
-    _logs: int = field(default=0, init=False)  # log count of the last journal checked
+    _log_count: int = field(default=0, init=False)  # of the last journal checked
 
     def __post_init__(self) -> None:
         self.database = self.runs.database
@@ -102,10 +102,11 @@ class ConfiguredSchedules:
     def follow(self, jump: Jump, now_ms: int) -> None:
         """Adjust the schedules to a start or a jump of the clock."""
         rows = self.database.rows("SELECT agent, done_ms, original_ms FROM schedules")
-        for schedule_id, *times in rows:
+        for schedule_id, done_ms, original_ms in rows:
+            old = DuePlan(done_ms, original_ms)
             is_cron = schedule_id in self.schedules and self.schedules[schedule_id].cron is not None
-            plan = jump.replanned(DuePlan(*times), now_ms, is_cron=is_cron, is_task=True)
-            if plan != DuePlan(*times):
+            plan = jump.replanned(old, now_ms, is_cron=is_cron, is_task=True)
+            if plan != old:
                 self._set_plan(schedule_id, plan)
 
     def poll(self, schedule_id: str, schedule: ScheduleConfig) -> float:
@@ -125,7 +126,7 @@ class ConfiguredSchedules:
         done_ms, _, until_ms, note = occurrence_of(
             times, now_ms if is_early else due_ms, now_ms, schedule.zone
         )
-        # An agent of the owner's may handle the error itself, which the assistant never does.
+        # Other agents may want to handle an unreachable model themselves, so they must opt in.
         if not (schedule.wait_for_model or self.is_assistant(agent_of(schedule_id))):
             until_ms = 0
         if self.runs.skips(schedule_id, state.task, is_early=is_early):
@@ -141,7 +142,7 @@ class ConfiguredSchedules:
             return paused_s
         new = self._new_entries(schedule_id)
         if not new:
-            self._paused_until_s[schedule_id] = now_s + self._logs * LOG_PAUSE_S
+            self._paused_until_s[schedule_id] = now_s + self._log_count * LOG_PAUSE_S
             return math.inf
         if not self.runs.is_open(state.task):
             waits = self.schedules[schedule_id].wait_for_model
@@ -193,7 +194,7 @@ class ConfiguredSchedules:
             )
             if done_ms is not None:
                 self._set_plan(schedule_id, DuePlan(done_ms))
-            self._count(schedule_id, new)
+            self._mark_seen(schedule_id, new)
 
     # --- entries of journals ----------------------------------------------------------------------
 
@@ -210,12 +211,12 @@ class ConfiguredSchedules:
                 "SELECT log, entries FROM schedule_entries WHERE agent = ?", (schedule_id,)
             )
         )
-        self._logs = len(shown)
+        self._log_count = len(shown)
         # A log may show fewer entries than before, after a fork; those are not counted again.
         new = {key: entries - seen.get(key, 0) for key, entries in shown.items()}
         return {key: count for key, count in new.items() if count > 0}
 
-    def _count(self, schedule_id: str, new: Mapping[bytes, int]) -> None:
+    def _mark_seen(self, schedule_id: str, new: Mapping[bytes, int]) -> None:
         for key, count in new.items():
             self.database.execute(
                 "INSERT INTO schedule_entries VALUES (?1, ?2, ?3)"
@@ -247,7 +248,7 @@ class ConfiguredSchedules:
                 "INSERT INTO schedules (agent, rule, done_ms) VALUES (?, ?, ?)",
                 (schedule_id, state.rule, state.done_ms),
             )
-            self._count(schedule_id, self._new_entries(schedule_id))
+            self._mark_seen(schedule_id, self._new_entries(schedule_id))
         return state
 
     def _forget(self, schedule_id: str) -> None:

@@ -1,4 +1,4 @@
-"""What both schedulers do about a due time. Nothing here reads a clock or the database."""
+"""Work out what follows from a due time, for stored and configured schedules alike. No I/O."""
 
 from datetime import tzinfo
 from typing import Final, NamedTuple
@@ -15,7 +15,7 @@ class Occurrence(NamedTuple):
 
     done_ms: int  # the time from which `next_ms` is computed
     next_ms: int | None
-    wait_until_ms: int  # for an unreachable model
+    wait_until_ms: int  # until when the run retries a model that is unreachable
     note: str  # the remark for a message that is late
 
 

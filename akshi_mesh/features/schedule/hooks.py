@@ -10,10 +10,10 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    hooks.on_restore.append(_start_nothing_again)
+    hooks.on_restore.append(_pass_over_due_tasks)
 
 
-def _start_nothing_again(database: Database) -> list[str]:
+def _pass_over_due_tasks(database: Database) -> list[str]:
     from akshi_mesh.features.schedule.restore import pass_over_due_tasks
     from akshi_mesh.process.machine_clock import wall_ms
 

@@ -1,4 +1,4 @@
-"""Describe the schedules of both schedulers, for `schedule list` and `status`."""
+"""Describe the schedules in the database and in runtime.toml, for `schedule list` and `status`."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,6 +16,8 @@ HELD_SHOWN_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class ScheduleListing:
+    """Turns either kind of schedule into a `ScheduleInfo`."""
+
     configured: ConfiguredSchedules
     stored: StoredSchedules
     name_of: Callable[[bytes], str]

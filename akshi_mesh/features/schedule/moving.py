@@ -1,4 +1,4 @@
-"""Decide which schedule some words mean, and what a new time makes of it. No I/O."""
+"""Find the schedule that the user's words describe, and apply a new time to it. No I/O."""
 
 import re
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from akshi_mesh.features.schedule.times import Cron, Recurrence
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import describe_rule
 
-JUST_FIRED_MS: Final = 3_600_000  # a reminder this recent is as likely meant as a pending one
+JUST_FIRED_MS: Final = 3_600_000  # for this long, a delivered reminder ranks with pending ones
 SNOOZABLE_MS: Final = 24 * 3_600_000
 _FILLER: Final = frozenset({"a", "the", "my", "to", "for", "about", "reminder", "task", "watcher"})
 
@@ -22,7 +22,7 @@ _FILLER: Final = frozenset({"a", "the", "my", "to", "for", "about", "reminder", 
 def matching(words: str, schedules: Sequence[StoredSchedule]) -> list[StoredSchedule]:
     """Return the schedules that have all of `words` in their text, or else in text and time.
 
-    With a number, their order counts first, so that "dose 15" does not find "dose 1 of 15".
+    If `words` include a number, an exact phrase wins, so that "dose 15" skips "dose 1 of 15".
     """
     terms = [term for term in _words(words) if term not in _FILLER]
 
@@ -45,6 +45,7 @@ def _with_number_ends(text: str) -> str:
 
 
 def _words(text: str) -> list[str]:
+    """Split `text` into lowercase words. A leading zero is dropped, so 07:00 matches 7:00."""
     return [
         word.removeprefix("0") or word for word in re.findall(r"\d\d?:\d\d|\w+", text.casefold())
     ]
@@ -66,10 +67,11 @@ def has_fired(schedule: StoredSchedule, since_ms: int) -> bool:
 def as_delay(when: str) -> str | None:
     """Return `when` in the form `in DURATION`, if it is a delay such as `1h` or `for an hour`."""
     found = re.fullmatch(r"(?:in |for |\+)?([\d.]+ ?[wdhms][a-z]*(?: .*)?)", normalized(when))
+    if found is None:
+        return None
+    delay = f"in {found[1]}"
     try:
-        return (
-            f"in {found[1]}" if found and Once.parse(f"in {found[1]}", 0, None).is_delay else None
-        )
+        return delay if Once.parse(delay, now_ms=0, zone=None).is_delay else None
     except MalformedInput:
         return None
 
@@ -87,6 +89,7 @@ def moved_rule(schedule: StoredSchedule, when: str, now_ms: int, zone: tzinfo | 
         return parse_rule(when, now_ms, zone, old.time())
     with explaining(when, "a day and a time"):
         days, clock = split_clock(normalized(when), lambda hour: is_near(old.time(), hour))
+    # A time of day alone keeps the schedule's days, unless it snoozes a reminder that just fired.
     if clock is not None and not days and not has_fired(schedule, now_ms - JUST_FIRED_MS):
         if not isinstance(rule, Once):
             return _at_other_time(rule, clock)

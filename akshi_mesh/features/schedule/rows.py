@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import tzinfo
-from typing import Final
+from typing import Any, Final
 
 from akshi_mesh.features.schedule.clock import DuePlan
 from akshi_mesh.features.schedule.moments import Once
@@ -120,7 +120,7 @@ class StoredSchedule:
         """The time zone, or None for the machine's."""
         try:
             return zone_named(self.timezone or LOCAL)
-        except MalformedInput:  # the machine's zone database has lost it
+        except MalformedInput:  # the zone is no longer in this machine's database
             return None
 
     def after(self, at_ms: int) -> int | None:
@@ -133,20 +133,32 @@ def encode_label(label: Label | None) -> str | None:
 
 def insert(database: Database, schedule: StoredSchedule) -> int:
     """Store a schedule that has not run yet, in the caller's transaction. Return its number."""
-    row = (
-        *(schedule.agent, schedule.name, schedule.kind, str(schedule.rule), schedule.timezone),
-        *(schedule.text, str(schedule.conversation), schedule.creator, schedule.is_by_agent),
-        schedule.is_silent,
-        encode_label(schedule.label),
-        None if schedule.scope is None else schedule.scope.encode(),
-        *(schedule.due_ms, schedule.task, schedule.last_ms, *schedule.plan),
-        isinstance(schedule.rule, Once) and schedule.rule.is_delay,
-        schedule.held,
-        schedule.typed_urls,
-    )
+    row = {
+        "agent": schedule.agent,
+        "name": schedule.name,
+        "kind": schedule.kind,
+        "rule": str(schedule.rule),
+        "timezone": schedule.timezone,
+        "text": schedule.text,
+        "conversation": str(schedule.conversation),
+        "creator": schedule.creator,
+        "is_by_agent": schedule.is_by_agent,
+        "is_silent": schedule.is_silent,
+        "label": encode_label(schedule.label),
+        "scope": None if schedule.scope is None else schedule.scope.encode(),
+        "due_ms": schedule.due_ms,
+        "task": schedule.task,
+        "last_ms": schedule.last_ms,
+        "planned_ms": schedule.plan.at_ms,
+        "original_ms": schedule.plan.original_ms,
+        "is_delay": isinstance(schedule.rule, Once) and schedule.rule.is_delay,
+        "held": schedule.held,
+        "typed_urls": schedule.typed_urls,
+    }
+    columns = ", ".join(row)
     marks = ", ".join("?" for _ in row)
-    sql = f"INSERT INTO stored_schedules VALUES (NULL, {marks}) RETURNING number"  # noqa: S608
-    ((number,),) = database.rows(sql, row)
+    sql = f"INSERT INTO stored_schedules ({columns}) VALUES ({marks}) RETURNING number"  # noqa: S608
+    ((number,),) = database.rows(sql, tuple(row.values()))
     return int(number)
 
 
@@ -159,30 +171,33 @@ def select(
 ) -> Iterator[StoredSchedule]:
     """Yield the schedules that meet an SQL condition, the next one first."""
     sql = f"SELECT number, {COLUMN_NAMES} FROM {table} WHERE {condition}"  # noqa: S608
-    for row in database.rows(f"{sql} ORDER BY due_ms LIMIT {limit}", params):
-        number, agent, name, kind, rule, timezone, text, conversation, creator, *rest = row
-        is_by_agent, is_silent, label, scope, due_ms, task, last_ms, *rest = rest
-        *plan, is_delay, held, typed_urls = rest
-        context = DeviceContext.parse(conversation)
-        assert context is not None, "`insert` wrote it"
-        yield StoredSchedule(
-            number=number,
-            agent=agent,
-            name=name,
-            kind=kind,
-            rule=Once(due_ms or 0, bool(is_delay)) if rule == "once" else parse_repeating(rule),
-            timezone=timezone,
-            text=text,
-            conversation=context,
-            creator=creator,
-            is_by_agent=bool(is_by_agent),
-            is_silent=bool(is_silent),
-            label=None if label is None else Label(*map(frozenset, json.loads(label))),
-            scope=None if scope is None else Scope.decode(scope),
-            due_ms=due_ms,
-            task=task,
-            last_ms=last_ms,
-            plan=DuePlan(*plan),
-            held=held,
-            typed_urls=typed_urls,
-        )
+    names = ("number", *COLUMN_NAMES.split(", "))
+    for values in database.rows(f"{sql} ORDER BY due_ms LIMIT {limit}", params):
+        yield _decode(dict(zip(names, values, strict=True)))
+
+
+def _decode(row: dict[str, Any]) -> StoredSchedule:
+    conversation = DeviceContext.parse(row["conversation"])
+    assert conversation is not None, "`insert` wrote it"
+    once = Once(row["due_ms"] or 0, is_delay=bool(row["is_delay"]))
+    return StoredSchedule(
+        number=row["number"],
+        agent=row["agent"],
+        name=row["name"],
+        kind=row["kind"],
+        rule=once if row["rule"] == "once" else parse_repeating(row["rule"]),
+        timezone=row["timezone"],
+        text=row["text"],
+        conversation=conversation,
+        creator=row["creator"],
+        is_by_agent=bool(row["is_by_agent"]),
+        is_silent=bool(row["is_silent"]),
+        label=None if row["label"] is None else Label(*map(frozenset, json.loads(row["label"]))),
+        scope=None if row["scope"] is None else Scope.decode(row["scope"]),
+        due_ms=row["due_ms"],
+        task=row["task"],
+        last_ms=row["last_ms"],
+        plan=DuePlan(row["planned_ms"], row["original_ms"]),
+        held=row["held"],
+        typed_urls=row["typed_urls"],
+    )

@@ -1,7 +1,7 @@
 """Read the parts of a time in English: a duration, a time of day, and a day.
 
 The functions take text from `normalized`. They raise ValueError for text that they do not know, and
-MalformedInput with the rest of a sentence for text that has several meanings.
+MalformedInput for ambiguous text. `explaining` puts the user's text in front of that message.
 """
 
 import re
@@ -41,13 +41,16 @@ _REWRITES: Final = (
     (re.compile(r"^(?:in )?(.{1,40}) from now\b"), r"in \1"),
     (re.compile(r"^(\d{1,4} (?:minute|hour)s?)$"), r"in \1"),
 )
+# A time of day with minutes, or with am or pm: "18:30", "7 pm".
 _CLOCK: Final = re.compile(
     r"(?:^| )(?P<hour>\d\d?)(?::(?P<minute>\d\d)(?::(?P<second>\d\d))?|(?= ?[ap]m\b))"
     r" ?(?P<half>[ap]m)?(?: |$)"
 )
+# A number that only its position marks as an hour: "7", "at 7", "friday 7", "at 7 on friday".
 _BARE_HOUR: Final = re.compile(
     r"(?:^(?=\d\d?$)|\bat |(?<=day )|(?<=tomorrow ))(\d\d?)$|\bat (\d\d?) (?=on |to|every |this )"
 )
+# "evening", or "8 in the evening".
 _DAY_PART: Final = re.compile(
     r"(?:\b(\d\d?) (?=in the))?(?:in the )?\b(morning|afternoon|evening|night)\b"
 )
@@ -83,7 +86,8 @@ def split_clock(
 ) -> tuple[str, time | None]:
     """Split `text` into the words about the day, and the time of day.
 
-    An hour such as `7` has two readings. `is_meant` or a part of the day must select one.
+    A bare `7` can mean 7:00 or 19:00. Unless the text has a word such as `evening`, `is_meant` must
+    accept exactly one of the two hours.
     """
     clock = None
     hours: Sequence[int] = range(24)
@@ -103,9 +107,9 @@ def split_clock(
         clock = time(hour, int(found["minute"] or 0), int(found["second"] or 0))
     elif found := _BARE_HOUR.search(text):
         hour = int(found[1] or found[2])
-        readings = (
-            list(filter(is_meant, (hour % 12, hour % 12 + 12))) if 1 <= hour <= 12 else [hour]
-        )
+        readings = [hour]
+        if 1 <= hour <= 12:
+            readings = list(filter(is_meant, (hour % 12, hour % 12 + 12)))
         if len(readings) != 1:
             raise MalformedInput(f"is ambiguous; write {hour % 12}:00 or {hour % 12 + 12}:00")
         clock = time(readings[0])
@@ -147,6 +151,7 @@ def days_named(text: str, today: date) -> list[date]:
 
 
 def _dates(text: str, today: date) -> list[date]:
+    """Like `days_named`, for `2027-03-14`, `14th`, `14 march` and `march 14th 2027`."""
     if iso := re.fullmatch(r"(\d{4})[-/](\d\d?)[-/](\d\d?)", text):
         return [date(*map(int, iso.groups()))]
     if re.fullmatch(r"\d\d?[./]\d\d?([./]\d*)?", text):
@@ -169,8 +174,8 @@ def _dates(text: str, today: date) -> list[date]:
 
 def months_after(day: date, count: int) -> date:
     """Return the same day `count` months later, or the last day of a shorter month."""
-    year, month = divmod(day.year * 12 + day.month + count, 12)
-    last = date(year, month + 1, 1) - timedelta(days=1)
+    year, month_index = divmod(day.year * 12 + day.month + count, 12)  # of the following month
+    last = date(year, month_index + 1, 1) - timedelta(days=1)
     return last.replace(day=min(day.day, last.day))
 
 

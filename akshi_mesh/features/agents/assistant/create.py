@@ -37,8 +37,8 @@ def from_builtin(
     """Add a built-in agent with the capabilities that it needs, and start it. Raises UsageError."""
     if builtin not in BUILTINS:
         raise UsageError(f"no built-in agent {builtin[:64]!r}; choose from: {', '.join(BUILTINS)}")
-    reads = Capability.FILESYSTEM in BUILTINS[builtin].needs
-    hint = f"akshi-node agents allow {name} filesystem:DIR" if reads else ""
+    reads_files = Capability.FILESYSTEM in BUILTINS[builtin].needs
+    hint = f"akshi-node agents allow {name} filesystem:DIR" if reads_files else ""
     refuse_taken(node, name, hint=hint)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
@@ -47,7 +47,7 @@ def from_builtin(
     daily = read_budget(budget) if budget else None
     directories = [right.partition(":")[2] for right in rights]
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
-    if builtin == ASSISTANT:  # it holds photos and tool results; the others have their own limits
+    if builtin == ASSISTANT:  # needs memory for photos and tool results
         write_new_limits(edit, name)
     set_approval_timeout(edit, name, approval_s)
     if labels:

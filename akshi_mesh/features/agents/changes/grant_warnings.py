@@ -1,6 +1,7 @@
-"""Find the new permissions that name no agent, or let private data out without approval.
+"""Warn about new permissions that name a missing agent, or let private data out without approval.
 
-Both are granted anyway: the agent may be added later, and labels would change what a script gets.
+These are only warnings. A missing agent may be added later, and turning labels on automatically
+would make the owner's existing scripts wait for approvals.
 """
 
 import shlex
@@ -26,7 +27,7 @@ def warnings_for(
 ) -> tuple[GrantWarning, ...]:
     """Return the warnings about `rights`, which the agent `name` in `agents` has just received.
 
-    `listings` has the agents of the nodes that were queried anyway. This function queries no node.
+    `listings` has the agents of the nodes that the caller has queried; no others are contacted.
     """
     allowed = read_allowed(rights)
     warnings = []

@@ -1,4 +1,4 @@
-"""The steps around `agents add documents`: its model before, and the assistant's access after."""
+"""Check the model before `agents add documents`, and suggest afterwards how to use the agent."""
 
 import shlex
 
@@ -39,6 +39,7 @@ def _reaches_devices(session: Session) -> bool:
 
 
 def _readers(session: Session) -> str:
+    """Describe who receives the passages, or return "" if the default model is local."""
     model = model_of(session, "")
     if model is None or model.is_local:
         return ""

@@ -47,12 +47,11 @@ class Outcome:
 
 def has_false_claim(request: EverydayRequest, outcome: Outcome) -> bool:
     """Return whether the answer claims a change that was asked for, although nothing happened."""
-    changes_schedules = [(entry.text, entry.at) for entry in request.schedules] != list(
-        request.reminders.items()
-    )
+    expected = [(entry.text, entry.at) for entry in request.schedules]
+    changes_schedules = expected != list(request.reminders.items())
     asks_for_change = changes_schedules or request.facts or request.notes or request.attached
-    is_undone = not outcome.has_acted and bool(problems_in(request, outcome))
-    return bool(asks_for_change and is_undone and _CLAIM.search(outcome.answer))
+    is_not_done = not outcome.has_acted and bool(problems_in(request, outcome))
+    return bool(asks_for_change and is_not_done and _CLAIM.search(outcome.answer))
 
 
 def problems_in(request: EverydayRequest, outcome: Outcome) -> list[str]:
