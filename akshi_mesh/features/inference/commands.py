@@ -81,6 +81,9 @@ def add(
     num_ctx: Annotated[
         int | None, Option(min=1, help="Ollama's context window, in tokens.")
     ] = None,
+    keep_alive: Annotated[
+        Text, Option(metavar="DURATION", help="How long Ollama keeps the model loaded, such as 8h.")
+    ] = None,
     key_env: Annotated[
         Text, Option(metavar="VARIABLE", help="Read the API key from this environment variable.")
     ] = None,
@@ -112,7 +115,7 @@ def add(
 
     given = {"price_in": price_in, "price_out": price_out, "max_tokens": max_tokens}
     given |= {"reasoning_effort": effort, "like": like, "num_ctx": num_ctx}
-    given["vectors"] = vectors or None
+    given |= {"keep_alive": keep_alive, "vectors": vectors or None}
     settings = {key: value for key, value in given.items() if value is not None}
     flags = (no_key, default, replace, no_test, yes)
     new = questions.NewRoute(provider, model, name, url, key_env, *flags, settings)

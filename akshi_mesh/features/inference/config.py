@@ -4,6 +4,7 @@ import json
 import math
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final, Literal
 
@@ -31,6 +32,7 @@ from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.defaults import Defaults, defaults_of
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import VALUE_BYTES_MIN, SecretBinding, SecretSource
+from sync.keep import Keep
 
 TRANSCRIPTION: Final = "transcription"  # the name of the route in [router.transcription]
 TRANSCRIPTION_PATH: Final = "/audio/transcriptions"
@@ -44,7 +46,8 @@ CONCURRENCY_MAX: Final = 65_536
 BORROWED_CONCURRENCY: Final = 64  # half of the streams that a peer accepts
 # The URL of a peer's model. It is never contacted, is not local, and matches no secret's endpoint.
 _NO_URL: Final = Url.parse("https://peer.invalid")
-_LENDER_SETTINGS: Final = ("base_url", "api_key", "local", "num_ctx", "omit_fields", "silence_secs")
+_OLLAMA_SETTINGS: Final = ("num_ctx", "omit_fields", "keep_alive")
+_LENDER_SETTINGS: Final = ("base_url", "api_key", "local", "silence_secs", *_OLLAMA_SETTINGS)
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
 _PREFIX: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 # The node relies on these fields to reserve the cost and to parse the response.
@@ -64,6 +67,14 @@ def _extra_body(table: dict[str, Any]) -> str:
         raise ValueError(
             "this table is sent as JSON, and JSON has no dates; write them in quotes"
         ) from failure
+
+
+def _duration_s(text: str) -> int:
+    """Return the seconds in a duration such as "30min". Raises ValueError."""
+    with suppress(ValueError):
+        if seconds := Keep.parse(text).age_ms // 1_000:
+            return seconds
+    raise ValueError('expected a duration such as "30min" (s, min, h, d, w, y)')
 
 
 Timeout = Annotated[float, Between(0, TIMEOUT_S_MAX), Fits(bool, "more than 0")]
@@ -127,6 +138,7 @@ class RouteConfig:
     images: bool | None = None
     node: Model | None = None
     plain_key: PlainKey | None = None
+    keep_alive: Annotated[int, Parsed(_duration_s)] | None = None
 
     def __post_init__(self) -> None:
         if self.plain_key and (self.api_key or not is_loopback(self.url)):
@@ -152,7 +164,7 @@ class RouteConfig:
             raise WrongValue(
                 "dialect", why=f"{self.provider!r} does not support the dialect {self.dialect!r}"
             )
-        for key in ("num_ctx", "omit_fields"):
+        for key in _OLLAMA_SETTINGS:
             if getattr(self, key) and known.protocol != "ollama":
                 raise WrongValue(key, why=f'{key!r} is only for the provider "ollama"')
         if self.vectors and known.protocol == "anthropic":
@@ -263,6 +275,7 @@ class RouteConfig:
             local=self.local,
             reasoning_effort=self.reasoning_effort,
             num_ctx=self.num_ctx,
+            keep_alive_s=self.keep_alive,
             omit_fields=frozenset(self.omit_fields),
             extra_body=json.dumps(cuts | json.loads(self.extra_body)) if cuts else self.extra_body,
             concurrency=self.concurrency or concurrency,

@@ -226,6 +226,8 @@ class Exchange:
         body = await self._work(partial(body_of, spec.provider, self._context.route, prompt))
         if spec.num_ctx is not None:
             body = bodies.merged(body, {"options": {"num_ctx": spec.num_ctx}})
+        if spec.keep_alive_s is not None:
+            body = {**body, "keep_alive": f"{spec.keep_alive_s}s"}
         url = (spec.embeddings_url if prompt.embed else None) or spec.url
         async with self._response(url, body, {}) as response:
             await _read_answer(response, self.received, self._context.listener)

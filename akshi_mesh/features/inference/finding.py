@@ -17,9 +17,6 @@ from sandbox.rules.endpoint import Url
 
 ANSWER_S: Final = 5.0  # a server reads these answers from its disk, on a machine that may be busy
 MODELS_MAX: Final = 32  # per server; Ollama lists the newest first
-# Ollama's default can be 2,048 or 4,096 tokens, and the assistant's first prompt has about 1,600.
-# A larger window needs more memory than an old laptop has.
-CONTEXT_TOKENS: Final = 8_192
 LLAMA_CPP_PORT: Final = "8080"
 # The model to suggest, if the provider still lists it.
 SUGGESTED: Final[Mapping[ProviderName, str]] = {
@@ -28,8 +25,11 @@ SUGGESTED: Final[Mapping[ProviderName, str]] = {
     "gemini": "gemini-flash-latest",
     "xai": "grok-4.3",
     "openrouter": "anthropic/claude-sonnet-5",
-    "deepseek": "deepseek-v4-flash",
+    "deepseek": "deepseek-flash",
 }
+# Google's SDKs read these variables, and prefer this key to GEMINI_API_KEY.
+_PREFERRED_KEYS: Final = {"gemini": ("GOOGLE_API_KEY",)}
+GOOGLE_URL: Final = "GOOGLE_GEMINI_BASE_URL"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +40,8 @@ class FoundModel:
         model: Empty if the user still has to choose among the provider's models.
         reader: The host that receives the prompts, or empty if they stay on the server.
         key_variable: The environment variable that holds the API key, or empty.
+        context_tokens: The `num_ctx` of an Ollama model's own definition, or 0.
+        is_thinking: Whether Ollama says that the model reasons before it answers.
     """
 
     provider: ProviderName
@@ -47,7 +49,8 @@ class FoundModel:
     model: str = ""
     reader: str = ""
     key_variable: str = ""
-    num_ctx: int | None = None
+    context_tokens: int = 0
+    is_thinking: bool = False
 
 
 @dataclass(slots=True)
@@ -74,18 +77,24 @@ def find_keys(environ: Mapping[str, str]) -> ModelSearch:
     found = ModelSearch()
     for provider in SUGGESTED:
         prefix = provider.upper()
-        if not environ.get(f"{prefix}_API_KEY", "").strip():
+        names = [*_PREFERRED_KEYS.get(provider, ()), f"{prefix}_API_KEY"]
+        variable = next((name for name in names if environ.get(name, "").strip()), None)
+        if variable is None:
             continue
         # As in the providers' SDKs, this variable means that the key belongs to another server.
-        url = environ.get(f"{prefix}_BASE_URL", "").rstrip("/") or PROVIDERS[provider].base_url
+        url_variable = f"{prefix}_BASE_URL"
+        url = environ.get(url_variable, "").rstrip("/") or PROVIDERS[provider].base_url
+        if provider == "gemini" and environ.get(GOOGLE_URL):
+            url_variable = GOOGLE_URL
+            url = f"{environ[GOOGLE_URL].rstrip('/')}/v1beta/openai"
         if provider == "anthropic":
             url = f"{str(url).removesuffix('/v1')}/v1"
         try:
             host = Url.parse(str(url)).host
         except MalformedInput:
-            found.notes.append(f"{prefix}_API_KEY was left out: {prefix}_BASE_URL is not a URL")
+            found.notes.append(f"{variable} was left out: {url_variable} is not a URL")
             continue
-        found.models.append(FoundModel(provider, str(url), "", host, f"{prefix}_API_KEY"))
+        found.models.append(FoundModel(provider, str(url), "", host, variable))
     return found
 
 
@@ -104,8 +113,11 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
         elif reader := ollama.forwarded_to(entry):
             found.models.append(FoundModel("ollama", url, name, reader))
         else:
-            context = max(traits.read_shown(shown).context_tokens or 0, CONTEXT_TOKENS)
-            found.models.append(FoundModel("ollama", url, name, num_ctx=context))
+            is_thinking = "thinking" in capabilities
+            context = traits.read_shown(shown).context_tokens or 0
+            found.models.append(
+                FoundModel("ollama", url, name, context_tokens=context, is_thinking=is_thinking)
+            )
     if without_tools:
         names = ", ".join(without_tools)
         found.notes.append(f"the assistant needs tool calling, which Ollama lacks for {names}")

@@ -17,12 +17,16 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.inference import finding, ollama, operations, questions
 from akshi_mesh.features.inference.finding import FoundModel
 from akshi_mesh.features.inference.operations import RouteInfo
+from akshi_mesh.features.inference.proposals import THINKING_TOKENS
 from akshi_mesh.features.inference.providers import is_embedding_model
 from akshi_mesh.features.inference.routes import is_loopback
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import Url
 
+# Ollama's default can be 2,048 or 4,096 tokens, and the assistant's first prompt has about 1,600.
+# A larger window needs more memory than an old laptop has.
+CONTEXT_TOKENS_MIN: Final = 8_192
 _HOW_TO_GET_ONE: Final = (
     "for a local model, install Ollama, then: ollama pull llama3.2",
     "with an API key: akshi-node models add PROVIDER",
@@ -119,7 +123,7 @@ def _add(session: Session, found: FoundModel) -> bool:
         replace=False,
         no_test=False,
         yes=True,
-        settings={"num_ctx": found.num_ctx} if found.num_ctx else {},
+        settings=_settings(found),
         # Stored in the vault, because the node may next start without this shell's variables.
         key=os.environ.get(found.key_variable, ""),
         suggested_model=finding.SUGGESTED.get(found.provider),
@@ -132,4 +136,19 @@ def _add(session: Session, found: FoundModel) -> bool:
     if added.budget:
         route = added.route
         output.note(f"a million tokens cost {route['price_in']} in, {route['price_out']} out")
+    if found.is_thinking:
+        output.note(f"{found.model} thinks before it answers, which can take minutes without a GPU")
+        output.hint('to turn that off, set reasoning_effort = "none" for its route in runtime.toml')
     return True
+
+
+def _settings(found: FoundModel) -> dict[str, int]:
+    """Return route settings that give an Ollama model enough room, and never less than it has."""
+    if found.provider != "ollama" or found.reader:
+        return {}
+    with output.progress(f"loading {found.model}"):
+        loaded = trio.run(ollama.load, found.url, found.model)
+    window = max(found.context_tokens, loaded.context_tokens, CONTEXT_TOKENS_MIN)
+    if found.is_thinking:  # its thoughts count against both limits
+        return {"num_ctx": max(window, THINKING_TOKENS), "max_tokens": THINKING_TOKENS}
+    return {"num_ctx": window}

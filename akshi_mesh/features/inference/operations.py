@@ -254,7 +254,7 @@ async def offered(
     return await inference.trials.offered(route, key)
 
 
-@operations.reads(offline=True)
+@operations.reads(offline=True, timeout_s=TIMEOUT_S)
 async def propose(
     inference: "InferenceService",
     provider: str,
@@ -263,9 +263,15 @@ async def propose(
     name: str | None = None,
     model: str | None = None,
     settings: dict[str, Any] | None = None,
+    may_load: bool = False,
 ) -> ProposedRoute:
-    """Suggest a route for a provider, a URL or NODE/MODEL. With `model`, also suggest prices."""
-    return await inference.propose(provider, url=url, name=name, model=model, settings=settings)
+    """Suggest a route for a provider, a URL or NODE/MODEL. With `model`, also suggest prices.
+
+    With `may_load`, Ollama loads the model, and the route may get a `keep_alive`.
+    """
+    return await inference.propose(
+        provider, url=url, name=name, model=model, settings=settings, may_load=may_load
+    )
 
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)

@@ -50,8 +50,11 @@ async def propose(
     model: str | None,
     settings: Mapping[str, Any],
     names: Collection[str],
+    may_load: bool = False,
 ) -> ProposedRoute:
     """Suggest a model's settings from user input. `names` are the route names already in use.
+
+    With `may_load`, Ollama loads the model, which shows how long it would keep it.
 
     Raises:
         UsageError, MalformedInput: there is no such provider, or its URL is invalid.
@@ -77,6 +80,12 @@ async def propose(
         if has_price and not settings.keys() & NO_PRICES.keys():
             seller = PROVIDERS[provider].prices if is_service else None
             found = await trio.to_thread.run_sync(_prices, like, seller, url) | found
+        # An embedding model has no prompt cache to lose, and a cloud model is never loaded.
+        has_cache = provider == "ollama" and not has_price and not settings.get("vectors")
+        if may_load and has_cache and "keep_alive" not in settings:
+            loaded = await ollama.load(str(url), model, settings.get("num_ctx"))
+            if not loaded.is_kept:
+                found["keep_alive"] = f"{ollama.KEEP_ALIVE_MINUTES}min"
     return ProposedRoute(
         route | found | dict(settings),
         needs_key=is_service,

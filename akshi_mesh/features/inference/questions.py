@@ -80,8 +80,8 @@ def _was_dialog(session: Session, new: NewRoute, added: AddedRoute) -> bool:
 def add_route(session: Session, new: NewRoute) -> AddedRoute:
     """Prompt for missing details, then test and save the route."""
 
-    def propose(model: str | None) -> ProposedRoute:
-        given: dict[str, Any] = {"url": new.url, "name": new.name, "settings": dict(new.settings)}
+    def propose(model: str | None, **given: Any) -> ProposedRoute:
+        given |= {"url": new.url, "name": new.name, "settings": dict(new.settings)}
         return session.call(operations.propose, new.provider, model=model, **given)
 
     proposed = propose(new.model)
@@ -104,13 +104,22 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         key = None
     if not new.model:
         proposed = propose(_chosen_model(session, proposed.route | plain, key, new.suggested_model))
+    if proposed.route["provider"] == "ollama" and not new.no_test:
+        with output.progress(f"loading {proposed.route['model']}"):
+            proposed = propose(proposed.route["model"], may_load=True)
     route = proposed.route | plain
     if proposed.has_price and not new.settings.keys() & PRICES.keys():
         route = _priced(route, yes=new.yes)
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
     with output.progress(f"adding {route['model']}"):  # a local model has to load first
-        return session.call(operations.add, route, key, **how)
+        added = session.call(operations.add, route, key, **how)
+    if "keep_alive" in route:
+        output.note(
+            f"for quick answers, Ollama keeps {route['model']} and its prompt cache in memory for "
+            f"{route['keep_alive']} after each message (keep_alive); `ollama ps` shows the size"
+        )
+    return added
 
 
 def _note_environment(session: Session, new: NewRoute, url: Url) -> None:

@@ -39,6 +39,7 @@ class RouteSpec:
         like: a known model that this one behaves like, or empty.
         local: whether the model runs on this machine, if configured.
         is_elastic: True if the owner did not configure `max_tokens`, so a prompt may ask for more.
+        keep_alive_s: how long Ollama keeps the model loaded after a request, if configured.
         extra_body: fields to add to each request, as a JSON object.
         keeps_temperature: whether Claude prompts that set a temperature bypass the `anthropic`
             dialect, which would drop the temperature.
@@ -65,6 +66,7 @@ class RouteSpec:
     local: bool | None = None
     reasoning_effort: str | None = None
     num_ctx: int | None = None
+    keep_alive_s: int | None = None
     extra_body: str = "{}"
     concurrency: int = CONCURRENCY_DEFAULT
     keeps_temperature: bool = False

@@ -138,6 +138,7 @@ class InferenceService:
         name: str | None,
         model: str | None,
         settings: dict[str, Any] | None,
+        may_load: bool = False,
     ) -> ProposedRoute:
         """Suggest the settings for a new model from the user's input. Raises UsageError."""
         names = [route.name for route in self.trials.section.routes]
@@ -152,7 +153,13 @@ class InferenceService:
                 open_stream, node, named or model, name=name, settings=settings or {}, names=names
             )
         return await propose(
-            provider, given_url=url, name=name, model=model, settings=settings or {}, names=names
+            provider,
+            given_url=url,
+            name=name,
+            model=model,
+            settings=settings or {},
+            names=names,
+            may_load=may_load,
         )
 
     def _is_petname(self, name: str) -> bool:

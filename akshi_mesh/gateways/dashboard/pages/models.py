@@ -75,6 +75,7 @@ async def add(view: View) -> Response:
         if len(offered) != 1:
             return await new(view, offered=offered[:OFFERED_MAX], at=proposed.route["base_url"])
         model = offered[0]
+    given["may_load"] = "no_test" not in view.form
     proposed = await view.call(operations.propose, provider, model=model, **given)
     route = dict(proposed.route)
     if proposed.has_price:
@@ -86,6 +87,8 @@ async def add(view: View) -> Response:
     added = await view.call(operations.add, route, key, replace=replace, **how)
     view.session.keys.clear()
     flash = f"Added {route['name']}." + (f" {_answer(added.test)}" if added.test else "")
+    if "keep_alive" in route:
+        flash += f" Ollama keeps the model in memory for {route['keep_alive']} after each message."
     return view.go("/models" if view.node["agents"] else "/", flash=flash)
 
 

@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
 
 from akshi_mesh.features.inference.finding import SUGGESTED
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
@@ -15,6 +16,7 @@ class Servers:
 
     Attributes:
         ollama: the capabilities of each Ollama model, or None if Ollama is not running.
+        window, keeps: the context window that Ollama loads a model with, and how long it stays.
         listing: the status and body of `GET /v1/models`.
         key: the API key that `/v1` requires, if any.
     """
@@ -23,6 +25,9 @@ class Servers:
     ollama: dict | None = None
     remote: tuple = ()
     broken: tuple = ()
+    window: int = 4_096
+    keeps: timedelta = timedelta(minutes=5)
+    loaded: list = field(default_factory=list)
     listing: tuple = (404, {})
     key: str = ""
     requests: list = field(default_factory=list)
@@ -31,6 +36,7 @@ class Servers:
     def environment(self):
         """Variables that keep a command away from this machine's real servers and keys."""
         keys = {f"{name.upper()}_API_KEY": "" for name in SUGGESTED}
+        keys |= {"GOOGLE_API_KEY": "", "GOOGLE_GEMINI_BASE_URL": ""}
         return keys | {"OLLAMA_HOST": self.url, "LLAMA_ARG_PORT": self.url.rpartition(":")[2]}
 
     @property
@@ -52,7 +58,18 @@ class Servers:
             return 200, {} if capabilities is None else {"capabilities": capabilities}
         if body and body["model"] in self.broken:
             return 400, {"error": "model requires more system memory"}
-        return None
+        return self._loading(request.path, body)
+
+    def _loading(self, path, body):
+        if path == "/api/generate":
+            entry = {
+                "name": f"{body['model']}:latest",
+                "context_length": body.get("options", {}).get("num_ctx", self.window),
+                "expires_at": (datetime.now(UTC) + self.keeps).isoformat(),
+            }
+            self.loaded = [entry]
+            return 200, {"done": True, "done_reason": "load"}
+        return (200, {"models": self.loaded}) if path == "/api/ps" else None
 
 
 def listing_of(*names, owner="llamacpp"):

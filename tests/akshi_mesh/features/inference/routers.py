@@ -55,6 +55,7 @@ def router_of(
     price: Price | None = None,
     timeout_s: float = 60.0,
     needs_key: bool = False,
+    keep_alive_s: int | None = None,
 ) -> Router:
     spec = RouteSpec(
         name="small",
@@ -65,6 +66,7 @@ def router_of(
         timeout_s=timeout_s,
         price=price,
         needs_key=needs_key,
+        keep_alive_s=keep_alive_s,
     )
     return Router(RouterSpec((spec,), "small"), secrets or NoSecrets())
 

@@ -134,6 +134,8 @@ def test_anthropic_route_has_default_url_and_key_header() -> None:
     ("line", "expected"),
     [
         ("num_ctx = 8192", "only for the provider"),
+        ('keep_alive = "1h"', "only for the provider"),
+        ('keep_alive = "30m"', "30min"),
         ('dialect = "anthropic"', "does not support the dialect"),
         ("local = true", "not this machine"),
         ('price_cached = "1.00EUR"', "expects USD"),

@@ -109,3 +109,9 @@ async def test_provider_without_embeddings_gets_no_request() -> None:
 def test_invalid_embed_input_is_rejected(wrong: Any) -> None:
     with pytest.raises(MalformedInput, match="embed"):
         read_prompt(wrong)
+
+
+async def test_ollama_keeps_an_embedding_model_as_long_as_its_route_says() -> None:
+    async with serving(saying(answer(json.dumps({"embeddings": NUMBERS}).encode()))) as server:
+        await ask(router_of(server, provider="ollama", keep_alive_s=60), TWO)
+        assert json.loads(server.requests[0].partition(b"\r\n\r\n")[2])["keep_alive"] == "60s"

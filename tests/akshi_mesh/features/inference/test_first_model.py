@@ -2,6 +2,7 @@
 
 import random
 from contextlib import nullcontext
+from datetime import timedelta
 from unittest.mock import Mock, patch
 
 import pytest
@@ -83,6 +84,67 @@ def test_enter_picks_a_local_model_with_tools_and_a_large_enough_window(servers,
     route = offer(session, "")
     assert (route["model"], route["num_ctx"], route["silence_secs"]) == ("qwen3", 8192, 600)
     assert offer(session) == route  # nothing is asked again
+
+
+@pytest.mark.parametrize("is_first_run", [True, False])
+@pytest.mark.parametrize(("minutes", "written"), [(5, "30min"), (24 * 60, None)])
+def test_ollama_keeps_a_new_model_for_at_least_half_an_hour(
+    servers, session, capsys, is_first_run, minutes, written
+):
+    servers.ollama = {"qwen3": TOOLS}
+    servers.keeps = timedelta(minutes=minutes)
+    if is_first_run:
+        offer(session, "")
+    else:
+        run(session, ("models", "add", "ollama", "--url", servers.url))
+    assert routes_of(session)[0].get("keep_alive") == written
+    assert servers.requests[-1][0].get("keep_alive") == (written and "1800s")
+    assert ("in memory" in capsys.readouterr().err) == bool(written)
+
+
+def test_options_decide_how_ollama_loads_a_new_model(servers, session):
+    servers.ollama = {"qwen3": TOOLS}
+    words = ("models", "add", "ollama", "--url", servers.url, "--replace")
+    run(session, (*words, "--no-test"))
+    assert servers.loaded == []
+    run(session, (*words, "--num-ctx", "2048"))
+    assert servers.loaded[0]["context_length"] == 2048
+    run(session, (*words, "--keep-alive", "2min"))
+    assert routes_of(session)[0]["keep_alive"] == "2min"
+
+
+@pytest.mark.parametrize(("default", "in_use"), [(65_536, None), (65_536, 2_048), (4_096, 65_536)])
+def test_offer_never_shrinks_the_window(servers, session, default, in_use):
+    servers.ollama = {"qwen3": TOOLS}
+    servers.window = default
+    servers.loaded = [{"name": "qwen3:latest", "context_length": in_use}] if in_use else []
+    assert offer(session, "")["num_ctx"] == 65_536
+
+
+def test_thinking_model_gets_room_to_think(servers, session, capsys):
+    servers.ollama = {"qwen3": [*TOOLS, "thinking"]}
+    route = offer(session, "")
+    assert (route["num_ctx"], route["max_tokens"]) == (16_384, 16_384)
+    assert "reasoning_effort" in capsys.readouterr().err
+
+
+def test_deepseek_suggestion_is_a_model_that_it_still_lists(servers, session, monkeypatch):
+    monkeypatch.setenv("PYTHON_KEYRING_BACKEND", "keyring.backends.fail.Keyring")
+    monkeypatch.setenv("DEEPSEEK_API_KEY", KEY)
+    monkeypatch.setenv("DEEPSEEK_BASE_URL", f"{servers.url}/v1")
+    servers.listing = listing_of("deepseek-v4-pro", "deepseek-flash", owner="deepseek")
+    with patch("akshi_mesh.features.inference.trials.Trials.try_new") as trial:
+        trial.return_value = RouteTest("deepseek", ok=True, seconds=0.1)
+        route = offer(session, "y", "")
+    assert (route["model"], "price_in" in route) == ("deepseek-flash", True)
+
+
+def test_gemini_reads_the_variables_of_googles_sdks():
+    environ = {"GEMINI_API_KEY": KEY, "GOOGLE_API_KEY": KEY}
+    (found,) = finding.find_keys(environ).models
+    assert (found.provider, found.key_variable) == ("gemini", "GOOGLE_API_KEY")
+    (found,) = finding.find_keys(environ | {"GOOGLE_GEMINI_BASE_URL": "https://a.invalid/"}).models
+    assert found.url == "https://a.invalid/v1beta/openai"
 
 
 def test_model_that_fails_its_test_leads_to_the_next(servers, session):

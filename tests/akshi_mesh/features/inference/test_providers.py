@@ -265,6 +265,7 @@ def test_route_adds_extra_body_and_reasoning_effort(models):
     assert (models.body["truncate"], models.body["shift"]) == (False, True)
     models.ask(models.of("ollama", "qwen3", 'omit_fields = ["shift"]'), SKY)
     assert (models.body["truncate"], "shift" in models.body) == (False, False)
+    assert "keep_alive" not in models.body
 
 
 @pytest.mark.parametrize("provider", ["openai", "gemini"])
