@@ -74,7 +74,7 @@ def add(
     kind = get_kind(messenger)
     output.note(
         f"{kind.who_reads} can read the chat and use everything that {agent} can, "
-        "including its files"
+        "including its whole files, your private facts and your conversations from the terminal"
     )
     is_trusted = not untrusted and (yes or _ask_for_trust())
     if conversational is None:
@@ -158,6 +158,10 @@ def _ask_for_trust() -> bool:
     output.note(
         "a trusted chat sees and answers the approval requests of all your agents, except "
         "payments and deployments; an untrusted chat cannot, and its messages count as untrusted"
+    )
+    output.note(
+        "answering no does not hide your data: an untrusted chat can still ask the agent for all "
+        "private facts, the terminal's conversations and whole files"
     )
     return click.confirm("Trust this chat with approvals?", err=True)
 
