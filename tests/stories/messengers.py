@@ -14,6 +14,7 @@ from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhon
 from tests.akshi_mesh.features.channels.mail_servers import DeltaChatPhone, login_link
 from tests.akshi_mesh.features.channels.world import add_channel, pair_conversational
 from tests.promises import world
+from tests.sandbox.reader.photo_files import jpeg, quarters
 
 KEEPER = """
 import akshi
@@ -91,6 +92,9 @@ def use_the_agent(phone, server, desktop):
     scan = random.Random(1).randbytes(300_000)  # Delta Chat sends this in two mails
     phone.send_file("copy", "scan.bin", scan)
     assert phone.see(file="scan.bin")["data"] == scan
+    passport = jpeg(320, 240, quarters)
+    phone.send_file("copy", "passport.jpg", passport)
+    assert phone.see(file="passport.jpg")["data"] == passport
     desktop.must("schedule", "add", "keeper", "Give notice", "--at", "in 0.1s", "--remind")
     phone.see("💬 Reminder: Give notice")
 

@@ -52,7 +52,6 @@ POLL_S: Final = 50  # below the 60 s after which many proxies close an idle conn
 SILENCE_S: Final = POLL_S + 20.0
 UPLOAD_S: Final = 600.0  # 32 MiB at 0.5 Mbit/s
 RESPONSE_BYTES_MAX: Final = 21 << 20  # a file, or 100 updates
-PHOTO_BYTES_MAX: Final = 10_000_000
 BURST_MESSAGES: Final = 5  # Telegram asks for one message per second, and tolerates short bursts
 CONFLICT_S: Final = 5.0  # each new poll ends the other program's, so do not compete with it
 RETRY_S_MAX: Final = 3_600.0
@@ -76,7 +75,6 @@ _SERVICE_KINDS: Final = frozenset(
     | {"gift", "unique_gift", "gift_upgrade_sent", "paid_message_price_changed"}
     | {"successful_payment", "refunded_payment", "managed_bot_created"}
 )
-_PHOTO_STARTS: Final = (b"\xff\xd8\xff", b"\x89PNG")
 _MALFORMED: Final = (
     LookupError,
     TypeError,
@@ -214,11 +212,23 @@ class Telegram:
         return self._id_of(await self._call(method, **message))
 
     async def send_file(self, user: str, name: str, data: bytes) -> int:
+        """Send a plain document, because Telegram recompresses whatever it takes for media."""
         await self._pace()
-        if data.startswith(_PHOTO_STARTS) and len(data) <= PHOTO_BYTES_MAX:
-            with suppress(ContentRejected):  # Telegram also limits a photo's dimensions
-                return await self._upload("photo", user, name, data)
-        return await self._upload("document", user, name, data)
+        boundary = secrets.token_hex(16)
+        part = f"--{boundary}\r\nContent-Disposition: form-data; name="
+        safe_name = re.sub(r'["\\\r\n]', "_", name)
+        head = (
+            f'{part}"chat_id"\r\n\r\n{user}\r\n'
+            f'{part}"disable_content_type_detection"\r\n\r\ntrue\r\n'
+            f'{part}"document"; filename="{safe_name}"\r\n'
+            "Content-Type: application/octet-stream\r\n\r\n"
+        )
+        body = b"".join((head.encode(), data, f"\r\n--{boundary}--\r\n".encode()))
+        media_type = f"multipart/form-data; boundary={boundary}"
+        response = await self._request(
+            "POST", "bot", "sendDocument", body, media_type, timeout_s=UPLOAD_S
+        )
+        return self._id_of(self._result(*response))
 
     async def set_menu(self, user: str, commands: dict[str, str]) -> None:
         scope = {"type": "chat", "chat_id": int(user)}
@@ -234,20 +244,6 @@ class Telegram:
     async def _pace(self) -> None:
         self._next_send_s = max(self._next_send_s, trio.current_time() - BURST_MESSAGES) + 1
         await trio.sleep_until(self._next_send_s)
-
-    async def _upload(self, kind: str, user: str, name: str, data: bytes) -> int:
-        boundary = secrets.token_hex(16)
-        part = f"--{boundary}\r\nContent-Disposition: form-data; name="
-        safe_name = re.sub(r'["\\\r\n]', "_", name)
-        head = (
-            f'{part}"chat_id"\r\n\r\n{user}\r\n{part}"{kind}"; filename="{safe_name}"\r\n'
-            "Content-Type: application/octet-stream\r\n\r\n"
-        )
-        body = b"".join((head.encode(), data, f"\r\n--{boundary}--\r\n".encode()))
-        media_type = f"multipart/form-data; boundary={boundary}"
-        method = f"send{kind.capitalize()}"
-        response = await self._request("POST", "bot", method, body, media_type, timeout_s=UPLOAD_S)
-        return self._id_of(self._result(*response))
 
     async def _call(self, method: str, **arguments: object) -> Any:
         body = json.dumps(arguments).encode()

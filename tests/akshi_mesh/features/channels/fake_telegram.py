@@ -221,14 +221,16 @@ class FakeTelegram(ThreadingHTTPServer):
         self.changed.notify_all()
         return old["message"].to_dict()
 
-    def _send_document(self, chat_id, document, kind="document"):
+    def _send_document(self, chat_id, document, disable_content_type_detection="false"):
         name, data = document  # fails for a URL
         if not 0 < len(data) <= FileSizeLimit.FILESIZE_UPLOAD:
             raise ApiError(400, "Bad Request: file must be non-empty")
+        # Otherwise Telegram may turn the file into an animation, a video or a sticker.
+        kind = "document" if disable_content_type_detection == "true" else "detected"
         return self._record(chat_id, text="", name=name, data=data, kind=kind)
 
     def _send_photo(self, chat_id, photo):
-        return self._send_document(chat_id, photo, "photo")
+        return self._record(chat_id, text="", name=photo[0], data=b"recompressed", kind="photo")
 
     def _send_chat_action(self, chat_id, action):
         return bool(chat_id) and action in set(telegram.constants.ChatAction)

@@ -138,7 +138,8 @@ def test_files_and_photos_travel_both_ways_and_album_is_one_task(phone):
     phone.server.files["large"] = b"\xff\xd8\xff photo"
     sizes = [telegram.PhotoSize(name, name, 9, 9) for name in ("small", "large")]
     phone.send(caption="copy view.jpg", photo=sizes)
-    assert phone.see(file="view.jpg")["kind"] == "photo"
+    sent = phone.see(file="view.jpg")
+    assert (sent["kind"], sent["data"]) == ("document", phone.server.files["large"])
 
 
 def test_voice_oversized_file_and_failed_task_each_get_a_reply(phone):
