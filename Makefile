@@ -119,7 +119,7 @@ test-recipes: $(DEV) $(AGENTS) ripgrep
 test-conformance: $(DEV) $(CLIENTS) ## run the client scenarios of MCP's conformance suite
 	$(BIN)/python -m pytest --slow conformance
 
-# Needs micromamba, and downloads about 600 MB.
+# Needs micromamba, downloads about 600 MB, and takes several minutes.
 test-whisper: $(DEV) whisper ## set a reminder by voice, with a speech synthesizer and a real Whisper server
 	$(BIN)/python -m pytest --slow whisper
 

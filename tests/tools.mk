@@ -19,7 +19,7 @@ IROH_VERSION := 1.4.1
 IROH_RELAY := .venv-agents/iroh-relay-$(IROH_VERSION)/bin/iroh-relay
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
-WHISPER := .venv-whisper/.installed
+WHISPER := .venv-whisper/.whisper.cpp
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
 .PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx model
@@ -170,11 +170,11 @@ model: $(DEV)
 whisper: $(WHISPER)
 	@command -v espeak-ng >/dev/null && command -v opusenc >/dev/null || $(call from_debian,espeak-ng opus-tools,voice note tests)
 
-$(WHISPER):
+$(WHISPER): | $(DEV)
 	rm -rf $(@D)
-	micromamba create -y -q -p $(CURDIR)/$(@D) -c conda-forge python=3.12 pytorch-cpu=2.13 pip
-	$(@D)/bin/python -m pip install -q --disable-pip-version-check 'transformers[serving]==5.27.1' librosa==1.0.1 python-multipart requests
-	$(@D)/bin/hf download openai/whisper-tiny --include '*.json' --include '*.txt' --include model.safetensors
+	micromamba create -y -q -p $(CURDIR)/$(@D) -c conda-forge whisper.cpp=1.8.3 ffmpeg
+	$(BIN)/uv tool run --from huggingface-hub==2.8.0 hf download --quiet openai/whisper-tiny --include '*.json' --include model.safetensors --local-dir $(@D)/tiny
+	$(BIN)/python -m tests.whisper_model $(@D)/tiny $(@D)/ggml-tiny.bin
 	touch $@
 
 .PHONY: tool-chains

@@ -27,6 +27,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.may_respond.wait()
         text = request["file"].removeprefix(OGG).decode(errors="replace").strip("\0")
         status, response = self.server.response or (200, {"text": text})
+        if self.path != self.server.path:
+            status, response = 404, b"File Not Found"
         data = response if isinstance(response, bytes) else json.dumps(response).encode()
         self.send_response(status)
         self.send_header("content-length", str(len(data)))
@@ -43,6 +45,7 @@ class TranscriptionServer(ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/v1"
+        self.path = "/v1/audio/transcriptions"
         self.requests = []
         self.response = None
         self.may_respond = threading.Event()

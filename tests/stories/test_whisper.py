@@ -1,4 +1,4 @@
-"""A synthesized voice note is transcribed by a real Whisper server, and sets a reminder.
+"""A long synthesized voice note is transcribed by whisper.cpp, and its end sets a reminder.
 
 `make test-whisper` installs the server, the model, espeak-ng and opusenc.
 """
@@ -20,30 +20,38 @@ from tests.promises import world
 from tests.testnet.pair import reserved_port, wait_until
 
 pytestmark = pytest.mark.slow("whisper")
-SERVER = Path(__file__).parents[2] / ".venv-whisper/bin/transformers"
-MODEL = "openai/whisper-tiny"
-START_S = 300
+INSTALLED = Path(__file__).parents[2] / ".venv-whisper"
+START_S = 60
+HEARING_S = 600  # conda-forge's build lacks AVX2
+SMALL_TALK = (  # about 32 seconds
+    "Hello, I am walking home from the office, and the weather is very nice today. "
+    "The meeting took much longer than we had planned, because the new manager had many questions. "
+    "After lunch we looked at the budget for next year, and nobody was happy with it. "
+    "The train was late again, so I bought a newspaper and a cup of coffee at the station. "
+    "Now I can see our house at the end of the street, and the lights are on."
+)
 
 
 @contextmanager
-def whisper_server():
-    """Run `transformers serve` on one thread, and yield its URL."""
+def whisper_server(directory):
+    """Run the server as the guide does, on one thread, and yield its URL."""
     with reserved_port() as reserved:
         port = reserved.getsockname()[1]
-        command = [SERVER, "serve", "--host", "127.0.0.1", "--port", str(port), "--device", "cpu"]
-        environment = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
-        with subprocess.Popen(command, env=os.environ | environment) as server:
+    command = ["whisper-server", "--model", INSTALLED / "ggml-tiny.bin", "--port", str(port)]
+    command += ["--convert", "--language", "auto", "--threads", "1"]
+    environment = os.environ | {"PATH": f"{INSTALLED}/bin:{os.environ['PATH']}"}
+    with subprocess.Popen(command, env=environment, cwd=directory) as server:
 
-            def is_listening():
-                assert server.poll() is None, "the Whisper server has exited"
-                with socket.socket() as probe:
-                    return probe.connect_ex(("127.0.0.1", port)) == 0
+        def is_listening():
+            assert server.poll() is None, "the Whisper server has exited"
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
 
-            try:
-                wait_until(is_listening, START_S, "Whisper server")
-                yield f"http://127.0.0.1:{port}/v1"
-            finally:
-                server.kill()
+        try:
+            wait_until(is_listening, START_S, "Whisper server")
+            yield f"http://127.0.0.1:{port}/inference"
+        finally:
+            server.kill()
 
 
 def voice_note(sentence):
@@ -65,21 +73,24 @@ def remind_as_heard(messages):
     return reply_to([{"role": "user", "content": instruction}, *messages[at + 1 :]])
 
 
-def test_spoken_sentence_sets_a_reminder_and_silence_does_not():
+@pytest.mark.timeout(3 * HEARING_S)
+def test_end_of_a_long_note_sets_a_reminder_and_silence_does_not(monkeypatch):
+    monkeypatch.setattr("tests.akshi_mesh.features.channels.fake_telegram.WAIT_S", HEARING_S)
     with (
-        whisper_server() as url,
         world.directory() as directory,
+        whisper_server(directory) as url,
         obedient_model() as model,
         fake_telegram() as api,
     ):
         model.reply_to = remind_as_heard
         node = world.node(directory, "home", model.route)
         node.must("agents", "add", "assistant")
-        node.must("models", "add", url, "--transcription", "--model", MODEL, "--no-key")
+        added = node.must("models", "add", url, "--transcription", "--no-key")
+        assert "heard the end" in added.out
         with world.running(node):
             phone = TelegramPhone(api)
             add_channel(node, phone, TOKEN, "telegram", "--api-url", api.url)
-            phone.send_voice(voice_note("Remind me at five to call my mother."))
+            phone.send_voice(voice_note(f"{SMALL_TALK} Remind me at five to call my mother."))
             assert "call my mother" in phone.see("Heard:")["text"]
             phone.see("💬")
             (reminder,) = node.process.client.call(schedules.list_)

@@ -90,7 +90,8 @@ class ChatEvent:
         is_typed: false if `text` may include a quote, or something that the user did not see.
         hidden_links: the URLs behind the labels in `text`, one per line.
         is_voice: the only file is a voice note. `unsupported` applies unless it is transcribed.
-        transcript: what is said in the only file, which the agent gets in place of that file.
+        transcript: what is said in the only file, which replaces a voice note for the agent.
+        is_unheard: the only file is audio that could not be transcribed.
         album: shared by the messages that were sent as one album.
         button: the data of the pressed button. The sender can forge it.
         unsupported: a problem instead of a message for the agent, as a sentence for the owner.
@@ -111,6 +112,7 @@ class ChatEvent:
     hidden_links: str = ""
     is_voice: bool = False
     transcript: str = ""
+    is_unheard: bool = False
     album: str = ""
     button: str = ""
     unsupported: str = ""

@@ -57,7 +57,9 @@ async def event_parts(
         parts += await _reference_parts(node, messenger, reference, is_trusted=row.is_trusted)
     parts += await text_parts(node, event, is_trusted=row.is_trusted)
     if event.transcript:
-        return [*parts, await _transcript_part(node, event, is_trusted=row.is_trusted)]
+        parts.append(await _transcript_part(node, event, is_trusted=row.is_trusted))
+        if event.is_voice:
+            return parts
     return parts + [await _downloaded(node, messenger, file) for file in event.files]
 
 

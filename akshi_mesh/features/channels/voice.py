@@ -13,7 +13,8 @@ from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.store import ChannelStore, InboxEntry
 from sandbox.formats.plain_text import truncate
 
-AUDIO_BYTES_MAX: Final = 5_000_000  # ten minutes at 64 kbit/s, about the most that phones use
+# The most that Telegram lets a bot download: 16 minutes at the 163 kbit/s of its Android app.
+AUDIO_BYTES_MAX: Final = 20_000_000
 TRANSCRIPT_CHARS_MAX: Final = 30_000  # half an hour of speech
 SHOWN_CHARS_MAX: Final = 1_500  # the marked line must fit in one message on each messenger
 OWN_SPEECH: Final = "spoken"  # starts the outbox key of what was heard in the owner's own note
@@ -35,28 +36,34 @@ async def with_transcript(
     """If `entry` is a recording, transcribe it and show the owner what was heard.
 
     The transcript is stored in the inbox, so a retry or a restart neither changes it nor pays for
-    it again.
+    it again. An audio file is worth having without a transcript, so only a voice note can fail.
 
     Raises:
         MessengerFailed: the recording could not be downloaded.
-        OperatorError: there is no transcript, and the owner must be told why.
+        OperatorError: a voice note has no transcript, and the owner must be told why.
     """
     event = ChatEvent.from_json(entry.event)
     route = entry.route
     # Only a conversational channel's messages wait. Any other message may already be a task.
-    if event.transcript or route is None or not route.is_waiting:
+    if event.transcript or event.is_unheard or route is None or not route.is_waiting:
         return entry
     is_audio = [file.media_type.partition("/")[0] for file in event.files] == ["audio"]
     if not (event.is_voice or (is_audio and node.hooks.transcriber())):
         return entry
-    transcript = await _transcribe(node, messenger, event)
+    try:
+        event = replace(event, transcript=await _transcribe(node, messenger, event))
+        notice = f"Heard:\n│ {truncate(node.cleaned(event.transcript), SHOWN_CHARS_MAX)}"
+    except CommandFailed as failure:
+        if event.is_voice:
+            raise
+        event = replace(event, is_unheard=True)
+        notice = f"The audio file has no transcript: {failure}."
     await trio.lowlevel.checkpoint_if_cancelled()  # /stop may have dropped the message
-    entry = entry._replace(event=asdict(replace(event, transcript=transcript)))
-    shown = truncate(node.cleaned(transcript), SHOWN_CHARS_MAX)
+    entry = entry._replace(event=asdict(event))
     key = f"{OWN_SPEECH if event.is_own_voice else 'heard'} {event.key}"
     with store.database.transaction():
         store.set_route(entry)
-        outbox.say(key, f"Heard:\n│ {shown}", context_id=route.context_id)
+        outbox.say(key, notice, context_id=route.context_id)
     return entry
 
 
@@ -66,7 +73,8 @@ async def _transcribe(node: NodeContext, messenger: Messenger, event: ChatEvent)
     if transcribe is None:
         raise CommandFailed("voice notes need a transcription route", hint=_HOW_TO_ADD)
     (file,) = event.files
-    too_long = CommandFailed("the recording is too long", hint="Keep it under 10 minutes and 5 MB.")
+    hint = f"Keep it under 15 minutes and {AUDIO_BYTES_MAX // 10**6} MB."
+    too_long = CommandFailed("the recording is too long", hint=hint)
     if file.size_bytes > AUDIO_BYTES_MAX:
         raise too_long
     audio = await messenger.download(file)

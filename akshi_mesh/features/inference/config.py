@@ -49,6 +49,7 @@ _NO_URL: Final = Url.parse("https://peer.invalid")
 _OLLAMA_SETTINGS: Final = ("num_ctx", "omit_fields", "keep_alive")
 _LENDER_SETTINGS: Final = ("base_url", "api_key", "local", "silence_secs", *_OLLAMA_SETTINGS)
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
+_PATH: Final = re.compile(r"(/[A-Za-z0-9_-]{1,64}){1,8}")
 _PREFIX: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 # The node relies on these fields to reserve the cost and to parse the response.
 _OWN_FIELDS: Final = frozenset(
@@ -305,6 +306,7 @@ class TranscriptionConfig:
     budget: Money | None = None  # per day
     language: Annotated[str, Length(2, 3), Fits(str.isalpha, "a code such as en")] | None = None
     timeout_secs: Timeout = 60.0  # later messages in the chat wait this long
+    path: Annotated[str, Fits(_PATH.fullmatch, "a path such as /inference")] = TRANSCRIPTION_PATH
 
     def __post_init__(self) -> None:
         price = self.price_per_minute
@@ -328,7 +330,7 @@ class TranscriptionConfig:
 
     @property
     def url(self) -> Url:
-        return Url.parse(str(self.base_url).rstrip("/") + TRANSCRIPTION_PATH)
+        return Url.parse(str(self.base_url).rstrip("/") + self.path)
 
     @property
     def user(self) -> str:

@@ -297,7 +297,7 @@ async def transcription(inference: "InferenceService") -> list[RouteInfo]:
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def add_transcription(
     inference: "InferenceService",
-    route: dict[str, str],
+    route: dict[str, Any],
     key: str | None,
     *,
     replace: bool = False,

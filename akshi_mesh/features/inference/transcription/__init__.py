@@ -4,7 +4,9 @@ The transcription route is not one of the router's models, so no prompt, agent, 
 reach it. Only the node calls it, through `node.hooks.transcriber`. Start with `transcriber.py`.
 
     transcriber.py  reserves the cost of a recording, and settles it
+    duration.py     the longest time that a recording can last
     request.py      one request to the server, and its response
     editor.py       lists, tests, adds and removes the route
+    sample.ogg      the test recording
     dialog.py       `models add --transcription`
 """

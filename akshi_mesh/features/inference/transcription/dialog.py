@@ -2,13 +2,13 @@
 
 import re
 from dataclasses import asdict
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference import operations
-from akshi_mesh.features.inference.config import TRANSCRIPTION, TRANSCRIPTION_PATH
+from akshi_mesh.features.inference.config import TRANSCRIPTION, TRANSCRIPTION_PATH, RouterConfig
 from akshi_mesh.features.inference.operations import ProposedRoute, written_price
 from akshi_mesh.features.inference.proposals import typed_url
 from akshi_mesh.features.inference.questions import NewRoute, read_key
@@ -31,6 +31,7 @@ _HOSTED: Final = {
 }
 _USUAL_MODEL: Final = "whisper-1"  # a server with a single model ignores the name
 _DAILY_BUDGET: Final = "1.00"
+_OWN_SERVER_TIMEOUT_S: Final = 600  # without a GPU, transcribing can take as long as speaking
 
 
 def add(session: Session, new: NewRoute, *, price: str | None, budget: str | None) -> None:
@@ -41,7 +42,7 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
             hint="set its price per minute with --price",
         )
     url, service = _server(new)
-    route = {
+    route: dict[str, Any] = {
         "base_url": str(url),
         "model": new.model or (service.model if service else _USUAL_MODEL),
     }
@@ -55,6 +56,8 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
         route["price_per_minute"] = str(per_minute)
     if per_minute.micro or budget:
         route["budget"] = written_price(budget or _DAILY_BUDGET + per_minute.currency)
+    if not per_minute.micro and service is None:
+        route["timeout_secs"] = _OWN_SERVER_TIMEOUT_S
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
     proposed = ProposedRoute(
@@ -65,16 +68,25 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
         is_taken=False,
     )
     key = read_key(new, proposed)
-    test = session.call(
-        operations.add_transcription, route, key, replace=new.replace, test=not new.no_test
-    )
+    with output.progress(f"adding {route['model']}"):
+        test = session.call(
+            operations.add_transcription, route, key, replace=new.replace, test=not new.no_test
+        )
+    saved = session.last_config().section(RouterConfig).transcription
+    if saved and saved.path != TRANSCRIPTION_PATH:
+        route |= {"base_url": str(saved.base_url), "path": saved.path}
+        url = saved.url
     lines = [f"added {TRANSCRIPTION}: {route['model']} at {url}"]
     if proposed.has_price:
         lines.append(f"a minute of audio costs {per_minute}; it may spend {route['budget']} a day")
     if test is not None:
         lines.append(f"it responded in {test.seconds:g} s")
+        lines += [test.text] if test.ok else []
     result = {"name": TRANSCRIPTION, **route, "test": asdict(test) if test else None}
     session.answer(result, text=lines)
+    if test is not None and not test.ok:
+        output.note(test.why)
+        output.hint("use a server that hears long voice notes; see docs/howto/messengers.md")
     if not is_loopback(url):
         output.note(f"{url.host} will receive the voice notes and audio files in your chats")
     if new.key_env and session.home.is_held():

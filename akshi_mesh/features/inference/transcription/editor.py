@@ -1,10 +1,11 @@
 """List, test, add and remove the transcription route."""
 
-import io
-import wave
+import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, Final
 
 import trio
 
@@ -17,6 +18,7 @@ from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.providers import PROVIDERS
 from akshi_mesh.features.inference.routes import is_loopback
 from akshi_mesh.features.inference.transcription.request import (
+    TEST_HINT,
     TranscriptionFailed,
     request_transcript,
 )
@@ -27,7 +29,14 @@ from sandbox.errors import PortRefused
 from sandbox.rules.budget import KILL_SWITCH
 
 TABLE: Final = ("router", TRANSCRIPTION)
-SAMPLE_RATE: Final = 16_000
+# Opus in Ogg, as Telegram sends it. espeak-ng says "Good morning. This is a test." at the start,
+# and "Please call my mother tomorrow." after 32 s, which is beyond Whisper's window of 30 s.
+SAMPLE: Final = Path(__file__).with_name("sample.ogg")
+_FIRST_WORDS: Final = ("morning", "test")
+_LAST_WORDS: Final = ("please", "call", "mother", "tomorrow")
+_DROPS_END: Final = "the server dropped what was said after the first 30 seconds of a recording"
+_RESUME: Final = "akshi-node spend resume"
+WHISPER_CPP_PATH: Final = "/inference"
 _KEY_HEADER: Final = PROVIDERS["openai"].key_header
 
 
@@ -60,25 +69,32 @@ class TranscriptionEditor:
         return [info]
 
     async def test(self, route: TranscriptionConfig, key: str | None = None) -> RouteTest:
-        """Send a second of silence to `route`. Like a test prompt, it counts against no budget."""
+        """Send the sample to `route`. Like a test prompt, it counts against no budget."""
+        test, _ = await self._tested(route, key)
+        return test
+
+    async def _tested(self, route: TranscriptionConfig, key: str | None) -> tuple[RouteTest, str]:
+        """Return the result of a test, and a hint if the server returned no transcript."""
         trials = self.editor.trials
         vault = trials.connect()
         if key is not None:
             vault = OneKey(key, *_KEY_HEADER)
         if route.is_paid and trials.is_halted():
-            return RouteTest(TRANSCRIPTION, ok=False, seconds=0.0, why=KILL_SWITCH)
+            return RouteTest(TRANSCRIPTION, ok=False, seconds=0.0, why=KILL_SWITCH), _RESUME
+        audio = await trio.Path(SAMPLE).read_bytes()
+        route = dataclasses.replace(route, language=route.language and "en")
         began_s = trio.current_time()
         failure = None
         try:
-            await request_transcript(route, vault, _silence(), RequestContext())
+            heard = await request_transcript(route, vault, audio, RequestContext())
         except TranscriptionFailed as failed:
             failure = failed
         except PortRefused as refusal:
             failure = TranscriptionFailed(refusal.why)
         seconds = round(trio.current_time() - began_s, 2)
         if failure is None:
-            return RouteTest(TRANSCRIPTION, ok=True, seconds=seconds, text="it accepts audio")
-        return RouteTest(
+            return _judged(heard.text, seconds), ""
+        test = RouteTest(
             TRANSCRIPTION,
             ok=False,
             seconds=seconds,
@@ -86,11 +102,15 @@ class TranscriptionEditor:
             status=failure.status,
             unreachable=failure.unreachable,
         )
+        return test, failure_hint(test, route.url) if failure.hint == TEST_HINT else failure.hint
 
     async def add(
-        self, table: Mapping[str, str], key: str | None, *, replace: bool, test: bool
+        self, table: Mapping[str, Any], key: str | None, *, replace: bool, test: bool
     ) -> RouteTest | None:
         """Test the route that `table` configures, and then save it with its API key.
+
+        If the server has whisper.cpp's path instead of OpenAI's, that path is saved. A server that
+        drops the end of a long recording is saved too, although the returned test is not `ok`.
 
         Raises:
             BadRequest: the route or the key is invalid, or there already is a route.
@@ -113,10 +133,19 @@ class TranscriptionEditor:
 
         # Validate the edit first, because the test may cost money.
         await trio.to_thread.run_sync(lambda: put(ConfigEdit(self.editor.path)))
-        tested = await self.test(route, key) if test else None
-        if tested is not None and not tested.ok:
+        tested, hint = await self._tested(route, key) if test else (None, "")
+        if tested and tested.status == HTTPStatus.NOT_FOUND and "path" not in table:
+            root = str(route.base_url).removesuffix(WHISPER_CPP_PATH).removesuffix("/v1")
+            other_table = {**table, "base_url": root, "path": WHISPER_CPP_PATH}
+            other = read_table(TranscriptionConfig, other_table, key)
+            retested, other_hint = await self._tested(other, key)
+            if retested.status != HTTPStatus.NOT_FOUND:
+                table = other_table
+                route = other
+                tested, hint = retested, other_hint
+        if tested and hint:
             why = f"{route.model} at {route.url}: {tested.why}; nothing was changed"
-            raise CommandFailed(why, hint=failure_hint(tested, route.url))
+            raise CommandFailed(why, hint=hint)
         with trio.CancelScope(shield=True):
             edit = await trio.to_thread.run_sync(write)
             if key is not None and route.api_key is None:
@@ -138,12 +167,13 @@ class TranscriptionEditor:
         return f"{TRANSCRIPTION} was removed"
 
 
-def _silence() -> bytes:
-    """Return a WAV file with one second of silence."""
-    file = io.BytesIO()
-    with wave.open(file, "wb") as recording:
-        recording.setnchannels(1)
-        recording.setsampwidth(2)
-        recording.setframerate(SAMPLE_RATE)
-        recording.writeframes(bytes(2 * SAMPLE_RATE))
-    return file.getvalue()
+def _judged(transcript: str, seconds: float) -> RouteTest:
+    """Judge the sample's transcript. A model for another language may recognize nothing."""
+    words = transcript.lower()
+    if any(word in words for word in _LAST_WORDS):
+        text = "it heard the end of a 35-second voice note"
+    elif any(word in words for word in _FIRST_WORDS):
+        return RouteTest(TRANSCRIPTION, ok=False, seconds=seconds, why=_DROPS_END)
+    else:
+        text = "it accepts voice notes, but did not recognize the test's English words"
+    return RouteTest(TRANSCRIPTION, ok=True, seconds=seconds, text=text)

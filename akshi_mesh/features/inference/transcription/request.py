@@ -34,10 +34,11 @@ _SIGNATURES: Final = (
 )
 # Delta Chat records AAC, which its older Android versions store without a container.
 _FORMAT_HINTS: Final = {
+    "ogg": "check that the server can decode Opus; whisper.cpp needs --convert and ffmpeg",
     "m4a": "check that the server can decode AAC, which usually needs ffmpeg",
     "aac": "many servers reject raw AAC; update the app that recorded it",
 }
-_UNDECODABLE: Final = frozenset({400, 415, 422, 500})  # the statuses that servers use for it
+_UNDECODABLE: Final = frozenset({200, 400, 415, 422, 500})  # whisper.cpp reports errors as 200
 
 
 class TranscriptionFailed(CommandFailed):
@@ -89,7 +90,8 @@ async def request_transcript(
             )
     except trio.TooSlowError:
         why = f"the transcription server did not respond in {route.timeout_secs:g} s"
-        raise TranscriptionFailed(why) from None
+        hint = "if it is only slow, raise timeout_secs under [router.transcription]"
+        raise TranscriptionFailed(why, hint=hint) from None
     except RequestFailed as failure:
         cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
         why = f"the request to the transcription server failed: {failure.why}"
@@ -125,7 +127,8 @@ def _form(
     is_verbose = route.is_paid and "whisper" in route.model.lower()
     fields = {"model": route.model, "response_format": "verbose_json" if is_verbose else "json"}
     if route.language:
-        fields["language"] = route.language
+        takes_list = "gpt-transcribe" in route.model.lower()
+        fields["languages[]" if takes_list else "language"] = route.language
     start = f"--{boundary}\r\nContent-Disposition: form-data; name="
     head = "".join(f'{start}"{field}"\r\n\r\n{value}\r\n' for field, value in fields.items())
     head += f'{start}"file"; filename="{name}"\r\nContent-Type: {media_type}\r\n\r\n'

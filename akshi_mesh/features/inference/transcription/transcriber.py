@@ -5,8 +5,11 @@ import secrets
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from akshi_mesh.features.inference.billing import PLAUSIBLE_FACTOR
 from akshi_mesh.features.inference.config import TranscriptionConfig
+from akshi_mesh.features.inference.transcription.duration import longest_duration_s
 from akshi_mesh.features.inference.transcription.request import (
     TranscriptionFailed,
     request_transcript,
@@ -18,9 +21,6 @@ from sandbox.rules.budget import INFERENCE, MICRO_MAX, Cost, Money
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
-# The sender chooses the duration that a message or a file header claims, so the reservation is
-# based on the size instead, at Opus's lowest bit rate of 6 kbit/s.
-BYTES_PER_S_MIN: Final = 750
 BILLED_S_MIN: Final = 10  # Groq bills a shorter recording as this long
 _BUDGET_HINT: Final = "type your message, or raise the budget under [router.transcription]"
 
@@ -46,7 +46,7 @@ async def _transcribe_paid(node: "NodeContext", route: TranscriptionConfig, audi
     if spend is None:
         raise TranscriptionFailed("this installation cannot enforce the transcription budget")
     payment = secrets.token_bytes(32)
-    longest_s = max(len(audio) / BYTES_PER_S_MIN, BILLED_S_MIN)
+    longest_s = max(await trio.to_thread.run_sync(longest_duration_s, audio), BILLED_S_MIN)
     cost = Cost(_price(route, longest_s), INFERENCE, route.url.origin)
     spend.reserve(task_id=payment, number=0, agent=route.user, whose=(), cost=cost)
     context = RequestContext()

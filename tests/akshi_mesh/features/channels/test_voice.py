@@ -45,6 +45,16 @@ def add_route(chat):
     return recordings
 
 
+def fail_next_task(chat):
+    send = chat.node._task_send
+
+    def fail_once(*_, **__):
+        chat.node._task_send = send
+        raise OSError("try again")
+
+    chat.node._task_send = fail_once
+
+
 def tracker_of(parts):
     """Label a message of this node's user."""
     adapter = SimpleNamespace(
@@ -128,6 +138,35 @@ async def test_failure_gets_one_reply_and_the_next_message_goes_ahead(
         assert recordings == ([] if reason == "too long" else [audio])
 
 
+async def test_six_minutes_at_the_bit_rate_of_telegram_for_android_are_heard(
+    paired, mock_clock, messenger
+):
+    async with paired(mock_clock, messenger, is_conversational=True) as chat:
+        add_route(chat)
+        chat.owner.send_voice(b"hello", size=6 * 60 * 163_000 // 8)
+        await chat.settle()
+        assert texts(chat) == [["hello"]]
+
+
+@pytest.mark.parametrize(
+    ("audio", "notice", "transcripts"),
+    [(b"la  la", "Heard", [b"la la"]), (b"[MUSIC]", "no speech", []), (b"fail", "is down", [])],
+)
+async def test_audio_file_reaches_the_agent_whatever_is_heard(
+    paired, mock_clock, messenger, audio, notice, transcripts
+):
+    async with paired(mock_clock, messenger, is_conversational=True) as chat:
+        recordings = add_route(chat)
+        fail_next_task(chat)
+        chat.owner.send_voice(audio, is_file=True)
+        await chat.settle(30)
+        (parts,) = chat.node.messages
+        assert len(parts) == 1 + len(transcripts)
+        assert set(chat.node.blobs) == {audio, *transcripts}
+        assert sum(notice in sent["text"] for sent in chat.owner.received) == 1
+        assert recordings == [audio]  # the retry did not pay again
+
+
 async def test_without_a_route_the_reply_says_how_to_add_one(paired, mock_clock, messenger):
     async with paired(mock_clock, messenger, is_conversational=True) as chat:
         chat.owner.send_voice(b"hello")
@@ -171,13 +210,7 @@ async def test_stop_does_not_wait_for_a_transcription(paired, mock_clock, messen
 async def test_retry_uses_the_stored_transcript(paired, mock_clock, messenger):
     async with paired(mock_clock, messenger, is_conversational=True) as chat:
         recordings = add_route(chat)
-        send = chat.node._task_send
-
-        def fail_once(*_, **__):
-            chat.node._task_send = send
-            raise OSError("try again")
-
-        chat.node._task_send = fail_once
+        fail_next_task(chat)
         chat.owner.send_voice(b"hello")
         await chat.settle(30)
         assert (recordings, texts(chat)) == ([b"hello"], [["hello"]])

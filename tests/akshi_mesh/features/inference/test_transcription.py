@@ -88,6 +88,44 @@ async def test_other_models_than_whisper_are_asked_for_plain_json(route):
     assert route.server.requests[0]["response_format"] == b"json"
 
 
+async def test_gpt_transcribe_gets_a_list_of_languages(route):
+    await route.transcribe(model="gpt-transcribe", language="de")
+    (request,) = route.server.requests
+    assert (request.get("languages[]"), request.get("language")) == (b"de", None)
+
+
+def ogg_page(*packets, flags=0):
+    sizes = bytes(
+        size for data in packets for size in [255] * (len(data) // 255) + [len(data) % 255]
+    )
+    return b"OggS\0" + bytes([flags]) + bytes(20) + bytes([len(sizes)]) + sizes + b"".join(packets)
+
+
+# Ten seconds at 163 kbit/s. Its size alone would allow for 272 s, which exceeds the budget.
+DENSE_NOTE = ogg_page(b"OpusHead", flags=2) + 10 * ogg_page(*[bytes(407)] * 50)
+
+
+async def test_reservation_for_opus_is_bounded_by_its_packets(route):
+    route.server.response = (200, {"text": "hello"})
+    await route.transcribe(DENSE_NOTE)
+    assert route.cents == 61
+
+
+@pytest.mark.parametrize(
+    "audio",
+    [
+        DENSE_NOTE.replace(b"OpusHead", b"\x7fFLAC..."),
+        DENSE_NOTE + ogg_page(b"\x7fFLAC", flags=2),
+        DENSE_NOTE + b"junk" + DENSE_NOTE,
+        DENSE_NOTE + b"OggS",
+    ],
+    ids=["other codec", "second stream", "gap", "partial page"],
+)
+async def test_reservation_for_other_ogg_files_follows_their_size(route, audio):
+    assert "budget" in str(await route.failure(audio))
+    assert route.server.requests == []
+
+
 @pytest.mark.parametrize(
     ("start", "extension"),
     [

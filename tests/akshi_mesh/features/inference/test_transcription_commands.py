@@ -111,3 +111,35 @@ def test_failed_test_stores_neither_route_nor_key(node, server):
     assert KEY not in refused.err
     assert router_of(node) == {}
     assert "transcription" not in node.must("secrets", "list").out
+
+
+@pytest.mark.parametrize("typed", ["", "/inference"])
+def test_default_path_of_whisper_cpp_is_found(node, server, typed):
+    server.path = "/inference"
+    origin = server.url.removesuffix("/v1")
+    added = add(node, origin + typed, "--transcription", "--json")
+    assert added.code == 0, added.err
+    assert json.loads(added.out)["path"] == "/inference"
+    node.must("models", "test")
+    assert (server.requests[-1]["path"], server.requests[-1]["key"]) == (
+        "/inference",
+        f"Bearer {KEY}",
+    )
+    assert router_of(node)["transcription"]["timeout_secs"] > 60
+
+
+def test_server_that_cannot_decode_opus_is_not_added(node, server):
+    server.response = (200, {"error": "failed to read audio data"})  # as whisper.cpp responds
+    refused = add(node, server.url, "--transcription")
+    assert b"OpusHead" in server.requests[0]["file"]
+    assert "--convert" in refused.err
+    assert router_of(node) == {}
+
+
+def test_server_that_drops_the_end_is_added_with_a_warning_and_fails_its_test(node, server):
+    server.response = (200, {"text": " Good morning. This is a test."})
+    added = add(node, server.url, "--transcription")
+    assert (added.code, "30 seconds" in added.err) == (0, True)
+    assert world.typed(node.home, "models", "test").code != 0
+    server.response = (200, {"text": " Good morning, this is a test.\n Please call my Mother."})
+    node.must("models", "test")
