@@ -32,6 +32,9 @@ IsForVectors = Annotated[
     bool,
     Option(help="Use it as the embedding model for semantic search. Usually detected by name."),
 ]
+KeepAlive = Annotated[
+    Text, Option(metavar="DURATION", help="How long Ollama keeps the model loaded, such as 8h.")
+]
 IsForSpeech = Annotated[
     bool, Option(help="Use it to transcribe voice notes. It never receives prompts.")
 ]
@@ -81,9 +84,7 @@ def add(
     num_ctx: Annotated[
         int | None, Option(min=1, help="Ollama's context window, in tokens.")
     ] = None,
-    keep_alive: Annotated[
-        Text, Option(metavar="DURATION", help="How long Ollama keeps the model loaded, such as 8h.")
-    ] = None,
+    keep_alive: KeepAlive = None,
     key_env: Annotated[
         Text, Option(metavar="VARIABLE", help="Read the API key from this environment variable.")
     ] = None,
