@@ -6,7 +6,6 @@ runs these tests, and fails unless they take every branch of every file. `tests.
 the same files. See docs/explanation/testing.md.
 """
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -60,10 +59,11 @@ def main() -> int:
         # Ignore the project's coverage configuration, which measures whole packages.
         options = [data, "--rcfile=/dev/null", f"--include={','.join(FILES)}"]
         run = [sys.executable, "-m", "coverage", "run", "--branch", *options]
-        run += ["-m", "pytest", "-q", *tests()]
-        # With random examples, a branch might be taken in one run and not in the next.
-        seeded = {**os.environ, "HYPOTHESIS_PROFILE": "ci"}
-        ended = subprocess.run(run, cwd=ROOT, env=seeded, check=False)
+        # Property tests do not count. Even with a fixed seed, Hypothesis draws constants from the
+        # loaded source code, so an unrelated change could alter which branches they take.
+        # Tests of the job `long` do not count either, because they are slow when traced.
+        run += ["-m", "pytest", "-q", "-m", "not hypothesis and not job", *tests()]
+        ended = subprocess.run(run, cwd=ROOT, check=False)
         if ended.returncode:
             return ended.returncode
         report = [sys.executable, "-m", "coverage", "report", *options]

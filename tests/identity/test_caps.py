@@ -256,3 +256,18 @@ def test_daily_spend_rejects_invalid_amount_or_currency(micro: int, currency: st
 def test_cap_parse_explains_that_agent_only_modifiers_are_not_allowed() -> None:
     with raises_malformed("capability", match="leave them out here"):
         CapRight.parse("http_fetch:private http://127.0.0.1:8080")
+
+
+def scope_of(*caps):
+    return Scope.of(map(CapRight.parse, caps), None)
+
+
+def test_self_is_resolved_only_in_the_address_of_an_agent():
+    assert scope_of("a2a:self/reader").resolve_self(DID) == scope_of(f"a2a:{DID}/reader")
+    for cap in ("a2a", f"a2a:{key_of(2).did}/reader", "mcp:self/read"):
+        assert scope_of(cap).resolve_self(DID) == scope_of(cap)
+
+
+def test_intersection_keeps_the_narrower_of_two_capabilities():
+    wide, narrow = scope_of("filesystem", "database"), scope_of("filesystem:notes", "journal")
+    assert wide.intersection(narrow) == narrow.intersection(wide) == scope_of("filesystem:notes")

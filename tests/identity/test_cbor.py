@@ -297,3 +297,7 @@ def test_loads_error_is_short() -> None:
 def test_loads_refuses_other_types_than_bytes(data: object) -> None:
     with raises_malformed("cbor", match="expected bytes"):
         cbor.loads(data)  # type: ignore[arg-type]
+
+
+def test_keys_of_a_nested_map_are_sorted():
+    assert cbor.dumps([{2: 0, 1: 0}]).hex() == "81a201000200"

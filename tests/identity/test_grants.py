@@ -13,6 +13,7 @@ from identity.grants import (
     CHAIN_BYTES_MAX,
     LIFE_MS_MAX,
     LINKS_MAX,
+    TEXT_PREFIX,
     Grant,
     grant_bytes,
     make_grant,
@@ -335,3 +336,23 @@ def test_chain_that_is_not_an_array_of_links_is_malformed(chain: object) -> None
 def test_signed_link_that_is_not_an_envelope_is_malformed(payload: bytes) -> None:
     with raises_malformed("grant"):
         opened(signed_chain(payload))
+
+
+def test_grant_is_over_from_its_expiry_on():
+    assert not grant().is_over(NOW_MS + HOUR_MS - 1)
+    assert grant().is_over(NOW_MS + HOUR_MS)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["AAAA", TEXT_PREFIX + "A" * 10_000, TEXT_PREFIX + "!!!!"],
+    ids=["prefix", "long", "base64"],
+)
+def test_text_that_is_not_a_token_is_refused(text):
+    with raises_malformed("grant"):
+        grant_bytes(text)
+
+
+def test_link_that_is_not_an_envelope_is_refused():
+    with raises_malformed("grant"):
+        opened(cbor.dumps([b"junk"]))

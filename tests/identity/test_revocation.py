@@ -59,3 +59,8 @@ def test_revocation_refuses_other_kinds_of_envelopes(fields: dict[str, Any]) -> 
             or fields["body"] != b"\xa0"
             or (fields.get("audience") is not None)
         )
+
+
+def test_sealed_revocation_names_its_signer():
+    data = seal_revocation(KEY, network="akshi", nonce=bytes(16), issued_ms=1)
+    assert open_revocation(data, network="akshi") == KEY.public_key

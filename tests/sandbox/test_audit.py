@@ -239,3 +239,15 @@ def test_unavailable_log_raises() -> None:
     for record in (ALLOWED, RECORD):
         with pytest.raises(AuditUnavailable):
             AuditWriter(node, now_s=0).record(record, now_s=0)
+
+
+def test_record_that_is_not_cbor_is_refused():
+    with pytest.raises(MalformedInput, match="audit record"):
+        AuditRecord.from_cbor(b"\xff")
+
+
+def test_coalescer_keeps_one_window_for_each_kind_of_event():
+    coalescer = AuditCoalescer()
+    for record in (RECORD, RECORD, replace(RECORD, function="journal.append")):
+        coalescer.admit(record)
+    assert len(coalescer) == 2

@@ -289,7 +289,7 @@ async def test_time_limit_pauses_while_waiting_for_another_agent(
     assert isinstance(id, str)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(call, "a2a.wait", f'["{id}"]', 600_000)
-        await trio.sleep(100)
+        await trio.sleep(25)
         assert call.attempt.deadline_s > 1_000
         node.ended[id] = ENDED
     assert call.attempt.deadline_s - trio.current_time() == pytest.approx(20, abs=0.1)

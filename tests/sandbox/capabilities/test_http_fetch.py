@@ -245,3 +245,31 @@ def test_only_an_unpaid_get_is_fetched_as_a_page(more):
     assert read_fetch(request).as_page
     with pytest.raises(MalformedInput, match="as_page"):
         read_fetch(request | more)
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_private", "follows"),
+    [
+        (["a.example"], False, False),
+        (["a.example", "private a.example"], True, False),
+        (["a.example", "redirects a.example"], False, True),
+        (["a.example", "public web"], False, True),
+        (["private a.example", "public web"], True, False),
+        (["private b.example", "public web"], False, True),
+    ],
+)
+def test_rules_for_a_url_add_up(lines, is_private, follows):
+    url = Url.parse("https://a.example/")
+    rules = tuple(map(EndpointRule.parse, lines))
+    request = OutboundRequest("a", url, "GET", (), b"", rules, 1.0, lambda: None)
+    rule = request.rule_for(url, "GET")
+    assert (rule.is_private, rule.follows) == (is_private, follows)
+
+
+@pytest.mark.parametrize(("line", "method"), [("b.example", "GET"), ("public web", "POST")])
+def test_request_that_no_rule_covers_has_no_rule(line, method):
+    url = Url.parse("https://a.example/")
+    request = OutboundRequest(
+        "a", url, method, (), b"", (EndpointRule.parse(line),), 1.0, lambda: None
+    )
+    assert request.rule_for(url, method) is None

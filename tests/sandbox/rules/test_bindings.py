@@ -54,6 +54,7 @@ def variations(bound, chance):
         yield bound | {first: bound[second], second: bound[first]}
 
 
+@pytest.mark.job("long")
 def test_changing_swapping_or_dropping_a_bound_argument_always_asks():
     chance = random.Random(1)
     for _ in range(100):
@@ -68,6 +69,7 @@ def test_changing_swapping_or_dropping_a_bound_argument_always_asks():
             assert bool(asks(allow, changed | free, has_network=has_network)) != is_same, changed
 
 
+@pytest.mark.job("long")
 def test_the_same_call_passes_after_any_always_answer():
     chance = random.Random(2)
     for _ in range(500):

@@ -93,6 +93,7 @@ def test_text_too_expensive_to_scan_counts_as_a_link(text):
     assert has_link(text)
 
 
+@pytest.mark.job("long")
 def test_has_link_detects_every_link_that_markdown_it_renders():
     reader, chance, seen = MarkdownIt("gfm-like"), random.Random(43), 0
     signs = [*" \n_*~`()[]<>!:/\\.-@'\"?#=&;|$,", "&#46;", "&#58;", "](", "http", "//", "9"]

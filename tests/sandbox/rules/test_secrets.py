@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -250,3 +251,8 @@ def test_binding_parse_raises_only_malformed_for_arbitrary_text(
 def test_a_stored_field_of_another_type_is_malformed(key: int, value: object) -> None:
     with raises_malformed("cbor", match="expects"):
         StoredBinding.from_value(stored_with(key, value))
+
+
+def test_stored_binding_with_an_invalid_host_names_its_secret():
+    with pytest.raises(MalformedInput, match="weather"):
+        replace(StoredBinding.of(BOUND), host="not a host").binding("weather")

@@ -102,6 +102,7 @@ def test_ambiguous_or_incomplete_rule_is_rejected(rest):
         LabelRules(allow=(f"{TOOL} {rest}",))
 
 
+@pytest.mark.job("long")
 def test_random_rules_round_trip_and_no_path_escapes_its_folder():
     chance, parsed, below = random.Random(47), 0, 0
     words = [" with any ", " to ", " in ", "/a", "b", ".", ",", "*", " ", "/"]
