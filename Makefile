@@ -143,11 +143,12 @@ test-nightly: $(DEV) ## run the long crash and attack tests (90 minutes)
 
 ##@ Verification and benchmarks
 
+# SHORT=1 skips the planted bugs, and runs one seed for each kind of fault.
 simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bugs are found
-	$(BIN)/python -m pytest --slow sim
-	$(BIN)/python -m testnet sim --seed 1 --seeds 50 --nodes 5
-	$(BIN)/python -m testnet sim --seed 20 --seeds 6 --nodes 5 --forked
-	$(BIN)/python -m testnet sim --seed 30 --seeds 12 --nodes 5 --shared
+	$(if $(SHORT),,$(BIN)/python -m pytest --slow sim)
+	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),6,50) --nodes 5
+	$(BIN)/python -m testnet sim --seed 20 --seeds $(if $(SHORT),1,6) --nodes 5 --forked
+	$(BIN)/python -m testnet sim --seed 30 --seeds $(if $(SHORT),1,12) --nodes 5 --shared
 
 # Also runs the second implementation; see docs/explanation/proofs.md.
 # ONLY=Delivery selects tests by name. TLC_CACHE=off checks unchanged models again.

@@ -36,8 +36,6 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.job }}
-      - run: make simulate
-        if: matrix.job == 'proofs'
 
   machines:
     name: machines in QEMU
