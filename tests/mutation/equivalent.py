@@ -4,9 +4,37 @@ By file, function and kind of change: how many there are, and why no test can no
 """
 
 EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
-    ("sandbox/gate.py", "decide", "operand dropped"): (
+    ("sandbox/gate.py", "read_request", "constant changed"): (
+        1,
+        "the lengths that `zip` would check have just been compared",
+    ),
+    ("sandbox/gate.py", "_read", "other end"): (
+        1,
+        "no function has two JSON arguments",
+    ),
+    ("sandbox/gate.py", "_read", "constant changed"): (
+        1,
+        "no function limits its JSON to less than one byte",
+    ),
+    ("sandbox/gate.py", "_is_always_allowed", "always true"): (
+        1,
+        "no rule is stored under None; the type checker asks for a capability",
+    ),
+    ("sandbox/gate.py", "_is_always_allowed", "operand dropped"): (
+        1,
+        "nothing is in an empty tuple; the operand only saves building the scope",
+    ),
+    ("sandbox/gate.py", "_decide", "operand dropped"): (
         1,
         "`holds` says the same; the type checker does not know",
+    ),
+    ("sandbox/gate.py", "_ask_if_needed", "always true"): (
+        1,
+        "without an objection, the result is an equal copy",
+    ),
+    ("sandbox/gate.py", "_replay", "operand dropped"): (
+        2,
+        "a fault has already been returned or raised; the type checker does not know",
     ),
     ("sandbox/rules/labels.py", "Label.__or__", "always true"): (
         1,

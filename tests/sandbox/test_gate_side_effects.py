@@ -13,11 +13,13 @@ from sandbox.errors import AuditUnavailable, Fault, FaultCode, Nondeterministic,
 from sandbox.gate import (
     AGAIN,
     BEGUN,
+    Ask,
     Audit,
     Begin,
     Commit,
     Conclude,
     Consult,
+    Consume,
     Perform,
     Recall,
     Remember,
@@ -25,9 +27,12 @@ from sandbox.gate import (
     RollBack,
     Settle,
     WaitForDisk,
+    decide,
     host_call,
+    keep,
 )
 from sandbox.ports import RememberedAnswer
+from sandbox.rules.approvals import Approved
 from sandbox.rules.budget import Account, Cost, Money
 from sandbox.rules.endpoint import METHODS
 from tests.sandbox.fakes import asked
@@ -416,3 +421,94 @@ def test_fallback_is_skipped_if_the_first_reservation_cannot_be_released():
         (Commit(), None),
     ]
     assert answer(PROMPT, conversation, states=(paid, THERE)) == AWAY.fault
+
+
+def failed(request, refused, *, durable=False):
+    event = AuditEvent.UNKNOWN if refused.code is FaultCode.UNKNOWN else AuditEvent.FAILED
+    return [
+        (Begin(durable), None),
+        (Settle(request, refused.fault), None),
+        (Audit(event, request, refused.fault), True),
+        (Conclude(request, keep(request, refused.fault)), None),
+        (Commit(), None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("call", "target", "refused"),
+    [(FETCH, URL, AWAY), (PROMPT, "small", PortRefused(FaultCode.UNKNOWN, "lost"))],
+    ids=["no other target", "may have happened"],
+)
+def test_reservation_is_settled_once_if_no_fallback_is_possible(call, target, refused):
+    paid = replace(HERE, cost=EUROS)
+    recall, begin, audit, *stored = begun(call, durable=True)
+    conversation = [recall, begin, audit, (Reserve(call, paid), None), *stored]
+    conversation += [(Perform(call, target), refused), *failed(call, refused, durable=True)]
+    assert answer(call, conversation, states=(paid, THERE)) == refused.fault
+
+
+def test_approved_prompt_does_not_fail_over_to_another_model():
+    config = agent(approval={})
+    risky = replace(HERE, fields=("inference.unheard-of",))
+    recall, begin, audit, *stored = begun(PROMPT, durable=True)
+    conversation = [
+        recall,
+        (Ask(PROMPT, decide(config, PROMPT, risky)), Approved("apr-1")),
+        *(begin, audit, (Consume(PROMPT, "small", "apr-1"), None), *stored),
+        (Perform(PROMPT, "small"), AWAY),
+        *failed(PROMPT, AWAY),
+    ]
+    assert answer(PROMPT, conversation, config, (risky, risky, THERE)) == AWAY.fault
+
+
+def test_interrupted_prompt_is_charged_and_marked_before_it_is_sent_again():
+    lost = Fault(FaultCode.UNKNOWN, "an earlier attempt lost the response; retrying the call")
+    conversation = [
+        (Recall(2), RememberedAnswer(PROMPT.hash, BEGUN)),
+        (Begin(), None),
+        (Settle(PROMPT, lost), None),
+        (Audit(AuditEvent.UNKNOWN, PROMPT, lost), True),
+        (Conclude(PROMPT, AGAIN), None),
+        (Commit(), None),
+        *begun(PROMPT)[1:],
+        (Perform(PROMPT, "small"), AWAY),
+        *failed(PROMPT, AWAY),
+    ]
+    assert answer(PROMPT, conversation, states=(HERE,)) == AWAY.fault
+
+
+def test_storing_an_outcome_is_not_retried_after_a_permanent_failure():
+    broken = PortRefused(FaultCode.INVALID, "the row is gone")
+    conversation = [
+        *begun(FETCH),
+        (Perform(FETCH, URL), "{}"),
+        (Begin(), broken),
+        (RollBack(), None),
+    ]
+    assert answer(FETCH, conversation) == LOST
+
+
+LIST = asked(2, "filesystem.list-files", ("/shelf", "", 10))
+LISTING = '{"files":[{"name":"a","modified_ms":5}]}'
+
+
+def replay(call, target, *, stored, read):
+    conversation = [
+        (Recall(2), RememberedAnswer(call.hash, b"h" + hashlib.sha256(stored.encode()).digest())),
+        (Audit(AuditEvent.ALLOWED, call), True),
+        (Perform(call, target), read),
+    ]
+    return answer(call, conversation, agent(filesystem_allowed=("/srv/shelf",)))
+
+
+@pytest.mark.parametrize("stored", [LISTING, '{"files":[{"name":"a"}]}'], ids=["now", "older"])
+def test_replayed_listing_has_the_format_of_the_release_that_stored_it(stored):
+    assert replay(LIST, "/srv/shelf", stored=stored, read=LISTING) == stored
+
+
+@pytest.mark.parametrize(
+    ("call", "target", "what"), [(LIST, "/srv/shelf", "read from '/shelf'"), (QUERY, "", "read")]
+)
+def test_changed_data_ends_a_replay_and_names_the_file(call, target, what):
+    with pytest.raises(Nondeterministic, match=f"the data {what} has changed"):
+        replay(call, target, stored="other", read=LISTING)
