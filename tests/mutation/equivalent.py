@@ -40,6 +40,46 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "`_narrowed` of two empty sets is empty; the condition only saves time",
     ),
+    ("sandbox/capabilities/inference/ask_model.py", "AskModel.read", "always true"): (
+        1,
+        "without images, `with_digests` returns an equal copy",
+    ),
+    ("sandbox/capabilities/inference/ask_model.py", "AskModel.read", "constant changed"): (
+        1,
+        "both encoders write the same bytes; one lets other threads run",
+    ),
+    ("sandbox/capabilities/inference/ask_model.py", "AskModel._streaming", "operand dropped"): (
+        1,
+        "`perform` has required the port; the type checker does not know",
+    ),
+    ("sandbox/capabilities/inference/ask_model.py", "_without_reasoning", "operand dropped"): (
+        1,
+        "nothing is streamed without the port; the type checker does not know",
+    ),
+    ("sandbox/capabilities/inference/display.py", "shown_of", "bound moved"): (
+        1,
+        "both encoders write the same bytes; one lets other threads run",
+    ),
+    ("sandbox/capabilities/inference/parsing.py", "with_images_of_tools", "always true"): (
+        1,
+        "without images, the result is an equal copy",
+    ),
+    ("sandbox/capabilities/inference/route.py", "Price.ceiling", "bound moved"): (
+        1,
+        "`tokens_in` itself is priced anyway",
+    ),
+    ("sandbox/capabilities/inference/route.py", "Route.is_lowered", "constant changed"): (
+        1,
+        "no output limit is below 1",
+    ),
+    ("sandbox/capabilities/inference/route.py", "Route.within", "always true"): (
+        1,
+        "without a wide variant, the result is an equal copy",
+    ),
+    ("sandbox/capabilities/inference/route.py", "Route._lowered", "bound moved"): (
+        1,
+        "if the limit just fits, the search finds the same limit",
+    ),
     ("akshi_mesh/features/workspace/service.py", "WorkspaceService.listed", "bound moved"): (
         1,
         "at the bound, both branches are 0",

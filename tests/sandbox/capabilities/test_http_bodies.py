@@ -46,6 +46,11 @@ async def test_only_the_last_chunk_returns_a_reference(method, stored):
     context.charge.assert_called_once_with(CALL_MS)
 
 
+def test_read_needs_an_offset():
+    with pytest.raises(MalformedInput):
+        ReadBody.read({"url": f"{READ_URL}{BODY}"})
+
+
 def test_largest_chunk_is_accepted_and_audited_by_its_offset():
     assert write("PUT", "a" * WRITE_BYTES).target == "request/3"
 

@@ -15,7 +15,7 @@ from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.http_fetch import Fetch
 from sandbox.capabilities.mcp import UseTool
-from sandbox.capabilities.web_question import exact_rule
+from sandbox.capabilities.web_question import exact_rule, is_web_agent
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import THE_WEB, Label, LabelRules, Reach, objection
@@ -81,10 +81,17 @@ def test_web_agent_takes_only_one_short_line(parts):
         SendTask.read("self/research", parts).flow(AGENT, context())
 
 
-def test_longest_question_is_accepted():
-    assert isinstance(
-        verdict(SendTask.read("self/research", [{"text": "x" * 500}]), label=UNTRUSTED), Allow
-    )
+@pytest.mark.parametrize("chars", [1, 500])
+def test_shortest_and_longest_questions_count_as_reading(chars):
+    question = SendTask.read("self/research", [{"text": "x" * chars}])
+    assert question.flow(AGENT, context()).exit.is_reading
+
+
+@pytest.mark.parametrize("labels", [None, SimpleNamespace(spec_of=lambda _: AGENT)])
+def test_no_other_agent_is_a_web_agent(labels):
+    node = context()
+    node.ports.labels = labels
+    assert not is_web_agent(node, ME, "clerk")
 
 
 def test_web_agent_cannot_ask_back():

@@ -1,5 +1,6 @@
 """Which names denote a time zone, and what is suggested for those that do not."""
 
+import time
 from datetime import UTC
 
 import pytest
@@ -53,3 +54,14 @@ def test_abbreviation_or_offset_is_not_a_place(place):
 def test_machines_zone_name_is_used_only_for_local(describe):
     assert "Owner/Home" in describe(0, "local", local_name="Owner/Home")
     assert "Owner/Home" not in describe(0, "UTC", local_name="Owner/Home")
+
+
+def test_time_is_described_in_the_given_zone():
+    at_ms = 1_800_000_000_000
+    assert describe_time(at_ms, "Asia/Tokyo") == "Friday 15 January 2027, 17:00, Asia/Tokyo"
+    assert describe_date(at_ms, "UTC").startswith("Today is Friday, 2027-01-15.")
+
+
+@pytest.mark.parametrize("describe", [describe_date, describe_time])
+def test_local_zone_without_a_name_is_described_by_its_abbreviation(describe):
+    assert f" {time.localtime(0).tm_zone}" in describe(0, "local")

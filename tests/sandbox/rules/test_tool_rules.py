@@ -7,9 +7,9 @@ import time
 import pytest
 
 from sandbox.errors import MalformedInput
-from sandbox.rules import destinations
+from sandbox.rules import bindings, destinations
 from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
-from sandbox.rules.tool_lines import ToolLine, bound
+from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers_bound
 
 TOOL = "call-tool s/t"
 NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
@@ -143,3 +143,9 @@ def test_checking_many_paths_does_not_slow_down_with_many_rules(line):
 def test_free_argument_exempts_its_own_keys_but_not_siblings():
     rest = bound(destinations.leaves_of({"edits": EDITS}), [("edits", "oldText")])
     assert [leaf.text for leaf in rest] == ["newText", "b"]
+
+
+@pytest.mark.parametrize(("to", "expected"), [("ann", True), ("eve", False)])
+def test_exact_rule_covers_only_the_arguments_with_its_hash(to, expected):
+    allow = (TOOL + EXACTLY + bindings.digest_of({"to": "ann"}),)
+    assert covers_bound(allow, TOOL, {"to": to}, (), typed="", has_network=True) is expected

@@ -9,7 +9,13 @@ import pytest
 
 from sandbox.agents.task_context import TaskContext
 from sandbox.capabilities.base import Unreadable
-from sandbox.capabilities.inference.answer import ModelAnswer, answer_of
+from sandbox.capabilities.inference.answer import (
+    AskedCall,
+    ModelAnswer,
+    answer_of,
+    answer_of_vectors,
+)
+from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.inference.route import Price, Route
 from sandbox.errors import ActFailed
 from sandbox.formats.original import Original, PassedRequest
@@ -152,3 +158,73 @@ def test_answer_says_whether_the_context_is_nearly_full(is_crowded):
     route = Mock(is_lowered=False, is_crowded=is_crowded)
     answer = answer_of(text="", route=route, finish="", cost=None, tokens_in=1, tokens_out=1)
     assert answer.get("context_nearly_full", False) is is_crowded
+
+
+@pytest.mark.parametrize(
+    ("tokens", "room", "lowered"),
+    [
+        (8_192, Headroom(today=4 * 8_192), 8_192),
+        (5_000, Headroom(today=100), 4_096),
+        (500, Headroom(at_once=500), 500),
+        (500, Headroom(at_once=5), 500),
+    ],
+)
+def test_limit_is_lowered_no_further_than_necessary_and_never_raised(tokens, room, lowered):
+    assert paid(tokens).within(room).max_tokens == lowered
+
+
+def test_limit_that_was_requested_is_not_reported_as_lowered():
+    assert not paid(100, wanted_tokens=100).is_lowered
+
+
+@pytest.mark.parametrize(
+    ("plain_micro", "own_micro", "name"), [(9, 99, "plain"), (None, 99, "plain"), (99, 99, "big")]
+)
+def test_plain_variant_replaces_a_route_only_if_it_fits_the_budget(plain_micro, own_micro, name):
+    route = Route("big", "m", "https://m.org", False, 100, euros(own_micro))
+    plain = replace(route, name="plain", ceiling=plain_micro and euros(plain_micro))
+    assert replace(route, plain=plain).within(Headroom(at_once=10)).name == name
+
+
+def facts_of(call, route):
+    ports = SimpleNamespace(models=SimpleNamespace(route=lambda *_: route))
+    return dict(call.preview("writer", ports).facts)
+
+
+def test_audit_record_says_why_a_route_was_chosen():
+    assert facts_of(program_request(PROMPT, PASSED), paid(why="cheap")) == {"route": "big: cheap"}
+
+
+def test_prompt_of_an_agent_is_never_passed_through():
+    call = asked(0, "inference.prompt", (PROMPT,)).call
+    assert facts_of(call, paid(is_passed=True)) == {}
+    assert call.unabridged() == b""
+
+
+def test_long_facts_are_truncated():
+    call = program_request(PROMPT, replace(PASSED, left_out=("a" * 300,)))
+    facts = facts_of(call, paid(is_passed=True, restrictions={"b" * 300: 1}))
+    assert (facts["left_out"], facts["restrictions"]) == ("a" * 200, "b" * 200)
+
+
+def test_risk_covers_the_fields_of_a_passthrough_request():
+    assert asked(0, "inference.prompt", (PROMPT,)).call.risk_fields == ("inference.prompt",)
+    call = program_request(PROMPT, replace(PASSED, fields=("inference.web",)))
+    assert call.risk_fields == ("inference.prompt", "inference.web")
+
+
+def test_first_reason_why_a_request_cannot_be_translated_is_kept():
+    original = Original(PASSED, None)
+    original.problem = "it has audio"
+    AskModel.of_program(Unreadable("it has no prompt"), original)
+    assert original.problem == "it has audio"
+
+
+def test_answer_omits_what_the_model_did_not_send_and_repairs_duplicate_ids():
+    calls = [AskedCall("c1", "add", "{}")] * 2
+    counts = {"tokens_in": 1, "tokens_out": 1}
+    answer = answer_of(text="", route=paid(), finish="", cost=None, tool_calls=calls, **counts)
+    assert answer.keys() == {"text", "model", "finish", "usage", "cost", "tool_calls"}
+    assert [call["id"] for call in answer["tool_calls"]] == ["c1", "call-1"]
+    assert answer["cost"] is None
+    assert answer_of_vectors([], route=paid(), tokens_in=1, cost=None)["cost"] is None

@@ -228,3 +228,47 @@ def test_required_parameters_of_a_tool_come_first(required, order):
     tool = TOOL | {"inputSchema": schema | {"required": required}}
     (read,) = AskModel.read({"prompt": "hi", "tools": [tool]}).prompt.tools
     assert list(read.schema["properties"]) == order
+
+
+async def test_first_failure_of_a_scheduled_run_is_logged():
+    context = context_with(Model("Hi", failures=[AWAY]), waits_ms=60_000)
+    await ask(context)
+    context.log.assert_called_once()
+
+
+async def test_outer_listener_also_gets_the_streamed_text():
+    heard = []
+    listening = on_text.set(heard.append)
+    await ask(context_with(Model("H", "i")), stream=True)
+    on_text.reset(listening)
+    assert heard == ["H", "i"]
+
+
+@pytest.mark.parametrize(("streams", "written"), [(True, [call(task(), 1, "Hi")]), (False, [])])
+def test_whole_text_is_written_at_the_end_only_if_it_is_streamed(streams, written):
+    context = context_with(None)
+    prompt = AskModel.read({"prompt": "hi", "stream": streams})
+    prompt.answered(context, '{"text": "Hi"}')
+    assert context.ports.conversations.write.call_args_list == written
+    context.ports.conversations = None
+    prompt.answered(context, '{"text": "Hi"}')
+
+
+@pytest.mark.parametrize(("target", "route"), [("checked", "checked"), ("", "named")])
+async def test_prompt_goes_to_the_route_that_the_gate_checked(target, route):
+    model = Model()
+    model.prompt = AsyncMock(return_value=ModelAnswer("{}", None))
+    context = context_with(model)
+    context.reserved = Money(5, "EUR")  # the route has since become free
+    await AskModel.read({"prompt": "hi", "model": "named"}).perform(context, target)
+    assert model.prompt.await_args.args[1].name == route
+
+
+async def test_paid_prompt_stops_when_its_task_no_longer_wants_it():
+    model = Model()
+    model.route = lambda *_: Route("big", "m", "https://m.example", False, 9, Money(5, "EUR"))
+    model.prompt = AsyncMock(return_value=ModelAnswer("{}", None))
+    context = context_with(model)
+    context.still_wanted.return_value = "canceled"
+    await ask(context)
+    assert model.prompt.await_args.kwargs["still_allowed"]() == "canceled"
