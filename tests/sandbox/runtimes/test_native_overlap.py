@@ -28,7 +28,7 @@ def get(path, **headers):
     except urllib.error.HTTPError as refused:
         return refused.read().decode()
 ME = os.urandom(4).hex()
-"""
+"""  # noqa: E501
 SERVE = f"""{GET}
 from akshi_agent import serve
 def answer(task):
@@ -342,7 +342,7 @@ card = AgentCard(
 handler = DefaultRequestHandler(Clerk(), InMemoryTaskStore(), card)
 routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/")]
 uvicorn.run(Starlette(routes=routes), host="127.0.0.1", port=9999, log_level="error")
-"""
+"""  # noqa: E501
 
 
 @pytest.mark.parametrize("kind", ["streams", "is polled"])
