@@ -1,6 +1,6 @@
 """Setup for all tests, so that they behave the same in any terminal, script or machine.
 
-HYPOTHESIS_PROFILE is dev (50 random examples), ci (50 seeded ones) or night.
+HYPOTHESIS_PROFILE is dev (20 random examples), ci (50 seeded ones) or night.
 """
 
 import fcntl
@@ -46,7 +46,7 @@ pytest.register_assert_rewrite(
 _PATIENT = settings(
     deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow], database=None
 )
-settings.register_profile("dev", _PATIENT, max_examples=50)
+settings.register_profile("dev", _PATIENT, max_examples=20)
 settings.register_profile("ci", _PATIENT, max_examples=50, derandomize=True)
 settings.register_profile("night", _PATIENT, max_examples=50_000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "dev"))

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -27,6 +28,7 @@ MESSAGES = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.job("long")
 @settings(max_examples=100, derandomize=True)
 @given(st.lists(MESSAGES, max_size=4), st.sampled_from(["system", "text", "tool_choice"]), VALUES)
 def test_any_body_is_read_or_refused(messages, key, value):

@@ -35,6 +35,7 @@ def test_long_patch_is_marked_as_truncated():
     assert read_diff(b"a" * (BYTES_MAX + 1), lines_max=2).is_cut
 
 
+@pytest.mark.job("long")
 @settings(derandomize=True, max_examples=100)
 @given(st.lists(st.sampled_from([*(HUNK + BINARY).encode().split(b"\n"), b"+a"]) | st.binary()))
 def test_arbitrary_patch_keeps_every_added_and_removed_line(lines):

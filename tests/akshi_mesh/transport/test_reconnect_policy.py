@@ -319,7 +319,7 @@ class ReconnectMachine(RuleBasedStateMachine):
         assert set(self.policy.peers()) == self.wanted | set(self.current)
 
 
-TestReconnectMachine = ReconnectMachine.TestCase
+TestReconnectMachine = pytest.mark.job("long")(ReconnectMachine.TestCase)
 TestReconnectMachine.settings = settings(stateful_step_count=40, deadline=None)
 
 

@@ -294,7 +294,7 @@ class AnyTraffic(RuleBasedStateMachine):
         assert len(self.relay._passages) <= 2 * CIRCUITS_PER_PEER_MAX
 
 
-TestAnyTraffic = AnyTraffic.TestCase
+TestAnyTraffic = pytest.mark.job("long")(AnyTraffic.TestCase)
 TestAnyTraffic.settings = settings(stateful_step_count=30, deadline=None)
 
 

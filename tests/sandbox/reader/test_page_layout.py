@@ -131,6 +131,7 @@ OPENING = [tag.strip() for tag in TAGS.split("|")]
 PIECES = [f"<{tag}>" for tag in OPENING] + [f"</{tag.split()[0]}>" for tag in OPENING]
 
 
+@pytest.mark.job("long")
 @settings(derandomize=True, max_examples=120)
 @given(st.lists(st.sampled_from(PIECES), min_size=5, max_size=40))
 def test_no_text_is_lost_or_added(pieces):

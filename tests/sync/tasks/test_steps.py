@@ -120,6 +120,7 @@ def test_agent_cannot_choose_a_step_number():
 VALUES = st.none() | st.integers() | st.text() | st.just("running") | st.lists(st.none())
 
 
+@pytest.mark.job("long")
 @settings(derandomize=True, max_examples=100, deadline=None)
 @given(st.dictionaries(st.sampled_from(WorkStep.__slots__), VALUES))
 def test_work_step_round_trips_or_rejects_arbitrary_fields(fields):

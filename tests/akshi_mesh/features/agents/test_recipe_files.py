@@ -68,6 +68,7 @@ def test_a_symlink_in_the_package_cannot_reach_other_files(tmp_path, monkeypatch
     assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.job("long")
 @settings(max_examples=60, derandomize=True, deadline=None)
 @given(
     key=st.sampled_from(KEYS), value=st.recursive(st.text() | st.integers(), st.lists, max_leaves=3)

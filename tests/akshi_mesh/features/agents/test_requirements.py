@@ -138,6 +138,7 @@ WORDS = [
 ]
 
 
+@pytest.mark.job("long")
 @seed(1)
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.sampled_from(WORDS)).map("".join))

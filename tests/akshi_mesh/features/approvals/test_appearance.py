@@ -89,6 +89,7 @@ def check_distinct(texts, screens):
         assert ascii(other) == ascii(text), "these texts look the same"
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("surface", SURFACES)
 @pytest.mark.parametrize("call", CALLS)
 @seed(7)
@@ -112,6 +113,7 @@ async def dashboard_pages(infos):
     return pages
 
 
+@pytest.mark.job("long")
 @seed(7)
 @settings(max_examples=max(10, settings.default.max_examples // 5))
 @given(st.sampled_from(list(CALLS)), similar_texts())

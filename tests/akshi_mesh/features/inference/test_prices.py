@@ -43,6 +43,7 @@ FOUR = st.tuples(MONEY, MONEY, st.none() | MONEY, st.none() | MONEY)
 COUNT = st.integers(0, 20)
 
 
+@pytest.mark.job("long")
 @seed(1)
 @settings(max_examples=100, deadline=None)
 @given(FOUR, st.dictionaries(COUNT, FOUR, max_size=3), st.tuples(COUNT, COUNT, COUNT, COUNT))
