@@ -38,7 +38,7 @@ def whisper_server(directory):
     with reserved_port() as reserved:
         port = reserved.getsockname()[1]
     command = ["whisper-server", "--model", INSTALLED / "ggml-tiny.bin", "--port", str(port)]
-    command += ["--convert", "--language", "auto", "--threads", "1"]
+    command += ["--convert", "--language", "auto", "--split-on-word", "--threads", "1"]
     environment = os.environ | {"PATH": f"{INSTALLED}/bin:{os.environ['PATH']}"}
     with subprocess.Popen(command, env=environment, cwd=directory) as server:
 

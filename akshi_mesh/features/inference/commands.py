@@ -218,6 +218,10 @@ def _show_tests(session: Session, tests: Sequence[RouteTest]) -> None:
     session.rows(tests, _test_row, empty="")
     if failed := [test.name for test in tests if not test.ok]:
         hint = "if its key or address has changed: akshi-node models add PROVIDER --replace"
+        if failed == ["transcription"]:
+            hint = (
+                "to change its key or server: akshi-node models add URL --transcription --replace"
+            )
         raise CommandFailed(f"the test failed for {', '.join(failed)}", hint=hint)
 
 
