@@ -8,7 +8,7 @@ both use this module.
 
 import json
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.akshi_mesh.features.channels.fake_telegram import (
@@ -35,7 +35,7 @@ WATCHED = "say The price is 140."
 UNSENT = "This answer waited in the outbox."
 SKILL_STEP = "Steep it for three minutes."
 SKILL = f"---\nname: tea\ndescription: How to make tea.\n---\n{SKILL_STEP}\n"
-_ROUTE = '[[router.routes]]\nname = "local"\nprovider = "openai"\nmodel = "scripted"\n'
+ROUTE = '[[router.routes]]\nname = "local"\nprovider = "openai"\nmodel = "scripted"\n'
 
 
 def call(tool, **arguments):
@@ -49,6 +49,7 @@ class _Model(BaseHTTPRequestHandler):
     def do_POST(self):
         messages = json.loads(self.rfile.read(int(self.headers["content-length"])))["messages"]
         self.server.prompts.append(messages)
+        self.server.may_answer.wait()
         start = max(at for at, message in enumerate(messages) if message["role"] == "user")
         lines = messages[start]["content"].splitlines()
         script = [*(line for line in lines if line.startswith(("call ", "say "))), "say Done."]
@@ -65,7 +66,8 @@ class _Model(BaseHTTPRequestHandler):
         self.send_header("content-type", "text/event-stream")
         self.send_header("content-length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        with suppress(ConnectionError):  # the node may have stopped while the answer was held
+            self.wfile.write(body)
 
     def log_message(self, *_):
         pass
@@ -73,14 +75,17 @@ class _Model(BaseHTTPRequestHandler):
 
 @contextmanager
 def scripted_model():
-    """Yield a server with the attributes `url` and `prompts`."""
+    """Yield a server with the attributes `url`, `prompts` and the event `may_answer`."""
     with ThreadingHTTPServer(("127.0.0.1", 0), _Model) as server:
         server.url = f"http://127.0.0.1:{server.server_port}/v1"
         server.prompts = []
+        server.may_answer = threading.Event()
+        server.may_answer.set()
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield server
         finally:
+            server.may_answer.set()
             server.shutdown()
 
 
@@ -111,14 +116,19 @@ def _fill_memory_and_schedules(node, work):
     _ask_and_approve(node, call("remember", fact=PRIVATE_FACT), "--file", work / "lease.txt")
 
 
-def _chat_during_outage(node, telegram):
+def paired_phone(node, telegram, **settings):
     phone = TelegramPhone(telegram)
-    channel = {"messenger": "telegram", "credential": TOKEN, "api_url": telegram.url}
+    channel = {"messenger": "telegram", "credential": TOKEN, "api_url": telegram.url, **settings}
     phone.scan(node.post("channels_add", **channel, agent="assistant", is_trusted=True)["link"])
     user = wait_for(lambda: node.post("channels_candidate", name="telegram"))["user"]
     node.post("channels_confirm", name="telegram", user=user)
     phone.see("This chat is connected")
     wait_for(lambda: not node.post("channels_list")[0]["unsent"])
+    return phone
+
+
+def _chat_during_outage(node, telegram):
+    phone = paired_phone(node, telegram)
     telegram.failures["sendMessage"] = OUTAGE
     phone.send(f"say {UNSENT}")
     wait_for(lambda: node.post("channels_list")[0]["unsent"] == 1)
@@ -139,7 +149,7 @@ def populate(work, commit):
     (work / "tea").mkdir()
     (work / "tea/SKILL.md").write_text(SKILL)
     with scripted_model() as model, fake_telegram(TELEGRAM_PORT) as telegram:
-        config = f'[mesh]\nlisten = "off"\n{_ROUTE}base_url = "{model.url}"\n'
+        config = f'[mesh]\nlisten = "off"\n{ROUTE}base_url = "{model.url}"\n'
         (node.home / "runtime.toml").write_text(config)
         node.command("agents", "add", "assistant", "--labels")
         node.command("memory", "on", "assistant")

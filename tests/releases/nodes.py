@@ -69,12 +69,15 @@ def drop_runtime(home, commit):
     _runtime_of(commit, home)[1].unlink(missing_ok=True)
 
 
-def unpack_home(commit, home, archive_name="home.tar.xz"):
-    """Unpack a home from a release's fixtures, as that release left it."""
+def unpack_home(commit, home, archive_name="home.tar.xz", *, below="."):
+    """Unpack a home from a release's fixtures, as that release left it.
+
+    `below` is the home's path in an archive that also has other folders.
+    """
     with tarfile.open(FIXTURES / commit / archive_name) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # 3.11.2 has none
         archive.extractall(home)
-    data, file = _runtime_of(commit, home)
+    data, file = _runtime_of(commit, home / below)
     if data and file.parent.exists():
         file.write_bytes(data)
 

@@ -12,8 +12,9 @@
     chat_results.json             the results of chat_programs.py
     devices.tar.xz, devices.json  since 0.5.0, the two homes of devices_home.py
     assistant.tar.xz, assistant.json  since 0.6.0, the home of assistant_home.py
+    everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
 
-With `--devices` or `--assistant`, only those two files are written.
+With `--devices`, `--assistant` or `--everyday`, only those two files are written.
 With `--programs`, only defaults.txt and the programs are written; with `--home`, all but these.
 With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
@@ -32,7 +33,14 @@ import time
 from contextlib import nullcontext
 from pathlib import Path
 
-from tests.releases import assistant_home, belongings, chat_programs, devices_home, programs
+from tests.releases import (
+    assistant_home,
+    belongings,
+    chat_programs,
+    devices_home,
+    everyday_home,
+    programs,
+)
 from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
 from tests.releases.outside import serving
 
@@ -327,6 +335,17 @@ def record_assistant(work, commit):
         archive.add(work / "home", ".", filter=_anonymous)
 
 
+def record_everyday(work, commit):
+    work.mkdir()
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    facts = everyday_home.populate(work, commit)
+    (FIXTURES / commit / everyday_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    drop_runtime(work / "home", commit)
+    with tarfile.open(FIXTURES / commit / everyday_home.ARCHIVE, "w:xz") as archive:
+        for name in ("home", "notes"):
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
@@ -336,7 +355,10 @@ def main(commit, *flags):
         has_channels = (installed(commit) / "akshi_mesh/features/channels").exists()
         if flags in ((), ("--assistant",)) and has_channels:
             record_assistant(Path(work, "assistant"), commit)
-        if not {"--programs", "--devices", "--assistant"} & set(flags):
+        has_first_run = (installed(commit) / "akshi_mesh/features/chat/first_run.py").exists()
+        if flags in ((), ("--everyday",)) and has_first_run:
+            record_everyday(Path(work, "everyday"), commit)
+        if not {"--programs", "--devices", "--assistant", "--everyday"} & set(flags):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)
         if flags in ((), ("--home",)):

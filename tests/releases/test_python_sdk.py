@@ -1,4 +1,4 @@
-"""Agents and projects that were written for the Python SDK of release 0.6 still work."""
+"""Agents and projects that were written for the Python SDK of release 0.6 or 0.7 still work."""
 
 import json
 import os
@@ -28,7 +28,9 @@ akshi_testing.install()
 def is_ours(value):
     has_origin = inspect.isclass(value) or inspect.isfunction(value)
     return value.__module__.startswith("akshi") if has_origin else not inspect.ismodule(value)
-modules = {path.stem for path in pathlib.Path(sys.argv[1]).glob("*.py")} - {"akshi_testing"}
+folder = pathlib.Path(sys.argv[1])
+paths = (path.relative_to(folder).with_suffix("") for path in folder.glob(sys.argv[2]))
+modules = {".".join(path.parts).removesuffix(".__init__") for path in paths} - {"akshi_testing"}
 print(json.dumps({
     module: [
         name for name, value in vars(importlib.import_module(module)).items()
@@ -89,7 +91,7 @@ print(*host.calls, sep="\\n")
 def importer():
     """The source of an agent that imports every name from every module of the release's SDK."""
     command = [python_of(RELEASE), "-I", "-c", LIST_NAMES, installed(RELEASE) / "sandbox/sdk"]
-    names = json.loads(subprocess.check_output(command))
+    names = json.loads(subprocess.check_output([*command, "*.py"]))
     assert len(names) == 21
     assert "PageReader" in names["akshi_web_tools"]
     lines = [f"from {module} import {', '.join(found)}" for module, found in names.items()]
@@ -164,6 +166,23 @@ def test_assistant_makes_the_same_host_calls_apart_from_one_schema():
     )
     assert all(f"internal/{path}" in old for path in ("skill", "forget", "cancel-schedule"))
     assert new == old.replace('{"enum": ', '{"type": "string", "enum": ')
+
+
+def test_sdk_has_every_name_of_release_0_7(tmp_path):
+    release = "59b397eb"
+    command = [
+        python_of(release),
+        "-I",
+        "-c",
+        LIST_NAMES,
+        installed(release) / "sandbox/sdk/python",
+    ]
+    names = json.loads(subprocess.check_output([*command, "**/*.py"]))
+    assert "portable" in names["akshi_schema"]
+    lines = [f"from {module} import {', '.join(found)}" for module, found in names.items() if found]
+    (tmp_path / "agent.py").write_text("\n".join([*lines, ANSWER]))
+    (tmp_path / "test_agent.py").write_text(TEST)
+    assert "1 passed" in Node(tmp_path / "home").command("agents", "test", tmp_path, "--plain")
 
 
 def test_sdk_reserves_no_new_module_name():
