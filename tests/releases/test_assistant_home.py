@@ -15,6 +15,7 @@ from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for
 pytestmark = pytest.mark.slow("processes")
 
 RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{assistant_home.FACTS}"))
+WITHOUT_EDITION = "6627d3b8"  # later releases write `edition` for a new assistant
 DAY_MS = 86_400_000
 LISTED_KEYS = {
     "memory_list": ("id", "agent", "sender", "text", "at_ms", "is_private"),
@@ -22,6 +23,12 @@ LISTED_KEYS = {
     "task_unread": ("number", "id", "target", "context_id", "text", "at_ms"),
     "channels_list": ("name", "agent", "address", "owner", "is_trusted"),
 }
+
+
+def set_edition(node):
+    file = node.home / "runtime.toml"
+    builtin = 'builtin = "assistant"'
+    file.write_text(file.read_text().replace(builtin, f'{builtin}\nedition = "0.7"'))
 
 
 @contextmanager
@@ -37,8 +44,7 @@ def running(release, work, *, after_ms=0, is_in_outage=False, has_edition=False)
         file = node.home / "runtime.toml"
         file.write_text(file.read_text().replace(recorded["model_url"], model.url))
         if has_edition:
-            builtin = 'builtin = "assistant"'
-            file.write_text(file.read_text().replace(builtin, f'{builtin}\nedition = "0.7"'))
+            set_edition(node)
         telegram.update_ids = itertools.count(recorded["next_update"])
         telegram.message_ids = itertools.count(recorded["next_message"])
         if is_in_outage:
@@ -69,14 +75,16 @@ def test_upgraded_assistant_has_its_facts_and_its_skill(release, tmp_path):
     with running(release, tmp_path) as found:
         found.node.ask("self/assistant", call("read_skill", name="tea"))
     system, *_, result = found.model.prompts[-1]
-    assert assistant_home.ORDINARY_FACT in system["content"]
-    assert assistant_home.PRIVATE_FACT in system["content"]
+    if release == WITHOUT_EDITION:
+        assert assistant_home.ORDINARY_FACT in system["content"]
+        assert assistant_home.PRIVATE_FACT in system["content"]
+    else:
+        assert assistant_home.ORDINARY_FACT in str(found.model.prompts[-1])
     assert assistant_home.SKILL_STEP in result["content"]
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_assistant_keeps_its_facts_with_the_edition_and_hides_the_private_one(release, tmp_path):
-    with running(release, tmp_path, has_edition=True) as found:
+def test_assistant_keeps_its_facts_with_the_edition_and_hides_the_private_one(tmp_path):
+    with running(WITHOUT_EDITION, tmp_path, has_edition=True) as found:
         found.node.ask("self/assistant", call("recall", query="rent"))
         stored = found.node.post("memory_list")
     *first, result = found.model.prompts[-1]
@@ -84,6 +92,25 @@ def test_assistant_keeps_its_facts_with_the_edition_and_hides_the_private_one(re
     assert assistant_home.ORDINARY_FACT in str(first)
     assert assistant_home.PRIVATE_FACT not in str(first)
     assert assistant_home.PRIVATE_FACT in result["content"]
+
+
+def test_setting_the_edition_reports_the_private_facts_at_the_reload_and_in_one_chat(tmp_path):
+    with running(WITHOUT_EDITION, tmp_path, is_in_outage=True) as found:
+        node = found.node
+
+        def confirmations():
+            task_id = node.send("self/assistant", "say Hello.")
+            node.answer(task_id)
+            return [row["text"] for row in node.post("task_confirmations", task_id=task_id)]
+
+        assert confirmations() == []
+        set_edition(node)
+        (notice,) = node.post("reload")["notes"]
+        assert "1 private fact" in notice
+        assert "akshi-node memory review" in notice
+        (notice,) = confirmations()
+        assert "1 private fact" in notice
+        assert (node.post("reload")["notes"], confirmations()) == ([], [])
 
 
 @pytest.mark.parametrize("release", RELEASES)

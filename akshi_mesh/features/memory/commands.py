@@ -1,5 +1,6 @@
 """The `memory` commands."""
 
+import re
 import sys
 from typing import Annotated, Any
 
@@ -26,6 +27,7 @@ def register(app: click.Group) -> None:
     derived_command(app, operations.list_, _show_facts)
     operation_command(app, operations.remove, lambda fact: _print_deleted([fact]))
     operation_command(app, operations.mark, _print_marked)
+    command(app, "review")(review)
     operation_command(app, operations.clear, _print_deleted)
 
 
@@ -50,8 +52,7 @@ def turn_on(
     # A node that still runs an older release rejects `shared_memory`.
     sharing: dict[str, Any] = {"shared_memory": shared} if shared or separate else {}
     settings = session.call(agent_operations.configure, agent, memory=True, **sharing)
-    is_watched = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-    if is_watched and not (sharing or settings.shared_memory):
+    if _is_watched(session) and not (sharing or settings.shared_memory):
         question = f"Should {agent} have one memory for all of your devices? It keeps every fact"
         if click.confirm(question, default=True, err=True):
             settings = session.call(agent_operations.configure, agent, shared_memory=True)
@@ -68,6 +69,51 @@ def turn_off(session: Session, agent: AssistantName) -> None:
     """
     settings = session.call(agent_operations.configure, agent, memory=False)
     session.answer(settings, text=f"memory is off for {agent}; its stored facts were kept")
+
+
+def review(
+    session: Session,
+    *,
+    agent: Annotated[str | None, Option(metavar="AGENT", help="Only this agent's facts.")] = None,
+) -> None:
+    """List the private facts and, in a terminal, ask which of them become ordinary.
+
+    Ordinary facts are in every prompt, so they may reach any website.
+
+    Example: akshi-node memory review
+    """
+    facts = [fact for fact in session.call(operations.list_, agent=agent) if fact.is_private]
+    session.rows(facts, _row, empty="no private facts are stored on this device")
+    if not (facts and _is_watched(session)):
+        return
+    output.note("ordinary facts are in every prompt, so they may reach any website")
+    question = "Facts to make ordinary (IDs such as 3 5-9, all, or none)"
+    chosen = click.prompt(
+        question, default="none", value_proc=lambda typed: _chosen_facts(typed, facts), err=True
+    )
+    # While the question was open, a new fact may have taken the ID of a deleted one.
+    for fact in session.call(operations.list_, agent=agent):
+        if fact in chosen:
+            _print_marked(session.call(operations.mark, fact.id, "ordinary"))
+
+
+def _chosen_facts(typed: str, facts: list[StoredFact]) -> list[StoredFact]:
+    """Return the facts that an answer names. Raises BadParameter, which repeats the question."""
+    words = typed.lower().replace(",", " ").split()
+    if words in (["all"], ["none"]):
+        return facts if words == ["all"] else []
+    chosen = []
+    for word in words:
+        ids = re.fullmatch("([0-9]{1,18})(?:-([0-9]{1,18}))?", word)
+        found = [fact for fact in facts if ids and int(ids[1]) <= fact.id <= int(ids[2] or ids[1])]
+        if not found:
+            raise click.BadParameter(f"no listed fact has the ID {word[:32]!r}")
+        chosen += found
+    return chosen
+
+
+def _is_watched(session: Session) -> bool:
+    return sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
 
 
 def _show_facts(session: Session, facts: list[StoredFact], _: Given) -> None:

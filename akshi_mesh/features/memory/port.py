@@ -45,6 +45,7 @@ class AssistantStore(HistoryStore):
         private_fact: likewise, as private.
         confirm: tells the owner of a change, given a sentence and the fact.
         on_forgotten: called with an agent's name when it has forgotten a fact.
+        on_ordinary_facts: called when a task reads the facts for a prompt without private ones.
     """
 
     label_bits: Callable[[bytes], LabelBits | None]
@@ -53,6 +54,7 @@ class AssistantStore(HistoryStore):
     confirm: Callable[[TaskRun, str, str], None] = lambda _task, _sentence, _quote: None
     private_fact: Callable[[bytes, int], str | None] = lambda _task_id, _number: None
     on_forgotten: Callable[[str], None] = lambda _agent: None
+    on_ordinary_facts: Callable[[TaskRun], None] = lambda _task: None
 
     def local_zone_name(self) -> str:
         return local_zone_name()
@@ -69,6 +71,7 @@ class AssistantStore(HistoryStore):
 
     @refuse_without_storage()
     def ordinary_facts(self, task: TaskRun) -> list[tuple[str, int]]:
+        self.on_ordinary_facts(task)
         sql = f"SELECT text, min(at_ms) FROM {_IN_SCOPE} AND NOT is_private GROUP BY 1 ORDER BY 2"  # noqa: S608 - constant
         return [(text, at_ms) for text, at_ms in self.database.rows(sql, self._scope_key(task))]
 

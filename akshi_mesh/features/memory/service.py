@@ -189,6 +189,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
 
 def build(node: "NodeContext") -> MemoryService:
     """Create the memory service, and register the store for assistants' facts with `node`."""
+    from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.features.memory.owner import OwnerMemory
     from akshi_mesh.features.memory.port import AssistantStore
     from akshi_mesh.features.memory.recall import RecallService
@@ -225,6 +226,9 @@ def build(node: "NodeContext") -> MemoryService:
         confirm=node.hooks.confirm,
         on_forgotten=fact_erased,
     )
+    notice = HiddenFactsNotice(node, store, owner)
+    store.on_ordinary_facts = notice.before_prompt
+    node.hooks.reload_notes.append(notice.after_reload)
     node.hooks.on_device_removed.append(partial(_inherit_facts, node))
     node.hooks.device_changes.append(partial(_facts_by, node))
     node.hooks.recalled_facts.fill(

@@ -7,7 +7,7 @@ Running tasks finish under the old configuration, but `gate.decide` denies revok
 """
 
 import re
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, is_dataclass
 from typing import Any, Final
 
@@ -60,6 +60,7 @@ class ConfigReload:
     check: Callable[[Config], None]  # raises Denied if the node cannot use the configuration
     apply: Callable[[Config], Awaitable[None]]  # activates a configuration
     audit: AuditLog
+    notes: Sequence[Callable[[Config, Config], Iterable[str]]] = ()  # see `reload_notes` in hooks
     _one_at_a_time: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def run(self) -> Reloaded:
@@ -86,7 +87,8 @@ class ConfigReload:
             self._record(found)
             await self.apply(after)
             log.info("config.reloaded", changes=len(found))
-            return Reloaded(tuple(found), tuple(map(str, after.notes)))
+            notes = [note for notes_of in self.notes for note in notes_of(before, after)]
+            return Reloaded(tuple(found), (*map(str, after.notes), *notes))
 
     async def checked(self) -> Config:
         """Read and validate runtime.toml without applying it. Raises BadRequest or Denied."""

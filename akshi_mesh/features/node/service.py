@@ -512,7 +512,9 @@ def build(
         hooks=node.hooks,
         refusals=node.router.refusals,
         warnings=partial(_warnings, node),
-        reload=ConfigReload(read_config, in_force, check_config, apply, node.audit),
+        reload=ConfigReload(
+            read_config, in_force, check_config, apply, node.audit, node.hooks.reload_notes
+        ),
         started=node.started,
         clock=now,
         stopping=stopping,

@@ -5,6 +5,8 @@
     previous   the version that the last update or rollback replaced
     change     the version change in progress
 
+The memory feature keeps one more kind in the same table; see its `hidden_facts.py`.
+
 A version change writes both runtime.toml and node.db, and the node can crash in between. The change
 is therefore recorded first, and after a crash runtime.toml decides the outcome:
 

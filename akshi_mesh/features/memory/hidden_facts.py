@@ -1,0 +1,75 @@
+"""Tell the owner how many facts an assistant stops seeing once it has an `edition`.
+
+Without an edition, one private fact is in every prompt, and so makes every later fact private. With
+an edition, all of those facts leave the prompt, although the owner never chose their kind.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.errors import PortRefused
+from sandbox.ports import TaskRun
+from sync.errors import StoreError
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.features.memory.owner import OwnerMemory
+    from akshi_mesh.features.memory.port import AssistantStore
+
+_TOLD: Final = "hidden-facts"  # the kind of the row in `agent_records`
+
+
+@dataclass(eq=False, repr=False)
+class HiddenFactsNotice:
+    """Reports private facts at the reload that hides them, and in the owner's next chat."""
+
+    node: "NodeContext"
+    store: "AssistantStore"
+    owner: "OwnerMemory"
+
+    def after_reload(self, before: "Config", after: "Config") -> Iterator[str]:
+        """Yield a note for each agent whose private facts have just left its prompts."""
+        database = self.node.database
+        were_hidden = {spec.name for spec in before.agents if _hides_facts(spec)}
+        for spec in after.agents:
+            if not _hides_facts(spec) or spec.name in were_hidden:
+                continue
+            sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private"
+            if count := database.value(sql, (spec.name,)):
+                with suppress(StoreError), database.transaction():
+                    sql = "DELETE FROM agent_records WHERE agent = ? AND kind = ?"
+                    database.execute(sql, (spec.name, _TOLD))
+                yield _sentence(spec.name, count)
+
+    def before_prompt(self, task: TaskRun) -> None:
+        """Tell the owner in the first chat whose prompt has only the ordinary facts.
+
+        A new assistant has no facts in its first chat, so its owner never gets the notice.
+        """
+        database = self.node.database
+        key = (task.agent, _TOLD)
+        if database.value("SELECT 1 FROM agent_records WHERE agent = ? AND kind = ?", key):
+            return
+        if not self.owner.is_owner(task) or self.owner.schedule_creator(task.id) is not None:
+            return
+        with suppress(PortRefused, StoreError):  # the next chat tries again
+            if count := len(self.store.facts(task, is_private=True)):
+                self.node.hooks.confirm(task, _sentence(task.agent, count), "")
+            with database.transaction():
+                database.execute("INSERT INTO agent_records VALUES (?, ?, 'true')", key)
+
+
+def _hides_facts(spec: AgentSpec) -> bool:
+    return spec.behaviors.memory and spec.behaviors.hides_private_facts
+
+
+def _sentence(agent: str, count: int) -> str:
+    facts = "1 private fact, which is" if count == 1 else f"{count} private facts, which are"
+    return (
+        f"{agent} has {facts} left out of its prompts. To choose what it always knows, run this on "
+        "its device: akshi-node memory review"
+    )
