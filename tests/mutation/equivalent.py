@@ -64,6 +64,14 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "without images, the result is an equal copy",
     ),
+    ("sandbox/capabilities/inference/parsing.py", "with_calls_as_text", "operand dropped"): (
+        1,
+        "a group with a tool result is a user's group",
+    ),
+    ("sandbox/capabilities/inference/parsing.py", "_is_base64", "limit dropped"): (
+        1,
+        "the same characters are checked; the pieces only let other threads run",
+    ),
     ("sandbox/capabilities/inference/route.py", "Price.ceiling", "bound moved"): (
         1,
         "`tokens_in` itself is priced anyway",

@@ -28,7 +28,7 @@ class Mutant:
     kind: str
     old: ast.expr
     new: ast.expr
-    lines: range  # from the statement's first line to the last line of `old`
+    lines: range  # a test that runs none of these lines cannot notice the mutant
 
     def __str__(self) -> str:
         change = f"{ast.unparse(self.old)} -> {ast.unparse(self.new)}"
@@ -39,12 +39,19 @@ def mutants(tree: ast.Module) -> list[Mutant]:
     """Return every mutant of every function and method in `tree`, in the order of the text."""
     decided = {id(test) for node in ast.walk(tree) for test in _decided(node)}
     return [
-        Mutant(name, kind, old, new, range(statement.lineno, (old.end_lineno or 0) + 1))
+        Mutant(name, kind, old, new, _lines(function, statement, old))
         for name, function in _functions(tree.body)
         for statement, node in _inside(function)
         for kind, old, new in _changes(node)
         if kind not in OPPOSITE or id(old) not in decided
     ]
+
+
+def _lines(function: Function, statement: ast.stmt, old: ast.expr) -> range:
+    # Python 3.11 does not trace a line that follows an exception thrown into `yield from`.
+    delegates = any(isinstance(node, ast.YieldFrom) for node in ast.walk(function))
+    first = function if delegates else statement
+    return range(first.lineno, (old.end_lineno or 0) + 1)
 
 
 def break_tree(tree: ast.Module, mutant: Mutant) -> None:

@@ -28,6 +28,7 @@ def test_zone_is_found_in_any_letter_case(name):
         ("Olso", 'did you mean "Europe/Oslo"'),
         ("CEST", 'use "local"'),
         ("GMT+2", 'use "local"'),
+        pytest.param("a" * 60 + "/Oslo", 'use "local"', id="only the start is compared"),
         ("../zone", 'use "local"'),
     ],
 )
