@@ -1,13 +1,15 @@
 """Which folder a write to a note goes to, and how long its text may be."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sandbox.capabilities.assistant.notes import TEXT_CHARS_MAX
-from sandbox.capabilities.base import Allow, Unreadable
+from sandbox.capabilities.assistant.notes import TEXT_CHARS_MAX, NoteChange
+from sandbox.capabilities.base import THREAD_MS, Allow, Unreadable
 from sandbox.errors import FaultCode
-from tests.sandbox.capabilities.assistant.calls import ASSISTANT, request_to
+from sandbox.rules.labels import CLEAN, Label
+from tests.sandbox.capabilities.assistant.calls import ASSISTANT, context_of, request_to
 from tests.sandbox.gate_driver import STATE
 
 NOTES, WORK = "/srv/notes", "/srv/work"
@@ -39,3 +41,31 @@ def test_path_in_another_folder_is_refused(path):
 def test_path_and_text_may_just_reach_the_limit(excess):
     body = {"path": "a", "text": "a" * (TEXT_CHARS_MAX - 1 + excess)}
     assert isinstance(request_to("append-note", body).call, Unreadable) is bool(excess)
+
+
+WRITER = replace(ASSISTANT, filesystem_allowed=(NOTES,), filesystem_writable=(NOTES,))
+UNTRUSTED = Label.from_outside("https://a.example")
+WRITE = {"path": "a.md", "text": "milk", "old": "tea", "new": "milk"}
+
+
+@pytest.mark.parametrize(
+    ("path", "source"), [("edit-note", Label.of_folder(NOTES, NOTES)), ("append-note", CLEAN)]
+)
+def test_only_an_edit_reveals_something_about_the_folder(path, source):
+    assert request_to(path, WRITE).call.flow(WRITER, context_of(WRITER)).source == source
+
+
+@pytest.mark.parametrize(
+    ("label", "holds", "is_used"),
+    [(UNTRUSTED, True, True), (None, True, True), (UNTRUSTED, False, False), (CLEAN, True, False)],
+    ids=["untrusted", "unknown label", "does not hold", "not needed"],
+)
+async def test_exemption_is_used_up_only_if_it_spared_an_approval(label, holds, is_used):
+    change = NoteChange("a.md", "", "milk", exemption=Mock(holds=lambda *_: holds))
+    notes = AsyncMock(**{"plan.return_value": change})
+    context = context_of(WRITER, notes=notes, labels=Mock(current=lambda _id: label))
+    call = request_to("append-note", WRITE).call
+    await call.prepare(context)
+    context.charge.assert_called_once_with(THREAD_MS)
+    await call.perform(context, NOTES)
+    assert notes.write.await_args.args[-1].exemption is (change.exemption if is_used else None)
