@@ -314,6 +314,8 @@ class NodeHooks:
         self.has_notifications: Hook[[], bool] = Hook()
         # Notifies the owner of a problem, given its subject and a sentence without private data.
         self.announce_problem: Hook[[str, str], None] = Hook()
+        # Each returns notes for the owner about a reload, given the old and the new configuration.
+        self.reload_notes: list[Callable[[Config, Config], Iterable[str]]] = []
         # Further destinations for notices. Call the second hook after one is turned on or off.
         self.notice_sinks: list[NoticeSink] = []
         self.notice_sinks_changed: Hook[[], None] = Hook()
@@ -331,8 +333,6 @@ class NodeHooks:
         self.is_own_documents_agent: Hook[[bytes, str], bool] = Hook()
         # Sends the owner a notification that a device was added.
         self.announce_device: Hook[[str], None] = Hook()
-        # Each returns notes for the owner about a reload, given the old and the new configuration.
-        self.reload_notes: list[Callable[[Config, Config], Iterable[str]]] = []
         # Called when a removal takes effect here. A crash can repeat a call.
         self.on_device_removed: list[Callable[[RemovedDevice], None]] = []
         # Each returns what the device with this key has changed here, and is still in effect.

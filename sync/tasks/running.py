@@ -55,16 +55,6 @@ SCHEMA: Final = (
         trace BLOB NOT NULL  -- empty if the task must not be recorded
     ) STRICT
     """,
-    """
-    CREATE TRIGGER IF NOT EXISTS task_traces_received_purged AFTER DELETE ON tasks_received
-    WHEN NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.id)
-    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
-    """,
-    """
-    CREATE TRIGGER IF NOT EXISTS task_traces_sent_purged AFTER DELETE ON tasks_sent
-    WHEN NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = old.id)
-    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
-    """,
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000

@@ -154,6 +154,17 @@ SCHEMA = (
     """,
     "INSERT INTO tasks_clock VALUES (0, 0) ON CONFLICT DO NOTHING",
     *running.SCHEMA,
+    # No command can read the recording of a task that is no longer stored.
+    """
+    CREATE TRIGGER IF NOT EXISTS task_traces_received_purged AFTER DELETE ON tasks_received
+    WHEN NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.id)
+    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
+    """,
+    """
+    CREATE TRIGGER IF NOT EXISTS task_traces_sent_purged AFTER DELETE ON tasks_sent
+    WHEN NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = old.id)
+    BEGIN DELETE FROM task_traces WHERE task_id = old.id; END
+    """,
     *conversations.SCHEMA,
     *dropped_turns.SCHEMA,
     *parked.SCHEMA,

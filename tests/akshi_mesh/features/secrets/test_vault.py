@@ -14,7 +14,6 @@ from akshi_mesh.features.secrets import vault as module
 from akshi_mesh.features.secrets.vault import (
     BOX_FILE,
     CREDENTIAL,
-    KEY_FILE,
     RETIRED_MS,
     KeyKind,
     Lock,
@@ -22,7 +21,7 @@ from akshi_mesh.features.secrets.vault import (
     Vault,
     system_keyring,
 )
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import SECRETS_KEY_FILE, Home
 from identity.errors import KeyFileError
 from sandbox.errors import MalformedInput
 from sandbox.rules.secrets import SecretBinding
@@ -377,7 +376,7 @@ def test_keyring_key_is_specific_to_home(tmp_path: Path) -> None:
 @pytest.mark.parametrize("content", [b"", b"x", b"\xff" * 44, b"ab" * 31, b"A" * 43, bytes(2_000)])
 def test_invalid_key_file_locks_store(tmp_path: Path, content: bytes) -> None:
     home = new_home(tmp_path)
-    path = home.security / KEY_FILE
+    path = home.security / SECRETS_KEY_FILE
     path.write_bytes(content)
     path.chmod(0o600)
     with pytest.raises((SecretStoreLocked, ValueError)):
