@@ -88,6 +88,18 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "if the limit just fits, the search finds the same limit",
     ),
+    ("sandbox/rules/note_exceptions.py", "as_typed", "constant changed"): (
+        1,
+        "only the best match is used",
+    ),
+    ("sandbox/rules/note_exceptions.py", "typed_ticks", "constant changed"): (
+        1,
+        "the lengths that `zip` would check have just been compared",
+    ),
+    ("sandbox/rules/note_exceptions.py", "typed_ticks", "operand dropped"): (
+        1,
+        "`is_tick` requires a list item too; the type checker does not know",
+    ),
     ("akshi_mesh/features/workspace/service.py", "WorkspaceService.listed", "bound moved"): (
         1,
         "at the bound, both branches are 0",
