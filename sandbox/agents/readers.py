@@ -192,7 +192,7 @@ class Readers:
         first = await source.read(0, BLOCK_BYTES)
         request = ReadRequest(source.name, source.media_type, first.size, first.stamp, start)
         request = request._replace(
-            as_image=source.as_image, page_url=source.page_url, as_rows=source.as_rows
+            as_image=source.as_image, page_url=source.page_url, table_form=source.table_form
         )
         async with self._busy:
             while True:

@@ -47,7 +47,7 @@ class DocumentSource:
     read: Callable[[int, int], Awaitable[FilePiece]]
     as_image: bool = False  # return a smaller copy of a photo instead
     page_url: str = ""  # the address of a web page, to get its content first and its links
-    as_rows: bool = False  # return only the rows of tables
+    table_form: str = ""  # "rows" or "cells", to return only the rows of tables
 
 
 class ReaderPort(Protocol):
@@ -67,14 +67,14 @@ class ReadFileText(PathCall):
     name = ReadFile.name
 
     start: int
-    as_rows: bool = False
+    table_form: str = ""
 
     @classmethod
     def read(cls, request: object) -> Self:
         asked, start = _read_request(request, "file", "path", "as")
-        if asked["as"] not in {"", "rows"}:
-            raise MalformedInput('as: expected "rows"')
-        return cls(GuestPath.parse(asked["path"]), start, as_rows=bool(asked["as"]))
+        if asked["as"] not in {"", "rows", "cells"}:
+            raise MalformedInput('as: expected "rows" or "cells"')
+        return cls(GuestPath.parse(asked["path"]), start, table_form=asked["as"])
 
     @classmethod
     def listed_in(cls, first: Any) -> str:
@@ -98,7 +98,7 @@ class ReadFileText(PathCall):
             context.charge(BLOCK_MS * len(piece.data) / length)
             return piece
 
-        source = DocumentSource(str(self.path), "", read, as_rows=self.as_rows)
+        source = DocumentSource(str(self.path), "", read, table_form=self.table_form)
         return await _text(context, source, self.start, mask)
 
 
@@ -120,14 +120,14 @@ class ReadPartText(CallWithoutTarget):
     start: int
     as_image: bool = False
     page_url: str = ""
-    as_rows: bool = False
+    table_form: str = ""
 
     @classmethod
     def read(cls, request: object) -> Self:
         keys = ("filename", "mediaType", "raw", "url", "as", "page_url")
         asked, start = _read_request(request, "part", *keys)
-        if asked["as"] not in {"", "image", "rows"}:
-            raise MalformedInput('as: expected "image" or "rows"')
+        if asked["as"] not in {"", "image", "rows", "cells"}:
+            raise MalformedInput('as: expected "image", "rows" or "cells"')
         blob = blob_at(asked["url"])
         try:
             data = base64.b64decode(asked["raw"], validate=True)
@@ -141,7 +141,8 @@ class ReadPartText(CallWithoutTarget):
         media_type = asked["mediaType"][:NAME_CHARS_MAX]
         page_url = asked["page_url"] and str(Url.parse(asked["page_url"]))
         as_image = asked["as"] == "image"
-        return cls(name, media_type, blob, data, start, as_image, page_url, asked["as"] == "rows")
+        table_form = "" if as_image else asked["as"]
+        return cls(name, media_type, blob, data, start, as_image, page_url, table_form)
 
     @property
     def target(self) -> str:
@@ -165,7 +166,7 @@ class ReadPartText(CallWithoutTarget):
             return FilePiece(data, blob.size, 0, blob.cid)
 
         source = DocumentSource(
-            self.filename, self.media_type, read, self.as_image, self.page_url, self.as_rows
+            self.filename, self.media_type, read, self.as_image, self.page_url, self.table_form
         )
         return await _text(context, source, self.start, secrets_mask(context))
 

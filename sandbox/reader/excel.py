@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
+from sandbox.reader.cell_types import Merges, Number, currency_in, is_column_sum
 from sandbox.reader.marks import PLAIN, STRUCK, written
 from sandbox.reader.markup import Element, attribute, blocks_in, name_of
 from sandbox.reader.office import (
@@ -33,11 +34,20 @@ from sandbox.reader.outline import (
     guarded,
     one_line,
 )
-from sandbox.reader.sheets import NO_RESULTS, counts_pages, number_text, sheet_part, sheet_table
+from sandbox.reader.sheets import (
+    NO_RESULTS,
+    column_name,
+    counts_pages,
+    number_text,
+    sheet_part,
+    sheet_table,
+)
 
 # Built-in number format IDs, from ECMA-376 part 1, 18.8.30.
 _DATES: Final = frozenset(map(str, [*range(14, 23), *range(27, 37), 45, 47, *range(50, 59)]))
 _DURATION: Final = "46"
+_DOLLARS: Final = ("5", "6", "7", "8", "42", "44")  # other currencies have their own definition
+_RANGE: Final = re.compile(r"([A-Z]{1,3})(\d{1,7}):[A-Z]{1,3}(\d{1,7})")
 _LITERAL: Final = re.compile(r'"[^"]{0,255}"|[\\_*].|\[(?![hms]{1,2}\])[^\]]{0,40}\]|general')
 _ESCAPE: Final = re.compile(r"_x([0-9A-Fa-f]{4})_")
 _MARGIN_CODE: Final = re.compile(r'&(?:"[^"]{0,100}"|K[0-9A-Fa-f+-]{6}|\d{1,3}|.)')
@@ -47,13 +57,16 @@ _FEW_ROWS: Final = 3  # with fewer rows, a sheet's content is probably in its im
 _DRAWING: Final = replace(OOXML, skipped=OOXML.skipped | {"ser"})
 
 
-def xlsx_blocks(archive: Archive) -> Iterator[Block]:
-    """Yield each sheet as a heading and a table, followed by its comments and drawings."""
+def xlsx_blocks(archive: Archive, *, is_typed: bool = False) -> Iterator[Block]:
+    """Yield each sheet as a heading and a table, followed by its comments and drawings.
+
+    With `is_typed`, a numeric cell is a `Number`, and merged text is repeated in each of its rows.
+    """
     main = archive.main("xl/workbook.xml")
     root = archive.tree(main)
     parts = archive.related(main)
     is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
-    book = _Workbook(archive, is_1904=is_1904)
+    book = _Workbook(archive, is_1904=is_1904, is_typed=is_typed)
     named = dict(parts.values())
     for kind, title, learn in (
         ("sharedStrings", "texts", book.learn_texts),
@@ -71,11 +84,14 @@ def xlsx_blocks(archive: Archive) -> Iterator[Block]:
 class _Workbook:
     """Reads sheets, using the workbook's shared strings and styles."""
 
-    def __init__(self, archive: Archive, *, is_1904: bool) -> None:
+    def __init__(self, archive: Archive, *, is_1904: bool, is_typed: bool) -> None:
         self._archive = archive
         self._is_1904 = is_1904
+        self._is_typed = is_typed
         self._texts: list[str] = []
         self._formats: dict[str, str] = {}  # "date" or "duration", by style index
+        self._currencies: dict[str, str] = {}  # by style index
+        self._shared_sums: dict[str, bool] = {}  # by the index of a shared formula
         self._struck: set[str] = set()
         self._lacks_results = self._lacks_texts = False  # in the sheet that is being read
 
@@ -88,18 +104,21 @@ class _Workbook:
         yield from ()
 
     def learn_formats(self, part: str) -> Iterator[Block]:
-        """Load the workbook's date and strikethrough styles from the ZIP member `part`.
+        """Load the workbook's date, currency and strikethrough styles from the ZIP member `part`.
 
         This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
         """
         root = self._archive.tree(part)
         kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
+        currencies = dict.fromkeys(_DOLLARS, "$")
         for own in root.iterfind("{*}numFmts/{*}numFmt"):
             kinds[own.get("numFmtId")] = _kind_of(own.get("formatCode", ""))
+            currencies[own.get("numFmtId")] = currency_in(own.get("formatCode", ""))
         fonts = enumerate(root.iterfind("{*}fonts/{*}font"))
         struck = {str(number) for number, font in fonts if marks_in(font) & STRUCK}
         for number, style in enumerate(root.iterfind("{*}cellXfs/{*}xf")):
             self._formats[str(number)] = kinds.get(style.get("numFmtId"), "")
+            self._currencies[str(number)] = currencies.get(style.get("numFmtId"), "")
             if style.get("fontId") in struck:
                 self._struck.add(str(number))
         yield from ()
@@ -123,11 +142,24 @@ class _Workbook:
             more.append(Remark(f"{sheet_part(name)} has cells whose text is lost", SAVE_AGAIN))
 
     def _rows(self, part: str, margins: list[Block]) -> Iterator[dict[int, str]]:
+        merges = self._merges(part) if self._is_typed else Merges()
+        number = 0
         for element in self._archive.elements(part, "row", "headerFooter"):
             if name_of(element) == "headerFooter":
                 margins += filter(None, map(_margin, element))
-            elif cells := self._cells(element):
-                yield cells
+                continue
+            stated = element.get("r", "")[:9]
+            number = int(stated) if stated.isdecimal() else number + 1
+            if cells := self._cells(element):
+                yield merges.filled(number, cells)
+
+    def _merges(self, part: str) -> Merges:
+        """Find a sheet's merged cells. This takes its own pass, because they follow the rows."""
+        merges = Merges()
+        for element in self._archive.elements(part, "row", "mergeCell"):
+            if merged := _RANGE.fullmatch(element.get("ref", "")):
+                merges.add(_column(merged[1]), int(merged[2]), int(merged[3]))
+        return merges
 
     def _cells(self, row: Element) -> dict[int, str]:
         cells = {}
@@ -138,7 +170,22 @@ class _Workbook:
                 cells[column] = (
                     f"~~{text}~~" if self._struck and cell.get("s") in self._struck else text
                 )
+            if self._is_typed and len(cell) and cell.get("t", "n") == "n":
+                style = cell.get("s", "0")
+                is_sum = self._is_sum(cell.find("{*}f"), column)
+                if is_sum or (text and not self._formats.get(style)):
+                    currency = self._currencies.get(style, "")
+                    cells[column] = Number(cells.get(column, ""), currency, is_sum=is_sum)
         return cells
+
+    def _is_sum(self, formula: Element | None, column: int) -> bool:
+        if formula is None:
+            return False
+        index = formula.get("si", "")
+        if not formula.text:  # a copy of an earlier formula, relative to its own cell
+            return self._shared_sums.get(index, False)
+        self._shared_sums[index] = is_column_sum(formula.text, column_name(column))
+        return self._shared_sums[index]
 
     def _value(self, cell: Element) -> str:
         kind = cell.get("t", "n")

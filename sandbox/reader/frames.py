@@ -44,7 +44,7 @@ class ReadRequest(NamedTuple):
         broken: The numbers of the pages that crashed an earlier reader process.
         as_image: Return a smaller copy of a photo instead of text.
         page_url: The address of a web page, to get its content first and its links.
-        as_rows: Return only the rows of tables, with tabs between their cells.
+        table_form: "rows" to return only the rows of tables, or "cells" to add their types.
     """
 
     name: str
@@ -55,7 +55,7 @@ class ReadRequest(NamedTuple):
     broken: tuple[int, ...] = ()
     as_image: bool = False
     page_url: str = ""
-    as_rows: bool = False
+    table_form: str = ""
 
 
 def framed(kind: ReaderFrame, data: bytes) -> bytes:

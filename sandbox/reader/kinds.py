@@ -92,11 +92,15 @@ def findings_in(
     return guarded(findings_of(_blocks(file, kind, name, depth, page_url)))
 
 
-def rows_in(file: IO[bytes], kind: str, name: str) -> Iterator[Finding]:
+def rows_in(file: IO[bytes], kind: str, name: str, *, is_typed: bool) -> Iterator[Finding]:
     """Yield the rows of a spreadsheet or of delimited text, and warnings."""
-    if kind not in ("csv", "text", "xls", "xlsx", "ods"):
+    if kind in ("csv", "text"):
+        blocks = _blocks(file, "csv", name, 0, "")
+    elif kind in ("xls", "xlsx", "ods"):
+        blocks = _office_blocks(file, kind, is_typed=is_typed)
+    else:
         return iter([Remark("it is not a table", "save it as CSV or xlsx")])
-    return guarded(rows_of(_blocks(file, "csv" if kind == "text" else kind, name, 0, "")))
+    return guarded(rows_of(blocks, is_typed=is_typed))
 
 
 def _blocks(file: IO[bytes], kind: str, name: str, depth: int, page_url: str) -> Iterator[Block]:
@@ -120,24 +124,27 @@ def _blocks(file: IO[bytes], kind: str, name: str, depth: int, page_url: str) ->
         yield from _text_blocks(data, kind, name, depth, page_url)
 
 
-def _office_blocks(file: IO[bytes], kind: str) -> Iterator[Block]:
+def _office_blocks(file: IO[bytes], kind: str, *, is_typed: bool = False) -> Iterator[Block]:
     from sandbox.reader import excel, office, open_document, sheets
 
+    file.seek(0)
     if kind == "xls":
-        yield from sheets.binary_blocks(file)
+        yield from sheets.binary_blocks(file, is_typed=is_typed)
         return
     if file.read(len(_OLE)) == _OLE:
         why = "it is encrypted, or older than its name"
         raise NotReadable(why, "save it again without a password")
     archive = office.Archive(file)
-    readers = {"docx": office.docx_blocks, "pptx": office.pptx_blocks, "xlsx": excel.xlsx_blocks}
+    readers = {"docx": office.docx_blocks, "pptx": office.pptx_blocks}
     if kind == "xlsx" and "xl/workbook.bin" in archive:
         archive.check_size()
-        yield from sheets.binary_blocks(file)
+        yield from sheets.binary_blocks(file, is_typed=is_typed)
+    elif kind == "xlsx":
+        yield from excel.xlsx_blocks(archive, is_typed=is_typed)
     elif kind in readers:
         yield from readers[kind](archive)
     else:
-        yield from open_document.OpenDocument(archive).blocks(kind)
+        yield from open_document.OpenDocument(archive, is_typed=is_typed).blocks(kind)
     yield from archive.remarks()
 
 

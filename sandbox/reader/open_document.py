@@ -7,6 +7,7 @@ from typing import Final
 
 from lxml import etree
 
+from sandbox.reader.cell_types import Merges, Number, currency_around, is_column_sum
 from sandbox.reader.marks import HIDDEN, LOWERED, PLAIN, RAISED, STRUCK
 from sandbox.reader.markup import Dialect, Element, attribute, blocks_in, name_of, number_in
 from sandbox.reader.office import EMBEDDED, Archive, has_little_text, titled
@@ -64,7 +65,7 @@ _OPEN_DOCUMENT: Final = Dialect(
 class OpenDocument:
     """An OpenDocument file. The constructor raises `NotReadable` if it is encrypted."""
 
-    def __init__(self, archive: Archive) -> None:
+    def __init__(self, archive: Archive, *, is_typed: bool = False) -> None:
         if (manifest := "META-INF/manifest.xml") in archive:
             with archive.open(manifest) as part:
                 if b"encryption-data" in part.read():
@@ -73,6 +74,8 @@ class OpenDocument:
         self._marks: dict[str, int] = {}  # formatting flags, by style name
         self._dialect = replace(_OPEN_DOCUMENT, marks_of=self._marks_of)
         self._repeats = 0
+        self._is_typed = is_typed
+        self._merges = Merges()  # of the sheet that is being read
 
     def blocks(self, kind: str) -> Iterator[Block]:
         """Yield the document's content, then (except for slides) its headers and footers."""
@@ -157,6 +160,7 @@ class OpenDocument:
     ) -> Iterator[dict[int, str]]:
         """Yield the rows of one sheet, and add its comments, text boxes and warnings to `more`."""
         number = 1
+        self._merges = Merges()
         comments = list[Block]()
         drawn = list[Block]()
         while element is not table:
@@ -187,11 +191,15 @@ class OpenDocument:
                     continue
                 cell.remove(child)
             if text := self._value(cell):
+                if self._is_typed:
+                    text = _typed(cell, text, column)
+                    height = number_in(attribute(cell, "number-rows-spanned"))
+                    self._merges.add(column, number, number + height - 1)
                 cells |= dict.fromkeys(range(column, column + self._times(width, 1, drawn)), text)
             elif not len(cell) and attribute(cell, "formula") and NO_RESULTS not in drawn:
                 drawn.append(NO_RESULTS)
             column += width
-        return cells
+        return cells and self._merges.filled(number, cells)
 
     def _value(self, cell: Element) -> str:
         """Return a cell's raw number or date, ignoring its display format, or else its text."""
@@ -217,6 +225,16 @@ class OpenDocument:
             return 1
         self._repeats += (count - 1) * cells
         return count
+
+
+def _typed(cell: Element, text: str, column: int) -> str:
+    if attribute(cell, "value-type") not in ("float", "currency", "percentage"):
+        return text
+    formula = attribute(cell, "formula")
+    is_sum = bool(formula) and is_column_sum(formula, column_name(column))
+    # A file that was converted from xlsx has its currencies only in the displayed text.
+    currency = attribute(cell, "currency") or currency_around("".join(cell.itertext()))
+    return Number(text, currency, is_sum=is_sum)
 
 
 def _count(element: Element, what: str) -> int:

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
+from sandbox.reader.cell_types import Number
+
 SECTION_CHARS_MAX: Final = 20_000
 TITLE_CHARS_MAX: Final = 200  # a longer heading is a paragraph in the wrong style
 HEADER_CHARS_MAX: Final = 2_000  # likewise, a longer first row is not a header
@@ -21,12 +23,16 @@ _LINE_END: Final = re.compile("\r\n?|[\v\f\u2028\u2029]")
 
 
 class TextSection(NamedTuple):
-    """A section of extracted text. If it consists of table rows, `header` is the header row."""
+    """A section of extracted text. If it consists of table rows, `header` is the header row.
+
+    A single row may have the `types` of its cells, with tabs between them.
+    """
 
     text: str
     page: int = 0
     heading: str = ""
     header: str = ""
+    types: str = ""
 
 
 class Remark(NamedTuple):
@@ -122,7 +128,7 @@ def findings_of(blocks: Iterable[Block]) -> Iterator[Finding]:
     yield from outline.leave(0)
 
 
-def rows_of(blocks: Iterable[Block]) -> Iterator[Finding]:
+def rows_of(blocks: Iterable[Block], *, is_typed: bool) -> Iterator[Finding]:
     """Yield the rows of a document's tables, with tabs between their cells, and its warnings.
 
     Unlike the " | " of `findings_of`, a tab never occurs in a cell, so no column can shift.
@@ -135,12 +141,24 @@ def rows_of(blocks: Iterable[Block]) -> Iterator[Finding]:
             yield block
         elif isinstance(block, Grid):
             remarks = list[Remark]()
-            for row in _filled(block, remarks):
-                line = "\t".join(row.get(column, "") for column in range(max(row) + 1))
-                if len(line) > SECTION_CHARS_MAX:
-                    raise NotReadable("one of its rows is too long", "shorten that row")
-                yield TextSection(clean(line), heading=sheet)
+            for row in guarded(block.rows):
+                if isinstance(row, Remark):
+                    remarks.append(row)
+                elif cells := _nonempty(row):
+                    line = "\t".join(cells.get(column, "") for column in range(max(cells) + 1))
+                    if len(line) > SECTION_CHARS_MAX:
+                        raise NotReadable("one of its rows is too long", "shorten that row")
+                    types = _types(row) if is_typed else ""
+                    yield TextSection(clean(line), heading=sheet, types=types)
             yield from remarks
+
+
+def _types(row: Sequence[str] | dict[int, str]) -> str:
+    if not isinstance(row, dict):  # delimited text has no types
+        return "\t" * min(len(row) - 1, SECTION_CHARS_MAX)
+    cells = map(row.get, range(min(max(row) + 1, SECTION_CHARS_MAX)))
+    types = (one_line(clean(cell.type)) if isinstance(cell, Number) else "" for cell in cells)
+    return "\t".join(types)
 
 
 class _Outline:
@@ -233,10 +251,13 @@ def _filled(grid: Grid, remarks: list[Remark]) -> Iterator[dict[int, str]]:
     for row in guarded(grid.rows):
         if isinstance(row, Remark):
             remarks.append(row)
-            continue
-        cells = row.items() if isinstance(row, dict) else enumerate(row)
-        if filled := {column: text for column, cell in cells if (text := one_line(cell))}:
-            yield filled
+        elif cells := _nonempty(row):
+            yield cells
+
+
+def _nonempty(row: Sequence[str] | dict[int, str]) -> dict[int, str]:
+    cells = row.items() if isinstance(row, dict) else enumerate(row)
+    return {column: text for column, cell in cells if (text := one_line(cell))}
 
 
 def _line(cells: Mapping[int, str], names: Mapping[int, str]) -> str:

@@ -138,8 +138,9 @@ class Reading:
 
             self._kind = "image"
             findings = guarded(scaled_photo(file))
-        elif request.as_rows:
-            findings = kinds.rows_in(file, self._kind, request.name)
+        elif request.table_form:
+            is_typed = request.table_form == "cells"
+            findings = kinds.rows_in(file, self._kind, request.name, is_typed=is_typed)
         elif self._kind != "pdf":
             findings = kinds.findings_in(file, self._kind, request.name, page_url=request.page_url)
         else:

@@ -9,6 +9,7 @@ from typing import IO, Final
 
 from python_calamine import CalamineWorkbook, PasswordError
 
+from sandbox.reader.cell_types import Merges, Number
 from sandbox.reader.outline import Block, Grid, Heading, NotReadable, Remark, clean, guarded
 
 # Only a spreadsheet program stores the results of formulas; libraries that write files do not.
@@ -69,7 +70,7 @@ def number_text(value: str | float) -> str:
         return str(value)
 
 
-def binary_blocks(file: IO[bytes]) -> Iterator[Block]:
+def binary_blocks(file: IO[bytes], *, is_typed: bool = False) -> Iterator[Block]:
     """Yield each sheet of an xls or xlsb file as a heading and a table."""
     file.seek(0)
     data = file.read()
@@ -78,22 +79,29 @@ def binary_blocks(file: IO[bytes]) -> Iterator[Block]:
     except PasswordError:
         raise NotReadable("it is encrypted", "save a copy without a password") from None
     for name in book.sheet_names:
-        yield from sheet_table(name, _binary_rows(book, name), [])
+        yield from sheet_table(name, _binary_rows(book, name, is_typed=is_typed), [])
+    if is_typed:
+        yield Remark("its currency formats and formulas are not read", "save it as xlsx")
     if any(sign in data for sign in _BESIDE_THE_CELLS):
         yield Remark("its comments and text boxes are not read", "save it as xlsx")
 
 
-def _binary_rows(book: CalamineWorkbook, name: str) -> Iterator[dict[int, str]]:
+def _binary_rows(book: CalamineWorkbook, name: str, *, is_typed: bool) -> Iterator[dict[int, str]]:
     sheet = book.get_sheet_by_name(name)
-    for row in sheet.iter_rows() if sheet.height else ():
+    merges = Merges()
+    if is_typed and sheet.start:
+        for (first_row, column), (last_row, _) in sheet.merged_cell_ranges or ():
+            merges.add(column - sheet.start[1], first_row, last_row)
+    for number, row in enumerate(sheet.iter_rows() if sheet.height else ()):
         if row.count("") < len(row):
-            yield {column: _shown(value) for column, value in enumerate(row) if value != ""}
+            cells = {column: _shown(value) for column, value in enumerate(row) if value != ""}
+            yield merges.filled(number, cells)
 
 
 def _shown(value: object) -> str:
     """Format a cell's value for display."""
-    if isinstance(value, float):
-        return number_text(value)
+    if isinstance(value, float) or type(value) is int:
+        return Number(number_text(value))
     if isinstance(value, datetime.datetime):
         return str(value).removesuffix(" 00:00:00")
     return str(value)

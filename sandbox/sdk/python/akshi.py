@@ -254,6 +254,10 @@ def _stored_file(file: io.BufferedIOBase, size: int) -> str:
 
 
 def _document(file: str | Json, options: Json) -> Document:
+    return Document.read(_ask_reader(file, options))
+
+
+def _ask_reader(file: str | Json, options: Json) -> Json:
     """Call the document reader (docs/spec/reader.md)."""
     if isinstance(file, str):
         url = f"{_READER}/file"
@@ -266,7 +270,8 @@ def _document(file: str | Json, options: Json) -> Document:
         raise ValueError("this part is not a file; pass an item from task.files")
     request = {"url": url, "method": "POST", "body": json.dumps(asked | options)}
     answer = json.loads(_call(_http_fetch.fetch, json.dumps(request)))
-    return Document.read(json.loads(answer["body"]))
+    result: Json = json.loads(answer["body"])
+    return result
 
 
 class files:

@@ -8,31 +8,13 @@ from decimal import Decimal
 import pytest
 
 from tests.sandbox.builtin.file_desk import DESKTOP, desk
+from tests.sandbox.builtin.table_files import sheet, sums, total
 from tests.sandbox.reader.excel_files import xlsx
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
 __all__ = ["desk"]
 HEADER = "Date;Payee;Category;Amount\n"
 PLAIN = f"{HEADER}2026-03-02;Café;Food;1200.10\n2026-03-14;Shop;Food;0.20\n2026-04-03;Shop;Food;5\n"
-
-
-def total(desk, content, name="a.csv", **arguments):
-    desk.note(name, content)
-    return desk.call("total_table", path=name, **{"column": "amount"} | arguments)
-
-
-def sums(result):
-    return re.findall(r"Total of \w+: (.*) in \d+ rows", result)
-
-
-def sheet(*rows):
-    def cell(value):
-        is_text = isinstance(value, str)
-        return (
-            f'<c t="inlineStr"><is><t>{value}</t></is></c>' if is_text else f"<c><v>{value}</v></c>"
-        )
-
-    return "".join(f"<row>{''.join(map(cell, row))}</row>" for row in rows)
 
 
 @pytest.mark.parametrize("is_remote", [False, True])
@@ -238,3 +220,15 @@ def test_empty_column_lists_the_columns(desk, content):
     assert "Payee | " in result
     assert not result.startswith("Not called")
     assert sums(result) == []
+
+
+@pytest.mark.parametrize("period", ["Q1 2026", "2026-Q1", "2026Q1", "q1", "Q4 2025 to Q1 2026"])
+def test_period_may_be_a_quarter(desk, period):
+    rows = "2026-01-01;A;Food;1\n2026-03-31;B;Food;20\n2026-04-01;C;Food;300\n"
+    assert sums(total(desk, HEADER + rows, period=period)) == ["21"]
+
+
+def test_period_is_described_with_examples_that_work(desk):
+    examples = desk.tools()["total_table"].schema["properties"]["period"]["description"]
+    for period in re.split(", (?:or )?", examples):
+        assert "rows match" in total(desk, PLAIN, period=period)

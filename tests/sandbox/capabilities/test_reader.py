@@ -109,7 +109,7 @@ async def test_reader_call_fails_without_its_port(port, why):
     [
         (request("part", raw="?"), "expected base64"),
         (request("part", url="https://a.example/a.pdf"), "links are not followed"),
-        (request("part", **{"as": "text"}), 'expected "image" or "rows"'),
+        (request("part", **{"as": "text"}), 'expected "image", "rows"'),
         (request("file", path="/notes/a", **{"as": "image"}), 'expected "rows"'),
         (request("part", "PUT"), "expected POST"),
         (request("part", path="/notes/a"), "an object with string values"),

@@ -32,9 +32,9 @@ def fetch_handler(content_of=None):
         )
         name = asked.get("path") or asked.get("filename", "")
         page_url = asked.get("page_url", "")
-        as_rows = asked.get("as") == "rows"
+        form = asked.get("as", "")
         answer = answer_for(
-            data, name, asked["after"], asked.get("mediaType", ""), page_url, as_rows=as_rows
+            data, name, asked["after"], asked.get("mediaType", ""), page_url, table_form=form
         )
         return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(answer)})
 

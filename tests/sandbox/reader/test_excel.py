@@ -8,7 +8,7 @@ import pytest
 
 from sandbox.reader import office, sheets
 from tests.sandbox.reader.excel_files import xlsx
-from tests.sandbox.reader.in_process import read
+from tests.sandbox.reader.in_process import answer_for, read
 from tests.sandbox.reader.office_files import damaged, paragraph, related, xml
 
 
@@ -149,3 +149,17 @@ def test_xls_is_read_per_sheet_and_unread_parts_are_noted(monkeypatch) -> None:
 def test_corrupt_xlsx_gives_text_or_a_note() -> None:
     for data in damaged(xlsx("<row><c><v>1</v></c></row>")):
         assert read(data, "a.xlsx") != ([], [])
+
+
+def test_only_the_form_cells_has_types_and_repeats_merged_text():
+    rows = """<row r="2"><c t="str"><v>Food</v></c><c><v>5</v></c></row>
+    <row r="3"><c r="B3"><f>SUM(B1:B2)</f><v>5</v></c></row>"""
+    data = xlsx(rows, behind='<mergeCells><mergeCell ref="A2:A3"/></mergeCells>')
+    assert answer_for(data, "a.xlsx", table_form="rows")["sections"] == [
+        {"text": "Food\t5", "heading": "Rents"},
+        {"text": "\t5", "heading": "Rents"},
+    ]
+    assert answer_for(data, "a.xlsx", table_form="cells")["sections"] == [
+        {"text": "Food\t5", "heading": "Rents", "types": "\tnumber"},
+        {"text": "Food\t5", "heading": "Rents", "types": "\tsum"},
+    ]

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import akshi
 from akshi_assistant.files import remote, search, tables
@@ -121,7 +121,7 @@ def _total_table(
     column: str,
     *,
     match: str = "",
-    period: str = "",
+    period: Annotated[str, "2026, 2026-03, Q4 2026, or 2026-03-02 to 2026-04-15"] = "",
     group_by: str = "",
 ) -> str:
     """Sum a CSV or Excel column exactly, over the rows with `match`. An empty column lists them."""
@@ -176,8 +176,8 @@ def _with_grants(
     name = function.__name__.lstrip("_")
     parameters = list(inspect.signature(function).parameters.values())[1:]
     needed = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
-    texts = {parameter.name for parameter in parameters if parameter.annotation is str}
     schema = object_schema({item.name: item.annotation for item in parameters}, needed)
+    texts = {key for key, kind in schema["properties"].items() if kind.get("type") == "string"}
 
     def call(grants: "Grants", arguments: Json) -> str:
         given = {key: value for key, value in arguments.items() if value is not None}

@@ -5,16 +5,28 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date
 from decimal import Decimal
+from functools import lru_cache
 
 from akshi_assistant.files.names import folded
 
 _CELL_CHARS_MAX = 40  # a longer cell is neither a number nor a date
-_UNIT = r"[A-Z]{0,2}[$€£¥₹₽₩₺₪₴฿]|[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元"
+_SYMBOL = r"[A-Z]{0,2}[$€£¥₹₽₩₺₪₴฿]|kr\.?|zł|Kč|Fr\.?|Ft|円|元"
+_UNIT = rf"{_SYMBOL}|[A-Z]{{3}}"
+# Codes from ISO 4217, without the rare ones and those that are also words, such as ALL and BOB.
+_CODES = frozenset(
+    re.findall(
+        r"\w+",
+        "AED ARS AUD BDT BGN BRL CAD CHF CLP CNY COP CZK DKK DZD EGP EUR GBP GHS HKD HUF IDR ILS "
+        "INR ISK JPY KES KRW KWD KZT LKR MXN MYR NGN NOK NPR NZD PHP PKR PLN QAR RON RSD RUB SAR "
+        "SEK SGD THB TND TRY TWD TZS UAH UGX USD UYU VND XAF XOF ZAR",
+    )
+)
 _AMOUNT = re.compile(
     rf"(?P<before>[-+(]?) ?(?P<unit>{_UNIT})? ?(?P<inner>[-+(]?) ?"
     r"(?P<digits>[.,]?\d(?:[\d.,' ]*\d)?)(?P<power>[eE][-+]?\d\d?)?(?:[.,]--?)?"
     rf"(?P<close>\)?) ?(?P<late_unit>{_UNIT})? ?(?P<after>[-+)]|DR|CR|S|H)?"
 )
+_PLAIN_AMOUNT = re.compile(r"-?[0-9]{1,20}(?:([.,])[0-9]{1,2})?")
 _SIGNS = {"": 1, "+": 1, "CR": 1, "H": 1, "-": -1, "()": -1, "DR": -1, "S": -1}
 _SYMBOLS = {"€": "EUR", "£": "GBP"}
 _FULL_WIDTH = {code + 0xFEE0: code for code in range(0x21, 0x7F)}
@@ -43,6 +55,9 @@ _TIME = re.compile(
 
 def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
     """Return a cell's value for each decimal mark with which it is a number, and its currency."""
+    if plain := _PLAIN_AMOUNT.fullmatch(cell):  # most cells, at a fraction of the cost
+        value = Decimal(cell.replace(",", "."))
+        return dict.fromkeys(plain[1] or ".,", value), ""
     found = _AMOUNT.fullmatch(cell.translate(_PLAIN)) if len(cell) <= _CELL_CHARS_MAX else None
     signs = (
         "".join(found[key] or "" for key in ("before", "inner", "close", "after")) if found else "?"
@@ -55,8 +70,24 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
             whole = re.sub(r"\D", "", number[1]) or "0"
             value = Decimal(f"{whole}.{number[2] or ''}{found['power'] or ''}")
             readings[mark] = value.copy_negate() if _SIGNS[signs] < 0 else value
-    unit = found["unit"] or found["late_unit"] or ""
-    return readings, _SYMBOLS.get(unit, unit)
+    return readings, currency(found["unit"] or found["late_unit"] or "")
+
+
+@lru_cache
+def currency(unit: str) -> str:
+    """Return one spelling for a currency's symbol and its code, where the symbol is unambiguous."""
+    code = unit.translate(_PLAIN).rstrip(".").upper()
+    return code if code in _CODES else _SYMBOLS.get(unit, unit)
+
+
+def is_currency(cell: str) -> bool:
+    return currency(cell) in _CODES or re.fullmatch(_SYMBOL, cell) is not None
+
+
+def is_value(cell: str) -> bool:
+    """Return whether a cell is an amount or a date, and so not a name."""
+    is_year = re.fullmatch(r"(19|20)\d\d", cell)  # a budget has a column for each
+    return not is_year and bool(amount_readings(cell)[0] or date_readings(cell))
 
 
 def date_readings(cell: str) -> dict[str, date]:
@@ -97,17 +128,18 @@ def period_of(text: str) -> tuple[str, str] | None:
 
     A month without a year has the year `????`. Return None if `text` is not understood.
     """
-    ends = [
-        _point(end) for end in re.split(r" to | - |\.\.", re.sub(r"^(in|from) ", "", folded(text)))
-    ]
-    if len(ends) > 2 or not all(ends):
+    parts = re.split(r" to | - |\.\.", re.sub(r"^(in|from) ", "", folded(text)))
+    ends = [_point(parts[0], quarter_month=1), _point(parts[-1], quarter_month=3)]
+    if len(parts) > 2 or not all(ends):
         return None
     first = ends[0].replace("????", ends[-1][:4])
     last = ends[-1].replace("????", first[:4])
     return (first, last) if first[: len(last)] <= last else None
 
 
-def _point(text: str) -> str:
+def _point(text: str, quarter_month: int) -> str:
+    """Return a day, month or year in ISO form, or "". A quarter stands for one of its months."""
+    text = re.sub(r"q([1-4])\b", lambda found: f" {3 * int(found[1]) - 3 + quarter_month}", text)
     if days := set(date_readings(text).values()):
         return str(days.pop()) if len(days) == 1 else ""
     fields = re.findall(r"[0-9]+|[^\W\d]+", text)

@@ -1,0 +1,86 @@
+"""What a spreadsheet knows about a cell besides its text: its type, currency and merged range."""
+
+import re
+import unicodedata
+from typing import Final, Self
+
+_FORMULA_CHARS_MAX: Final = 1_000  # no sum is longer
+# In a number format: a currency with its locale, other brackets, padding, and literal text.
+_FORMAT_PART: Final = re.compile(
+    r'\[\$([^-\]]{0,9})[^\]]{0,40}\]|\[[^\]]{0,40}\]|[_*].|"([^"]{0,255})"|\\?(.)'
+)
+_CODE: Final = re.compile(r"[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元")
+
+
+class Number(str):
+    """The text of a numeric cell. Its `type` is described in docs/spec/reader.md."""
+
+    __slots__ = ("type",)
+    type: str
+
+    def __new__(cls, text: str, currency: str = "", *, is_sum: bool = False) -> Self:
+        number = super().__new__(cls, text)
+        number.type = f"{'sum' if is_sum else 'number'} {currency[:9]}"
+        return number
+
+
+class Merges:
+    """Repeats the text of a merged cell in each row that the cell covers."""
+
+    def __init__(self) -> None:
+        self._starts: dict[int, list[tuple[int, int]]] = {}  # (column, last row), by first row
+        self._open: dict[int, tuple[str, int]] = {}  # (text, last row), by column
+
+    def add(self, column: int, first_row: int, last_row: int) -> None:
+        if last_row > first_row:
+            self._starts.setdefault(first_row, []).append((column, last_row))
+
+    def filled(self, row: int, cells: dict[int, str]) -> dict[int, str]:
+        """Return the `cells` of the next row, together with those that reach into it."""
+        self._open = {column: cell for column, cell in self._open.items() if cell[1] >= row}
+        cells = cells | {column: text for column, (text, _) in self._open.items()}
+        for column, last_row in self._starts.pop(row, ()):
+            # A repeated amount would be counted twice.
+            if column in cells and not isinstance(cells[column], Number):
+                self._open[column] = (cells[column], last_row)
+        return cells
+
+
+def currency_in(number_format: str) -> str:
+    """Return the currency that an Excel number format shows, or "".
+
+    >>> [currency_in(code) for code in ("0 [$€-407]", '"CHF" 0', "_($* 0_)", '[$-409]0 "days"')]
+    ['€', 'CHF', '$', '']
+    """
+    parts = _FORMAT_PART.findall(number_format.partition(";")[0])
+    return currency_around("".join(map("".join, parts)))
+
+
+def currency_around(number: str) -> str:
+    """Return the currency before or after a formatted number, or ""."""
+    shown = number.strip("0123456789#?,.'()+-\u2212 \xa0\u202f")
+    has_symbol = any(unicodedata.category(char) == "Sc" for char in shown)
+    return shown if has_symbol or _CODE.fullmatch(shown) else ""
+
+
+def is_column_sum(formula: str, column: str) -> bool:
+    """Return whether a formula in the column with these letters adds up other cells of it.
+
+    A tax on such a sum, or a copy of one cell, is an amount in its own right.
+
+    >>> [is_column_sum(text, "C") for text in ("SUM(C2:C9)", "C5+$C$9", "of:=SUM([.C2:.C9])")]
+    [True, True, True]
+    >>> [is_column_sum(text, "C") for text in ("SUM(C2:C9)*0.2", "C5", "SUM(A2:B2)", "-C2-C3")]
+    [False, False, False, False]
+    """
+    text = re.sub(r"^of:=|\$|\[\.|(?<=:)\.", "", formula[:_FORMULA_CHARS_MAX])
+    if re.search(r"[*/!]|^-|\.[A-Z]{1,3}\d", text):  # also a reference to another sheet
+        return False
+    if re.fullmatch(
+        r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)", text
+    ):  # the total row of a table
+        return True
+    if (column, column) in re.findall(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b", text):
+        return bool(re.search("SUM|SUBTOTAL|AGGREGATE|AVERAGE", text))
+    references = re.findall(r"\b([A-Z]{1,3})(\d{1,7})\b", text)
+    return len({row for letters, row in references if letters == column}) > 1

@@ -1,0 +1,181 @@
+"""Answer a question about one table: the sums, the rows in doubt, and the rows left out."""
+
+from collections.abc import Callable
+from decimal import Decimal
+from typing import NamedTuple
+
+from akshi_assistant.files.tables import matching, splits, summaries
+from akshi_assistant.files.tables.sheets import column_in, shown
+from akshi_assistant.files.tables.summaries import LEFT_OUT, Verdict
+from akshi_assistant.files.tables.table import Entry, Table
+
+GROUPS_MAX = 50
+_SAMPLE_ROWS = 3
+_MARK_COLUMNS_MAX = 2
+_NAME_CHARS = 80  # of a group
+
+
+class Question(NamedTuple):
+    """The arguments of `total_table`."""
+
+    column: str
+    match: str = ""
+    period: str = ""
+    group_by: str = ""
+
+
+def report(table: Table, question: Question) -> list[str]:
+    """Return the lines of the answer. Raises NotCalled."""
+    currency_column = splits.apply_currency_column(table)
+    verdicts = summaries.verdicts(table, splits.direction_column(table, table.entries))
+    judged: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
+    for entry in filter(verdicts.__contains__, table.entries):
+        judged[verdicts[entry]].append(entry)
+    left_out = {entry for verdict in LEFT_OUT for entry in judged[verdict]}
+    entries = [entry for entry in table.entries if entry not in left_out]
+    selection = _Selection(table, entries, question)
+    counted = [entry for entry in selection.matched if entry.value is not None]
+    table.check_amounts(counted)
+
+    lines = [f"{len(selection.matched)} of {len(entries)} rows match."]
+    if selection.days and table.date_column is not None:
+        days = selection.days
+        lines.append(f"Their {table.header[table.date_column]} is {min(days)} to {max(days)}.")
+    if currency_column is not None and len({entry.currency for entry in counted}) > 1:
+        lines.append(f"The currencies are from the column {table.header[currency_column]}.")
+    sums = _Sums(table, entries)
+    lines += sums.totals(counted, question.group_by) if counted else ["There is no total."]
+
+    doubts = {verdict.value: judged[verdict] for verdict in Verdict if verdict not in LEFT_OUT}
+    doubts["have the text in another column than the rest"] = selection.elsewhere
+    is_counted = set(counted).__contains__
+    doubts = {why: list(filter(is_counted, some)) for why, some in doubts.items()}
+    lines += _listed("In doubt, but counted", doubts)
+    if doubtful := {entry for some in doubts.values() for entry in some}:
+        rest = [entry for entry in counted if entry not in doubtful]
+        lines += sums.of("Without the rows in doubt", rest)
+
+    reasons = selection.left_out | {verdict.value: judged[verdict] for verdict in LEFT_OUT}
+    lines += _listed("Not counted", reasons)
+    if unsure := judged[Verdict.LIKELY_TOTAL]:
+        unsure += judged[Verdict.FOOTER]
+        wider = _Selection(table, entries + unsure, question).matched
+        if len(wider) > len(selection.matched):
+            lines += sums.of("Only if those are ordinary rows", wider)
+    return lines + _overview(table, counted)
+
+
+class _Selection:
+    """The entries that match a question, and by reason those that were wanted but do not count."""
+
+    def __init__(self, table: Table, entries: list[Entry], question: Question) -> None:
+        aligned = [entry for entry in entries if entry not in table.shifted]
+        unreadable = [entry for entry in entries if entry in table.shifted]
+        matched, similar = matching.with_text(table, aligned, question.match)
+        self.elsewhere, below = matching.near_misses(table, aligned, matched, question.match)
+        self.days = []
+        if question.period.strip():
+            unreadable += [entry for entry in matched if not table.day(entry)]
+            matched = matching.within(table, matched, question.period)
+            self.days = list(map(table.day, matched))
+        self.matched = matched
+        column = table.amount_column
+        valueless = [entry for entry in matched if entry.value is None]
+        self.left_out = {
+            "could not be read": unreadable + [entry for entry in valueless if entry.cells[column]],
+            f"have no {table.header[column]}": [
+                entry for entry in valueless if not entry.cells[column]
+            ],
+            "have the text only as part of a longer one": similar,
+            "follow a match and leave its column empty, so they may belong to it": below,
+        }
+
+
+class _Sums:
+    """Describes sums of a table's `entries`, keeping currencies and directions apart."""
+
+    def __init__(self, table: Table, entries: list[Entry]) -> None:
+        self._table = table
+        amounts = [entry for entry in entries if entry.value is not None]
+        self._marks = splits.mark_columns(table, amounts)[:_MARK_COLUMNS_MAX]
+        self._direction = next((marks.column for marks in self._marks if marks.is_direction), None)
+
+    def totals(self, counted: list[Entry], group_by: str) -> list[str]:
+        """Describe the total and its groups, and the other way to read each column of two marks."""
+        lines = self.of(f"Total of {self._table.header[self._table.amount_column]}", counted)
+        for column, _ in self._marks:
+            if len({entry.cells[column] for entry in counted}) > 1:
+                lines += self._other_reading(counted, column, group_by)
+        if group_by.strip():
+            group_of = self._grouping(group_by)
+            lines += _described(counted, lambda entry: group_of(entry) + self._mark(entry))
+        return lines
+
+    def of(self, title: str, entries: list[Entry]) -> list[str]:
+        return _described(entries, lambda entry: title + self._mark(entry))
+
+    def _other_reading(self, counted: list[Entry], column: int, group_by: str) -> list[str]:
+        name = self._table.header[column] or "the unnamed column"
+        if column == self._direction:
+            title = f"Only if {name} does not tell money in from money out, together"
+            return _described(counted, lambda _: title)
+        is_grouped = bool(group_by) and column == column_in(self._table.header, group_by)
+        if self._direction is not None or is_grouped:
+            return []
+        sums = _described(counted, lambda entry: entry.cells[column] or "(empty)")
+        return [f"If {name} tells money in from money out, use these instead:", *sums]
+
+    def _mark(self, entry: Entry) -> str:
+        if self._direction is None:
+            return ""
+        return f" marked {entry.cells[self._direction] or '(empty)'}"
+
+    def _grouping(self, group_by: str) -> Callable[[Entry], str]:
+        length = {"year": 4, "month": 7}.get(group_by.strip().lower())
+        if length and column_in(self._table.header, group_by) is None:
+            return lambda entry: self._table.day(entry)[:length] or "(no date)"
+        column = self._table.column(group_by, "group_by")
+        return lambda entry: entry.cells[column][:_NAME_CHARS] or "(empty)"
+
+
+def _described(entries: list[Entry], name_of: Callable[[Entry], str]) -> list[str]:
+    """Return a line with the sum for each name and currency."""
+    currencies = {entry.currency for entry in entries} - {""}
+    only = min(currencies) if len(currencies) == 1 else ""
+    groups: dict[tuple[str, str], list[Decimal]] = {}
+    for entry in entries:
+        if entry.value is not None:
+            groups.setdefault((name_of(entry), entry.currency or only), []).append(entry.value)
+    lines = []
+    for (name, currency), values in sorted(groups.items())[:GROUPS_MAX]:
+        whole = sum(values, Decimal(0))
+        negative = sum((value for value in values if value < 0), Decimal(0))
+        line = f"{name}: {whole:f} {currency}".rstrip() + f" in {len(values)} rows"
+        is_mixed = negative and negative != whole
+        lines.append(
+            f"{line} (positive {whole - negative:f}, negative {negative:f})" if is_mixed else line
+        )
+    if len(groups) > GROUPS_MAX:
+        lines.append(f"{len(groups) - GROUPS_MAX} more groups are not shown.")
+    return lines
+
+
+def _listed(title: str, reasons: dict[str, list[Entry]]) -> list[str]:
+    return [
+        f"{title}: {len(some)} rows that {why}:\n"
+        + shown(entry.cells for entry in some[:_SAMPLE_ROWS])
+        for why, some in reasons.items()
+        if some
+    ]
+
+
+def _overview(table: Table, counted: list[Entry]) -> list[str]:
+    """Show the rows in which a model can notice a total or a balance that no rule has found."""
+    entries = counted or table.entries
+    ends = dict.fromkeys([*entries[:1], *entries[-2:]])
+    title = f"The header, and the first and last {'counted rows' if counted else 'rows'}:"
+    lines = [title, shown([table.header, *(entry.cells for entry in ends)])]
+    if counted:
+        largest = max(counted, key=lambda entry: abs(entry.value or Decimal(0)))
+        lines.append(f"The largest amount: {shown([largest.cells])}")
+    return lines

@@ -1,0 +1,141 @@
+"""Read the rows of a file, and find its tables, their headers and their columns."""
+
+from collections.abc import Iterable
+from itertools import pairwise
+from typing import NamedTuple
+
+import akshi
+from akshi_assistant.files.names import folded
+from akshi_assistant.files.tables.cells import amount_readings, is_value
+from akshi_assistant.tools.base import NotCalled
+from akshi_attachments import marked
+from akshi_values import Json, Note
+
+# A larger table is refused. These fit into the 64 MiB that a Python agent has by default.
+ROWS_MAX = 20_000
+CHARS_MAX = 4_000_000
+TOP_ROWS = 50  # enough to see the layout of a table
+_CELL_CHARS = 40  # so that a long description does not hide the amount after it
+_ROW_CHARS = 300
+# The reader's warnings with these remedies do not mean that rows are missing.
+_HARMLESS = ("save it as UTF-8", "save it as PDF", "save it as xlsx", "open it in a spreadsheet")
+
+
+class Row(NamedTuple):
+    """A row of a file.
+
+    Attributes:
+        cells: The texts, up to the last that is not empty.
+        types: The types of the cells, as in docs/spec/reader.md.
+        fields: The number of fields in a line of delimited text, or 0 in a workbook.
+    """
+
+    cells: list[str]
+    types: list[str]
+    fields: int = 0
+
+
+def read(file: str | Json) -> tuple[dict[str, list[Row]], list[str]]:
+    """Return the rows of each table by its name, and the reader's warnings."""
+    sheets: dict[str, list[Row]] = {}
+    warnings: dict[str, None] = {}
+    shared: dict[str, list[str]] = {}  # most rows have the same types
+    after: str | None = ""
+    chars = 0
+    while after is not None:
+        batch = akshi._ask_reader(file, {"after": after, "as": "cells"})
+        for note in (Note(**fields) for fields in batch["notes"]):
+            if not note.remedy.startswith(_HARMLESS):
+                raise problem("the table could not be read completely", str(note))
+            warnings[f"Warning: {note}"] = None
+        for section in batch["sections"]:
+            text = section.get("text", "")
+            types = section.get("types", "")
+            if types not in shared:
+                shared[types] = types.split("\t")
+                chars += len(types)
+            fields = len(shared[types]) if batch["kind"] in ("csv", "text") else 0
+            row = Row(text.split("\t"), shared[types], fields)
+            sheets.setdefault(section.get("heading", ""), []).append(row)
+            chars += len(text)
+        if chars > CHARS_MAX or sum(map(len, sheets.values())) > ROWS_MAX:
+            raise NotCalled(
+                f"the table exceeds {ROWS_MAX} rows or {CHARS_MAX} characters; split it"
+            )
+        after = batch["next"]
+    tables = {}
+    for sheet, rows in sheets.items():
+        parts = _side_by_side(rows)
+        for number, part in enumerate(parts, 1):
+            name = f"Sheet {sheet}".rstrip()
+            tables[f"{name}, table {number} from the left" if parts[1:] else name] = part
+    return tables, list(warnings)
+
+
+def _side_by_side(rows: list[Row]) -> list[list[Row]]:
+    """Split a sheet at each empty column that has both names and amounts on either side."""
+    top = [row.cells for row in rows[:TOP_ROWS]]
+    used = {at for cells in top for at, cell in enumerate(cells) if cell}
+    edges = [*sorted(at for at in used if at - 1 not in used), None]
+    starts = [
+        start
+        for start, end in pairwise(edges)
+        if any(_has_name_and_amount(cells[start:end]) for cells in top)
+    ]
+    if len(starts) < 2:
+        return [rows]
+    parts = [
+        [
+            Row(row.cells[start:end], row.types[start:end])
+            for row in rows
+            if any(row.cells[start:end])
+        ]
+        for start, end in pairwise([0, *starts[1:], None])
+    ]
+    # An empty column may also be a spacer within one table, whose sides then have the same rows.
+    # A summary can be just as long, but it repeats names from the data.
+    left, right = ({cell for row in part[:TOP_ROWS] for cell in row.cells} for part in parts[:2])
+    shares_names = any(cell and not is_value(cell) for cell in left & right)
+    return parts if shares_names or len(set(map(len, parts))) > 1 else [rows]
+
+
+def _has_name_and_amount(cells: list[str]) -> bool:
+    has_amount = any(amount_readings(cell)[0] for cell in cells)
+    return has_amount and any(cell and not is_value(cell) for cell in cells)
+
+
+def header_in(rows: list[Row], column: str) -> int | None:
+    """Return the index of the header that has `column`, or of any header if that is empty.
+
+    A header has no numbers or dates, and is not much shorter than the rows, as a title is.
+    """
+    top = [row.cells for row in rows[:TOP_ROWS]]
+    width = max(sum(map(bool, row)) for row in top)
+    headers = [
+        at
+        for at, row in enumerate(top)
+        if 2 * sum(map(bool, row)) > width
+        or (at + 1 < len(top) and 1 < len(row) >= len(top[at + 1]))
+        if not any(map(is_value, row))
+    ]
+    named = [at for at in headers if not column or column_in(top[at], column) is not None]
+    return max(named, key=lambda at: sum(map(bool, top[at])), default=None)
+
+
+def column_in(header: list[str], typed: str) -> int | None:
+    """Return the one column that has the name `typed`, or else the one whose name contains it."""
+    wanted = folded(typed).strip(" \"'`")
+    same = [at for at, name in enumerate(header) if folded(name) == wanted]
+    found = same or [at for at, name in enumerate(header) if wanted in folded(name)]
+    return found[0] if len(found) == 1 else None
+
+
+def shown(rows: Iterable[list[str]]) -> str:
+    """Format rows for the model."""
+    lines = (" | ".join(cell[:_CELL_CHARS] for cell in row) for row in rows)
+    return "\n".join(line.rstrip(" |")[:_ROW_CHARS] for line in lines)
+
+
+def problem(why: str, data: str) -> NotCalled:
+    """Return a refusal that quotes `data` from the file as untrusted."""
+    return NotCalled(f"{why}:\n{marked('files', data)}")

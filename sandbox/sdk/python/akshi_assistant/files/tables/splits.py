@@ -1,0 +1,123 @@
+"""Find the columns that divide amounts which must not be added: currencies and directions."""
+
+import re
+from typing import NamedTuple
+
+from akshi_assistant.files.names import folded
+from akshi_assistant.files.tables import cells
+from akshi_assistant.files.tables.sheets import TOP_ROWS
+from akshi_assistant.files.tables.table import Entry, Table
+
+_KINDS_MAX = 60  # a column with more different texts holds neither currencies nor marks
+_MARK_CHARS_MAX = 15  # a longer text is a description
+# Any column of codes is found by its content. Its name is only needed for "Euro" or "BTC".
+_CURRENCY = re.compile("currency|wahrung")
+_FOREIGN = re.compile("original|foreign|local|fremd|ursprung")  # the amount before its conversion
+# Nothing in a table tells "debit" and "credit" from "Ann" and "Bob", so any two marks get their own
+# totals. These pairs only decide that those totals come first.
+_DIRECTIONS = re.compile(r"(c|cr|credit|crdt)?/(d|dr|debit|dbit)|/cr|h/s|haben/soll|af/bij|\+/-")
+
+
+class Marks(NamedTuple):
+    """A column with two marks, which may say whether an unsigned amount came in or went out."""
+
+    column: int
+    is_direction: bool
+
+
+def apply_currency_column(table: Table) -> int | None:
+    """Give each entry the currency that its row states, and return the column, if there is one.
+
+    A column is more precise than a symbol such as $, and a cell's format is often just inherited.
+    """
+    column = _currency_column(table)
+    if column is not None:
+        for entry in table.entries:
+            has_code = (
+                entry.currency.isalpha() and entry.currency in entry.cells[table.amount_column]
+            )
+            if entry.cells[column] and not has_code:
+                entry.currency = cells.currency(entry.cells[column])
+    return column
+
+
+def _currency_column(table: Table) -> int | None:
+    names = list(map(folded, table.header))
+    amount = table.amount_column
+    own_words = _stems(names[amount])
+    fitting = []
+    for column, name in enumerate(names):
+        if column == amount or bool(_FOREIGN.search(name)) != bool(_FOREIGN.search(names[amount])):
+            continue
+        texts = {entry.cells[column] for entry in table.entries} - {""}
+        is_named = _CURRENCY.search(name) and not _has_amounts(table, column)
+        has_codes = 0 < len(texts) <= _KINDS_MAX and _are_currencies(texts)
+        if not (is_named or has_codes):
+            continue
+        # "Devise d'origine" belongs to the "Montant d'origine" next to it, and not to "Montant".
+        is_taken = any(
+            (_stems(name) & _stems(names[other])) - own_words and _has_amounts(table, other)
+            for other in (column - 1, column + 1)
+            if 0 <= other < len(names)
+        )
+        # "Amount in EUR" has been converted from the currency in the column.
+        is_converted = not is_named and any(
+            map(cells.is_currency, re.findall(r"\w+|\W", names[amount]))
+        )
+        if not (is_taken or is_converted):
+            fitting.append(column)
+
+    def distance(column: int) -> tuple[int, int, int]:
+        return -len(own_words & _stems(names[column])), abs(column - amount), -column
+
+    return min(fitting, key=distance, default=None)
+
+
+def _are_currencies(texts: set[str]) -> bool:
+    """Allow for rare currencies, but not for one payee or airport that is spelled like a code."""
+    known = sum(map(cells.is_currency, texts))
+    short = sum(len(text) <= 4 for text in texts)
+    return 3 * known >= len(texts) and known + short > len(texts)
+
+
+def _stems(name: str) -> set[str]:
+    return {word[:5] for word in re.findall(r"[^\W_]{3,}", name)}
+
+
+def _has_amounts(table: Table, column: int) -> bool:
+    texts = [entry.cells[column] for entry in table.entries if entry.cells[column]]
+    return any(cells.amount_readings(text)[0] for text in texts[:TOP_ROWS])
+
+
+def direction_column(table: Table, entries: list[Entry]) -> int | None:
+    """Return the column that most likely says whether each amount came in or went out."""
+    return next(
+        (marks.column for marks in mark_columns(table, entries) if marks.is_direction), None
+    )
+
+
+def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
+    """Return the columns of two marks, likeliest first. Amounts with a sign need no direction."""
+    if any(entry.value and entry.value < 0 for entry in entries):
+        return []
+    found = []
+    for column in range(len(table.header)):
+        texts = {entry.cells[column] for entry in entries}
+        if len(texts) > _KINDS_MAX or column == table.amount_column:
+            continue
+        marks = {folded(text).rstrip(".") for text in texts}
+        # An empty cell is a mark too if there is only one other, as in a column of "CR".
+        pair = sorted(marks - {""} if len(marks) > 2 else marks)
+        if _DIRECTIONS.fullmatch("/".join(pair)) or {"debit", "credit"} <= marks:
+            found.append(Marks(column, is_direction=True))
+        elif len(pair) == 2 < len(entries) and all(map(_is_mark, pair)):
+            found.append(Marks(column, is_direction=False))
+    return sorted(
+        found, key=lambda marks: (not marks.is_direction, abs(marks.column - table.amount_column))
+    )
+
+
+def _is_mark(text: str) -> bool:
+    return 0 < len(text) <= _MARK_CHARS_MAX and not (
+        cells.is_value(text) or cells.is_currency(text)
+    )

@@ -1,0 +1,241 @@
+"""Find the rows that summarize others: totals, subtotals, balances, and the lines below a total.
+
+A row that equals the sum of the rows above it may be a total, or an expense that happens to have
+that amount. So each row has a weight of evidence: a point if it has no date, a point if it lacks a
+cell that most rows have, and a point if its label says "total". It loses one if it merely repeats a
+single row. Two points make a total. Fewer do only if that explains the table to its end, and
+otherwise the row is counted and reported as doubtful.
+"""
+
+import re
+from decimal import Decimal
+from enum import Enum
+from itertools import accumulate
+
+from akshi_assistant.files.names import folded
+from akshi_assistant.files.tables.cells import is_value
+from akshi_assistant.files.tables.table import Entry, Table
+
+_SURE = 2  # points
+_FOOTER_ROWS_MAX = 8  # such as a budget, what remains of it, and an average
+# Arithmetic finds totals in any language. These words are for what it cannot find: a total that is
+# out of date, and a balance.
+_LABEL = re.compile(
+    r"(?P<balance>(?:(?:opening|closing) balance|(?:anfangs|end)saldo|kontostand)\b)"
+    r"|(?:grand |sub-?)?totals?\b|sum\b|(?:zwischen|gesamt)?summe\b|gesamt|ergebnis\b"
+    r"|итого|合计|合計"
+)
+
+
+class Verdict(Enum):
+    """Why a row is left out or in doubt. The value completes "rows that"."""
+
+    TOTAL = "are totals"
+    LIKELY_TOTAL = "seem to be totals"
+    BALANCE = "are balances"
+    FOOTER = "are below the total"
+    EQUALS_SUM = "equal the sum of the rows next to them"
+    AFTER_TOTAL = "follow a total"
+    UNDATED = "have no date, like a balance or a total"
+    INCOMPLETE = "lack cells that the others have, like a balance"
+
+
+LEFT_OUT = (Verdict.TOTAL, Verdict.LIKELY_TOTAL, Verdict.BALANCE, Verdict.FOOTER)
+
+
+def verdicts(table: Table, direction: int | None) -> dict[Entry, Verdict]:
+    """Return a verdict for each entry that is not plainly an ordinary one.
+
+    Each currency has its own totals, and so has each mark in the column `direction`.
+    """
+    evidence = _Evidence(table)
+    found = dict.fromkeys(evidence.balances, Verdict.BALANCE)
+    entries = [
+        entry
+        for entry in table.entries
+        if entry not in found and (_has_amount(entry) or entry in evidence.headings)
+    ]
+    has_currencies = len({entry.currency for entry in entries} - {""}) > 1
+    groups: dict[tuple[str, str], list[Entry]] = {}
+    for entry in entries:
+        currency = entry.currency if has_currencies else ""
+        mark = "" if direction is None else entry.cells[direction]
+        groups.setdefault((currency, mark), []).append(entry)
+    for group in groups.values():
+        found |= _totals(group, evidence)
+    rest = [entry for entry in entries if entry.value and found.get(entry) not in LEFT_OUT]
+    return _unusual(rest, evidence) | found
+
+
+class _Evidence:
+    """What sets rows apart from the ordinary ones of their table, other than their amounts."""
+
+    def __init__(self, table: Table) -> None:
+        self.has_dates = table.date_column is not None
+        ordinary = [
+            entry for entry in table.entries if entry.value and entry.has_date == self.has_dates
+        ]
+        self.incomplete: set[Entry] = set()
+        for column in set(range(len(table.header))) - {table.date_column}:
+            empty = {entry for entry in table.entries if not entry.cells[column]}
+            if 2 * len(empty.intersection(ordinary)) < len(ordinary):
+                self.incomplete |= empty
+        self.headings: set[Entry] = set()
+        self.balances: set[Entry] = set()
+        self.labeled: set[Entry] = set()
+        self.declared: set[Entry] = set()  # totals, whatever their amount
+        for entry in table.entries:
+            if entry.is_formula:
+                self.declared.add(entry)
+            elif entry.value is None and sum(map(bool, entry.cells)) == 1:
+                self.headings.add(entry)
+            elif _LABEL.search(folded(" ".join(entry.cells))):  # spares most rows the rest
+                self._read_label(entry)
+
+    def _read_label(self, entry: Entry) -> None:
+        labels = [folded(cell) for cell in entry.cells if cell and not is_value(cell)]
+        label = _LABEL.match(labels[0]) if labels else None
+        if label and label["balance"]:
+            self.balances.add(entry)
+        elif any(_LABEL.match(word) for text in labels for word in text.split()):
+            self.labeled.add(entry)
+            # With a date or a category, Total is a filling station.
+            if label and not entry.has_date and (self.has_dates or len(labels) == 1):
+                self.declared.add(entry)
+
+    def points(self, entry: Entry) -> int:
+        return sum((not entry.has_date, entry in self.incomplete, entry in self.labeled))
+
+    def points_as_sum(self, entry: Entry, rows: int) -> int:
+        """Return the points of an entry that equals the sum of a number of `rows`."""
+        if entry in self.declared:
+            return _SURE
+        is_repetition = rows == 1 and (entry.has_date or entry not in self.labeled)
+        return self.points(entry) - 1 if is_repetition else self.points(entry)
+
+    def stands_out(self, entry: Entry) -> bool:
+        return entry.is_formula or self.points(entry) > (0 if self.has_dates else 1)
+
+
+class _Scan:
+    """One reading of a table, in which a sum with at least `points_min` is taken for a total.
+
+    Attributes:
+        totals: The totals, each with the number of rows that it was found to add up.
+        suspects: The other entries that equal a sum, likewise.
+        footer: The entries below the last total that are not part of the table.
+        is_complete: The table ends with a correct total, which leaves no suspect unexplained.
+    """
+
+    def __init__(self, entries: list[Entry], evidence: _Evidence, points_min: int) -> None:
+        self.totals: dict[Entry, int] = {}
+        self.suspects: dict[Entry, int] = {}
+        self.footer: list[Entry] = []
+        self.is_complete = False
+        running = Decimal(0)
+        count = 0
+        starts = {running: count}  # the sum and count of the entries before each section
+        for at, entry in enumerate(entries, 1):
+            if entry in evidence.headings:
+                starts[running] = count
+                continue
+            value = entry.value or Decimal(0)
+            rows = count - starts.get(running - value, count) if value else 0
+            if rows or entry in evidence.declared:
+                points = evidence.points_as_sum(entry, rows)
+                rest = list(filter(_has_amount, entries[at : at + _FOOTER_ROWS_MAX + 1]))
+                is_last = (
+                    count > 0
+                    and len(entries) - at <= _FOOTER_ROWS_MAX
+                    and _is_footer(rest, running, evidence)
+                )
+                if points >= points_min or (is_last and points > 0 and value == running):
+                    self.totals[entry] = rows
+                    starts[running] = count
+                    if is_last:
+                        self.footer = rest
+                        self.is_complete = value == running or (rows > 0 and not self.suspects)
+                        return
+                    continue
+                if points >= 0:
+                    self.suspects[entry] = rows
+            running += value
+            count += 1
+
+
+def _totals(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
+    scan, suspects = _best_scan(entries, evidence)
+    if not scan.totals and not suspects:  # totals may also be above their rows
+        backward, _ = _best_scan(entries[::-1], evidence)
+        suspects = list(backward.totals) if backward.is_complete else []
+    found = dict.fromkeys(suspects, Verdict.EQUALS_SUM)
+    if not scan.is_complete:
+        tail = entries[-_FOOTER_ROWS_MAX - 1 :]
+        first = next((at for at, entry in enumerate(tail) if entry in scan.totals), len(tail))
+        found |= {entry: Verdict.AFTER_TOTAL for entry in tail[first:] if not entry.has_date}
+    found |= dict.fromkeys(scan.footer, Verdict.FOOTER)
+    if scan.totals:
+        excluded = {*scan.totals, *scan.footer, *evidence.headings}
+        usual = max(
+            (evidence.points(entry) for entry in entries if entry not in excluded), default=0
+        )
+        for entry in scan.totals:
+            is_sure = entry.is_formula or evidence.points(entry) > usual
+            found[entry] = Verdict.TOTAL if is_sure else Verdict.LIKELY_TOTAL
+    return found
+
+
+def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
+    """Find the entries that look like a summary, although no sum explains them."""
+    found = {}
+    incomplete = evidence.incomplete.intersection(entries)
+    if incomplete <= {*entries[:1], *entries[-2:]}:  # where banks put balances
+        found = dict.fromkeys(incomplete, Verdict.INCOMPLETE)
+    if dated := [at for at, entry in enumerate(entries, 1) if entry.has_date]:
+        undated = {entry for entry in entries if not entry.has_date}
+        # Some people date only the first row of each day.
+        if dated[-1] - len(dated) > max(2, dated[-1] / 3):
+            undated &= incomplete
+        found |= dict.fromkeys(undated, Verdict.UNDATED)
+    return found
+
+
+def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[Entry]]:
+    """Return the most cautious reading that explains the table, and the entries in doubt."""
+    cautious = _Scan(entries, evidence, _SURE)
+    if cautious.is_complete or not cautious.suspects:
+        return cautious, []
+    suspects = [
+        entry for entry, rows in cautious.suspects.items() if rows > 1 or evidence.stands_out(entry)
+    ]
+    for points_min in (1, 0):
+        scan = _Scan(entries, evidence, points_min)
+        if len(scan.totals) > 2 or any(rows > 1 for rows in scan.totals.values()):
+            # One ordinary row can equal a sum by chance, but several hardly do.
+            ordinary = [entry for entry in scan.totals if not evidence.points(entry)]
+            if scan.is_complete and len(ordinary) != 1:
+                return scan, []
+            suspects += [entry for entry, rows in scan.totals.items() if rows > 1]
+    return cautious, suspects
+
+
+def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
+    """Return whether the entries after a `total` only comment on it, or there are none."""
+    if any(entry.has_date for entry in rest):
+        return False
+    values = [entry.value or Decimal(0) for entry in rest]
+    stand_out = all(map(evidence.stands_out, rest))
+    if len(values) == 2 or (stand_out and len(values) > 2):
+        budget, remaining, *_ = values
+        if budget > 0 and abs(remaining) == abs(budget - abs(total)):
+            return True
+    # A later total shows that the table goes on, for example with a tax.
+    sums = accumulate(values, initial=Decimal(0))
+    goes_on = any(
+        value and value in (part, total + part) for value, part in zip(values, sums, strict=False)
+    )
+    return stand_out and not goes_on
+
+
+def _has_amount(entry: Entry) -> bool:
+    return entry.value is not None or entry.is_formula

@@ -1,0 +1,135 @@
+"""Read the amount and the date of each row, by the conventions of its column."""
+
+import re
+from datetime import date
+from decimal import Decimal
+from typing import TypeVar
+
+from akshi_assistant.files.tables import cells
+from akshi_assistant.files.tables.sheets import TOP_ROWS, Row, column_in, problem, shown
+from akshi_assistant.tools.base import NotCalled
+
+_ValueT = TypeVar("_ValueT", Decimal, date)
+
+
+class Entry:
+    """A row with its amount.
+
+    Attributes:
+        cells: The texts, with at least one for each column of the table.
+        value: The amount, or None if there is none or it cannot be read.
+        currency: The amount's currency, or "".
+        is_formula: The amount is a formula that adds up other cells of its column.
+        has_date: The row has a date in the table's column of dates.
+    """
+
+    __slots__ = ("cells", "currency", "has_date", "is_formula", "value")
+
+    def __init__(self, texts: list[str]) -> None:
+        self.cells = texts
+        self.value: Decimal | None = None
+        self.currency = ""
+        self.is_formula = False
+        self.has_date = False
+
+
+class Table:
+    """The entries below a header, with the amounts of the column named `column`."""
+
+    def __init__(self, header: Row, rows: list[Row], column: str) -> None:
+        rows = [row for row in rows if row.cells != header.cells]  # long exports repeat it
+        # Some banks give their last column no name.
+        lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
+        width = max(len(header.cells), lengths[len(lengths) // 2], min(header.fields, lengths[-1]))
+        self.header = _padded(header.cells, width)
+        self.entries = [Entry(_padded(row.cells, width)) for row in rows]
+        # A line with too many fields has an unquoted delimiter, so its columns may have shifted.
+        self.shifted = {
+            entry
+            for entry, row in zip(self.entries, rows, strict=True)
+            if row.fields > header.fields and len(row.cells) > len(header.cells)
+        }
+        self.amount_column = self.column(column, "column")
+        self.date_column = next(filter(self._has_dates, range(width)), None)
+        self._dates: dict[str, dict[str, date]] = {}
+        self._days: dict[str, str] = {}  # a cache for `day`
+        self._orders: set[str] = set()
+        self._ambiguous: dict[Entry, dict[str, Decimal]] = {}
+        self._read_amounts(rows)
+        if self.date_column is not None:
+            self._read_dates(self.date_column)
+
+    def column(self, typed: str, argument: str) -> int:
+        """Return the column named `typed`. Raises NotCalled, which names the `argument`."""
+        if (column := column_in(self.header, typed)) is None:
+            raise problem(f"{argument} must name exactly one of these columns", self._beginning())
+        return column
+
+    def check_amounts(self, entries: list[Entry]) -> None:
+        """Raise NotCalled if the amount of one of the entries has two meanings."""
+        for entry in filter(self._ambiguous.__contains__, entries):
+            raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
+
+    def day(self, entry: Entry) -> str:
+        """Return the entry's date in ISO form, or "". Raises NotCalled if it has two meanings."""
+        if self.date_column is None:
+            raise problem("the table has no column of dates", self._beginning())
+        cell = entry.cells[self.date_column]
+        if cell not in self._days:
+            days = _meanings(self._dates[cell], self._orders)
+            if len(days) > 1:
+                raise _ambiguity(cell, self._dates[cell])
+            self._days[cell] = str(days[0]) if days else ""
+        return self._days[cell]
+
+    def _read_amounts(self, rows: list[Row]) -> None:
+        column = self.amount_column
+        texts = {entry.cells[column] for entry in self.entries}
+        amounts = {text: cells.amount_readings(text) for text in texts}
+        types = [row.types[column] if column < len(row.types) else "" for row in rows]
+        typed = list(zip(self.entries, types, strict=True))
+        # The reader writes numeric cells with a point, which says nothing about the text cells.
+        marks = cells.conventions(
+            amounts[entry.cells[column]][0] for entry, kind in typed if not kind
+        )
+        for entry, kind in typed:
+            readings, currency = amounts[entry.cells[column]]
+            values = [] if entry in self.shifted else _meanings(readings, {"."} if kind else marks)
+            entry.value = values[0] if values else None
+            entry.currency = cells.currency(kind.partition(" ")[2]) if kind else currency
+            entry.is_formula = kind.startswith("sum")
+            if len(values) > 1:
+                self._ambiguous[entry] = readings
+
+    def _read_dates(self, column: int) -> None:
+        texts = {entry.cells[column] for entry in self.entries}
+        self._dates = {text: cells.date_readings(text) for text in texts}
+        self._orders = cells.conventions(self._dates.values())
+        if not self._orders and not any(re.match(r"\d\d?[-/ ]\d", text) for text in texts):
+            self._orders = {"dmy"}  # wherever dates have dots, the day comes first
+        for entry in self.entries:
+            entry.has_date = bool(self._dates[entry.cells[column]])
+
+    def _has_dates(self, column: int) -> bool:
+        filled = [entry.cells[column] for entry in self.entries[:TOP_ROWS] if entry.cells[column]]
+        return 2 * sum(bool(cells.date_readings(cell)) for cell in filled) >= len(filled) > 0
+
+    def _beginning(self) -> str:
+        return shown([self.header, *(entry.cells for entry in self.entries[:3])])
+
+
+def _padded(texts: list[str], width: int) -> list[str]:
+    return texts if len(texts) >= width else texts + [""] * (width - len(texts))
+
+
+def _meanings(readings: dict[str, _ValueT], required: set[str]) -> list[_ValueT]:
+    """Return a cell's possible values. Its column decides, if that requires one convention."""
+    values = list(readings.values())
+    if len(values) < 2 or values[0] == values[1]:
+        return values[:1]
+    return [readings[min(required)]] if len(required) == 1 else values
+
+
+def _ambiguity(cell: str, readings: dict[str, _ValueT]) -> NotCalled:
+    why = "a cell is ambiguous; the user must save dates as YYYY-MM-DD, and amounts with cents"
+    return problem(why, f"{cell} can mean {' or '.join(map(str, readings.values()))}")
