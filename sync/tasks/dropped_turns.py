@@ -61,11 +61,11 @@ class DroppedTurns:
             (key, through),
         )
 
-    def add_finished_tasks(self, agent: str) -> None:
-        """Mark a local agent's finished tasks for erasure, including those that left no message."""
+    def add_tasks_of(self, agent: str) -> None:
+        """Mark a local agent's tasks for erasure, including those that left no message."""
         self._db.execute(
             "REPLACE INTO dropped_turns SELECT x'', id, peer, agent, 1 FROM tasks_received"
-            " WHERE agent = ? AND finished_ms IS NOT NULL",
+            " WHERE agent = ?",
             (agent,),
         )
         self.on_due()

@@ -11,15 +11,16 @@ from sync.tasks.conversations import ConversationTable
 
 
 async def erase_history(database: Database, conversations: ConversationTable, agent: str) -> None:
-    """Delete the conversations that `agent` has had, and mark its finished tasks for erasure.
+    """Delete the conversations that `agent` has had, and mark its tasks for erasure.
 
-    A running node erases those tasks immediately, and a stopped node at its next start.
+    A running node erases those tasks immediately, and a stopped node at its next start. A task
+    that is unfinished, or whose result is undelivered, waits for a later round of `Erasure`.
     """
     if not database.has_table("conversations"):  # the node has never run
         return
     database.create(dropped_turns.SCHEMA)
     with database.transaction():
-        conversations.dropped.add_finished_tasks(agent)
+        conversations.dropped.add_tasks_of(agent)
     for key in conversations.histories_of(agent):
         with database.transaction():
             conversations.dropped.add(key)
