@@ -1,0 +1,28 @@
+"""Only the owner's chat is told how many facts are private."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
+from sync.storage.database import Database
+
+RECORDS = "CREATE TABLE agent_records (agent TEXT, kind TEXT, record TEXT)"
+CHAT = SimpleNamespace(id=b"chat", agent="assistant")
+
+
+@pytest.mark.parametrize("task_id", [b"from a peer", b"scheduled"])
+def test_notice_waits_for_the_owners_chat_and_is_given_once(task_id):
+    told = []
+    owner = SimpleNamespace(
+        is_owner=lambda task: task.id != b"from a peer",
+        schedule_creator={b"scheduled": b"device"}.get,
+    )
+    store = SimpleNamespace(facts=lambda _task, is_private: ["a fact"])
+    hooks = SimpleNamespace(confirm=lambda task, _sentence, _quote: told.append(task))
+    with closing(Database.open(":memory:", schemas=[RECORDS])) as database:
+        notice = HiddenFactsNotice(SimpleNamespace(database=database, hooks=hooks), store, owner)
+        for task in (SimpleNamespace(id=task_id, agent="assistant"), CHAT, CHAT):
+            notice.before_prompt(task)
+    assert told == [CHAT]
