@@ -28,6 +28,9 @@ _RULE: Final = re.compile(
     r"(?:every (?P<span>(?:[0-9]{1,9}(?:mo|[wdhms]))+)(?: from (?P<start>[-0-9]{10}T\d\d:\d\d))?"
     r"|(?:cron )?(?P<cron>@\w+|[\d*]\S* [\d*]\S*(?: \S+){3}))(?P<zone> \S+)?"
 )
+_ENDING: Final = re.compile(
+    r"(?P<rule>.{1,220}) until (?P<until>[-0-9]{10}T\d\d:\d\d)(?P<zone> \S+)?"
+)
 
 
 def describe_rule(rule: str) -> str:
@@ -42,6 +45,12 @@ def describe_rule(rule: str) -> str:
     >>> describe_rule("cron 0 7 1 * mon"), describe_rule("tomorrow at 9:00")
     ('cron 0 7 1 * mon', 'tomorrow at 9:00')
     """
+    if ending := _ENDING.fullmatch(rule):
+        with suppress(ValueError):
+            end = datetime.fromisoformat(ending["until"])
+            day = f"{WEEKDAYS[end.weekday()]} {end.day} {MONTHS[end.month - 1]} {end.year}"
+            clock = "" if (end.hour, end.minute) == (23, 59) else f" at {end.hour}:{end.minute:02}"
+            return f"{describe_rule(ending['rule'])}, until {day}{clock}{ending['zone'] or ''}"
     if found := _RULE.fullmatch(rule):
         with suppress(ValueError):
             if found["cron"]:
@@ -98,6 +107,9 @@ def _cron(*fields: str) -> str:
 
 def _days(day: str, month: str, weekday: str) -> str:
     """Describe the last three cron fields. Raises ValueError if they have no plain form."""
+    if (day, month) == ("*", "*") and (nth := re.fullmatch(r"([0-7])(?:l|#([1-4]))", weekday)):
+        position = _ordinal(int(nth[2])) if nth[2] else "last"
+        return f"every month on the {position} {WEEKDAYS[int(nth[1]) - 1]}"
     if (day, month) == ("*", "*"):
         numbers = _values(weekday, range(8), (WEEKDAYS[-1], *WEEKDAYS[:-1]))  # 0 and 7 are Sunday
         names = tuple(WEEKDAYS[index] for index in sorted({(n - 1) % 7 for n in numbers}))

@@ -253,7 +253,10 @@ def _erasing(database: "Database") -> None:
     This also deletes three kinds of copies that release 0.7 kept of text that the owner may have
     erased since: the recordings of deleted tasks, which no command can read; the histories of
     purged agents, which it only hid; and the results of the assistant's `recall` tool.
+    Watchers gain `has_baseline`, which stays NULL for those that exist.
     """
+    for table in ("stored_schedules", "delivered_reminders"):
+        _add_columns(database, table, "has_baseline INTEGER")
     if _columns(database, "task_traces"):
         database.execute(
             "DELETE FROM task_traces WHERE task_id NOT IN"

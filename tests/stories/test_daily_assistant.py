@@ -38,7 +38,7 @@ class ScriptedModel(BaseHTTPRequestHandler):
         # An attachment's text comes before the message, and its name after it.
         lines = messages[-1]["content"].splitlines()
         last_line = [line for line in lines if line and "long.txt" not in line][-1]
-        if last_line.startswith(("echo", "There is no such tool")):
+        if last_line.startswith(("echo", "Your reply was empty")):
             deltas = [{"content": letter} for letter in last_line.partition("echo ")[2]]
         elif last_line.startswith("call "):
             _, name, arguments = last_line.split(" ", 2)
@@ -132,6 +132,8 @@ def test_two_empty_replies_end_the_turn(node, model):
     before = len(model.prompts)
     assert "sent 2 empty replies" in node.type("task", "send", "self/assistant", "echo ").err
     assert len(model.prompts) == before + 2
+    feedback = model.prompts[-1][-1]["content"]
+    assert feedback.endswith(f"{', '.join(model.tools)}. Otherwise answer in plain words.")
 
 
 def test_required_parameters_reach_the_model_in_their_order(node, model):

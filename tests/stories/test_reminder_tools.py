@@ -1,5 +1,7 @@
 """The schedule tools of a new assistant, on a real node."""
 
+import re
+
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
@@ -72,3 +74,48 @@ def test_schedule_add_takes_repeating_times_in_words(home):
     add = ("schedule", "add", "assistant", "Plan", "--timezone", "Europe/Berlin", "--every")
     assert "every Tuesday at 19:00" in home[0].must(*add, "Tuesday at 7pm").err
     assert "every other Tuesday at 10:30" in home[0].must(*add, "other Tuesday at 10:30").err
+
+
+def test_tools_read_times_and_ends_as_people_say_them(home):
+    night, weekday, ending, unmoved, listed, _ = results_of(
+        home,
+        call("set_reminder", text="Tea", when="tomorrow at 3:30"),
+        call("set_reminder", text="Bins", when="next Monday at quarter to eight pm"),
+        call("set_reminder", text="Pills", when="every day at 8:00 until 15.03.2031"),
+        call("move_reminder", word="pills", when="8:00"),
+        call("list_reminders"),
+        call("cancel_reminder", word="bins"),
+    )
+    assert night.startswith("Not called: 'tomorrow at 3:30' is ambiguous; write 03:30 or 15:30")
+    assert re.match(r"Reminder set: Monday \S+ 19:45", weekday)
+    assert all("until Saturday 15 March 2031" in text for text in (ending, unmoved, listed))
+    assert unmoved.startswith("Nothing changed")
+    assert "until 2031-03-15T23:59" in home[0].must("schedule", "list").out
+
+
+def test_tools_cancel_duplicates_and_say_that_the_zone_is_the_same(home):
+    zone = call("set_time_zone", zone="Asia/Tokyo")
+    add = call("set_reminder", text="Water the fern", when="3 May 2031")
+    cancel = call("cancel_reminder", word="fern")
+    _, same_zone, _, _, first, second = results_of(home, zone, zone, add, add, cancel, cancel)
+    assert same_zone.startswith("Nothing changed")
+    assert first.startswith("One of 2 identical ones changed")
+    assert second.startswith("Reminder canceled")
+
+
+@pytest.mark.parametrize(
+    ("word", "arguments", "has_baseline"),
+    [
+        ("Neuigkeiten", {}, True),
+        ("Beitrag", {"condition": "ein neuer erscheint", "news_only": True}, True),
+        ("news", {"condition": "a strike is announced"}, False),
+    ],
+)
+def test_watch_tool_states_whether_the_first_result_is_a_baseline(
+    home, word, arguments, has_baseline
+):
+    node, prompts = home
+    approve(node, call("watch", task=word, how_often="6 hours", **arguments))
+    (watcher,) = (line for line in node.must("schedule", "list").out.splitlines() if word in line)
+    node.must("task", "watch", node.must("schedule", "run", watcher.split()[0]).out.strip())
+    assert ("This is the first check" in str(prompts[-1])) == has_baseline

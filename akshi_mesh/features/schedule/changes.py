@@ -8,13 +8,14 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
-from typing import Final
+from typing import Final, Self
 
 from akshi_mesh.context.posts import NewPost
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.schedule import moving
+from akshi_mesh.features.schedule.conversational import parse_conversational
 from akshi_mesh.features.schedule.moments import Once, describe_moment
 from akshi_mesh.features.schedule.port import (
     LISTED_MAX,
@@ -23,7 +24,7 @@ from akshi_mesh.features.schedule.port import (
     AgentSchedules,
     confirmation,
 )
-from akshi_mesh.features.schedule.rows import PAUSED, StoredSchedule
+from akshi_mesh.features.schedule.rows import PAUSED, Rule, StoredSchedule
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
@@ -43,9 +44,13 @@ class ScheduleChanges:
 
     schedules: AgentSchedules
     save_zone: Callable[[str, str], Awaitable[None]]
+    is_conversational: bool = False
 
     def __post_init__(self) -> None:
         self._stored = self.schedules.stored
+
+    def conversational(self) -> Self:
+        return replace(self, is_conversational=True)
 
     @refuse_without_storage()
     def overview(self, agent: str) -> ScheduleReport:
@@ -61,12 +66,25 @@ class ScheduleChanges:
     @refuse_without_storage()
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         found, label = self._find(agent, words, when)
-        if len(found) == 1:
+        if self._is_decided(found):
             with suppress(MalformedInput):  # a bad time; `change` reports it once the label applies
                 moved = None if when is None else self._moved(found[0], when)
+                if self._changes_nothing(found[0], moved):
+                    return ScheduleSearch("", label)
                 is_snooze = self._is_snooze(found[0], moved)
                 return ScheduleSearch(_target(found[0], is_snooze=is_snooze), label, is_snooze)
         return ScheduleSearch("", label)
+
+    def _is_decided(self, found: list[StoredSchedule]) -> bool:
+        """Return whether the first of the matches is the one to change."""
+        return len(found) == 1 or (self.is_conversational and moving.are_duplicates(found))
+
+    def _changes_nothing(self, schedule: StoredSchedule, moved: StoredSchedule | None) -> bool:
+        if moved is None or not self.is_conversational or schedule.held:
+            return False
+        moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
+        is_same = moving.are_duplicates((schedule, moved)) and moved.timezone == schedule.timezone
+        return is_same and self._is_in_place(schedule, moved)
 
     def _find(self, agent: str, words: str, when: str | None) -> tuple[list[StoredSchedule], Label]:
         """Return the schedules that `words` select, and the label of all that were searched."""
@@ -95,27 +113,42 @@ class ScheduleChanges:
             stored = self.overview(task.agent).stored
             rest = "These exist:" if stored else "Nothing is scheduled."
             return ScheduleReport(f"Nothing changed: no reminder has that word. {rest}", stored)
-        if len(found) > 1:
+        if not self._is_decided(found):
             text = f"Nothing changed: {len(found)} match. A word of the time also selects one."
             return ScheduleReport(text, "\n".join(_lines(found)))
-        (schedule,) = found
+        schedule, *duplicates = found
+        others = f"One of {len(found)} identical ones changed; call again for another. "
+        others = others if duplicates else ""
         try:
             moved = None if when is None else self._moved(schedule, when)
+            if self._changes_nothing(schedule, moved):
+                return ScheduleReport(
+                    f"Nothing changed: its time already is {moving.times_of(schedule)}. If the "
+                    "user wants another time, call again with that one."
+                )
             if _target(schedule, is_snooze=self._is_snooze(schedule, moved)) != target:
                 raise MalformedInput("the schedules have changed in the meantime; try again")
             if moved is not None:
-                return ScheduleReport(self._move(task, schedule, moved, label))
+                return ScheduleReport(others + self._move(task, schedule, moved, label))
         except MalformedInput as malformed:
             raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
         self._stored.remove(schedule)
         self.schedules.confirm(task, confirmation(schedule, "canceled"), schedule.text)
-        return ScheduleReport(f"{NOUNS[schedule.kind]} canceled:", _lines(found)[0])
+        return ScheduleReport(f"{others}{NOUNS[schedule.kind]} canceled:", _lines(found)[0])
 
     def _moved(self, schedule: StoredSchedule, when: str) -> StoredSchedule:
         """Return the schedule with its new time, checked against the limits."""
         now_ms = self._stored.clock.now_ms()
         timezone = self.schedules.zone_of(schedule.agent)
-        rule = moving.moved_rule(schedule, when, now_ms, zone_named(timezone))
+        zone = zone_named(timezone)
+        parse: Callable[[str], Rule] = partial(
+            moving.moved_rule, schedule, now_ms=now_ms, zone=zone
+        )
+        rule = (
+            parse_conversational(when, now_ms, zone, parse)
+            if self.is_conversational
+            else parse(when)
+        )
         moved = replace(schedule, rule=rule, timezone="" if timezone == LOCAL else timezone)
         is_in_place = self._is_in_place(schedule, moved)
         self.schedules.check_limits(moved, now_ms, replaced=schedule if is_in_place else None)
@@ -182,11 +215,13 @@ class ScheduleChanges:
         return "The watcher is paused. The answer of this run is still delivered."
 
     async def set_zone(self, task: TaskRun, name: str) -> str:
+        now = describe_moment(self._stored.clock.now_ms(), zone_named(name))
+        if self.is_conversational and name == self.schedules.zone_of(task.agent):
+            return f"Nothing changed: the time zone already is {name}, where it is now {now}."
         try:
             await self.save_zone(task.agent, name)
         except OperatorError as refused:
             raise ActFailed(FaultCode.UNAVAILABLE, str(refused)) from refused
-        now = describe_moment(self._stored.clock.now_ms(), zone_named(name))
         sentence = f"Time zone set to {name}, where it is now {now}."
         with refuse_without_storage():
             if self._stored.of_agent(task.agent, limit=1) or self.schedules.configured(task.agent):

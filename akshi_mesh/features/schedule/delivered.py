@@ -1,4 +1,4 @@
-"""Keep delivered one-time reminders for a month, in case a wrong clock delivered them early.
+"""Keep reminders for a month after their last delivery, in case a wrong clock made it early.
 
 Suppose that the clock is ten days ahead, so that next week's reminder is delivered today. Once the
 clock is corrected, that delivery lies in the future. `follow_clock` then copies the reminder back
@@ -8,10 +8,11 @@ Deleting a conversation deletes its delivered reminders, through a trigger in `r
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from akshi_mesh.features.schedule.clock import GAP_MS
+from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
 from sync.clock import CORRECTION_MS
 from sync.storage.database import Database
@@ -26,6 +27,10 @@ WHERE due_ms > ?1 AND last_ms > ?1 + {CORRECTION_MS}
     AND planned_ms <= ?1 + iif(is_delay, 0, {GAP_MS})
     AND number NOT IN (SELECT number FROM stored_schedules)
 """  # noqa: S608 - constants
+_KEEP: Final = f"""
+REPLACE INTO delivered_reminders (key, number, {COLUMN_NAMES})
+SELECT ?, number, {COLUMN_NAMES} FROM stored_schedules WHERE number = ?
+"""  # noqa: S608 - a constant
 _RESTORE: Final = f"""
 INSERT INTO stored_schedules SELECT number, {COLUMN_NAMES} FROM delivered_reminders WHERE number = ?
 """  # noqa: S608 - a constant
@@ -39,15 +44,16 @@ class DeliveredReminders:
 
     def keep(self, reminder: StoredSchedule, conversation_key: bytes) -> None:
         """Move a reminder here from `stored_schedules`."""
-        sql = "REPLACE INTO delivered_reminders SELECT *, ? FROM stored_schedules WHERE number = ?"
-        self.database.execute(sql, (conversation_key, reminder.number))
+        self.database.execute(_KEEP, (conversation_key, reminder.number))
         self.database.execute("DELETE FROM stored_schedules WHERE number = ?", (reminder.number,))
 
     def since(self, agent: str, since_ms: int, *, limit: int) -> list[StoredSchedule]:
         """Return an agent's reminders that were delivered after `since_ms`, and are not pending."""
         recent = "agent = ? AND last_ms > ? AND number NOT IN (SELECT number FROM stored_schedules)"
         table = "delivered_reminders"
-        return list(select(self.database, recent, agent, since_ms, limit=limit, table=table))
+        reminders = select(self.database, recent, agent, since_ms, limit=limit, table=table)
+        # A repeating reminder that has ended can only be snoozed, like any other.
+        return [replace(item, rule=Once(item.due_ms or 0)) for item in reminders]
 
     def follow_clock(self, now_ms: int, unused_name: Callable[[str, str], str]) -> None:
         """Restore the reminders that were delivered early, after the clock jumped to `now_ms`.

@@ -6,6 +6,7 @@ A zone of None is the machine's.
 import re
 from dataclasses import dataclass
 from datetime import datetime, time, tzinfo
+from functools import partial
 from typing import Final, Self
 
 from akshi_mesh.cli.arguments import span_s
@@ -27,7 +28,9 @@ _HALF_YEAR_MS: Final = 183 * 86_400_000
 _FORMS: Final = "HH:MM, tomorrow HH:MM, WEEKDAY HH:MM, in N minutes, or YYYY-MM-DD HH:MM"
 _ISO: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)? ?(Z|[+-]\d\d(:?\d\d)?)?")
 # A delay has no time of day, and no unit whose length varies.
-_DELAY: Final = re.compile(r"(?:in |\+)(?!.*(?::|\d ?[ap]m|\bat |month|year|ing|night|noon))(.+)")
+_DELAY: Final = re.compile(
+    r"(?:in |\+)(?!.*(?::|\d ?[ap]m|\bat |from|after|month|year|ing|night|noon))(.+)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,8 +116,8 @@ def _resolve(text: str, now_ms: int, zone: tzinfo | None, old: time | None) -> i
         return now_ms + round(span_s(duration.rstrip(".")) * 1_000)
     if re.search(r"\b(every|each|daily|weekly|monthly)\b", text):
         raise MalformedInput("is not a valid time, because it repeats; use --every")
-    day_text, clock = split_clock(text.rstrip("."), lambda hour: is_near(old, hour))
     now = local_time(now_ms, zone).replace(tzinfo=None)
+    day_text, clock = split_clock(text.rstrip("."), partial(is_near, old), None if old else now)
     days = days_named(day_text, now.date())
     if not day_text and clock is None:
         raise ValueError(text)

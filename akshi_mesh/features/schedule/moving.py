@@ -10,7 +10,7 @@ from akshi_mesh.features.schedule.moments import Once, describe_moment, is_near,
 from akshi_mesh.features.schedule.repeats import is_repeating, parse_rule
 from akshi_mesh.features.schedule.rows import Rule, StoredSchedule
 from akshi_mesh.features.schedule.time_words import explaining, normalized, split_clock
-from akshi_mesh.features.schedule.times import Cron, Recurrence
+from akshi_mesh.features.schedule.times import Cron, EndingRule, Recurrence
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import describe_rule
 
@@ -60,6 +60,11 @@ def times_of(schedule: StoredSchedule) -> str:
     return ", ".join(times)
 
 
+def are_duplicates(schedules: Sequence[StoredSchedule]) -> bool:
+    """Return whether no words could tell the schedules apart."""
+    return len({(item.kind, times_of(item), *_words(item.text)) for item in schedules}) == 1
+
+
 def has_fired(schedule: StoredSchedule, since_ms: int) -> bool:
     return schedule.kind == "remind" and (schedule.last_ms or 0) > since_ms
 
@@ -86,11 +91,16 @@ def moved_rule(schedule: StoredSchedule, when: str, now_ms: int, zone: tzinfo | 
     old = local_time(schedule.due_ms or now_ms, schedule.zone).replace(second=0, microsecond=0)
     when = as_delay(when) or re.sub(r"^(to|until) ", "", when)
     if is_repeating(when):
-        return parse_rule(when, now_ms, zone, old.time())
+        new = parse_rule(when, now_ms, zone, old.time())
+        if isinstance(rule, EndingRule) and not isinstance(new, Once):
+            return EndingRule(new, rule.until)
+        return new
     with explaining(when, "a day and a time"):
         days, clock = split_clock(normalized(when), lambda hour: is_near(old.time(), hour))
     # A time of day alone keeps the schedule's days, unless it snoozes a reminder that just fired.
     if clock is not None and not days and not has_fired(schedule, now_ms - JUST_FIRED_MS):
+        if isinstance(rule, EndingRule):
+            return EndingRule(_at_other_time(rule.rule, clock), rule.until)
         if not isinstance(rule, Once):
             return _at_other_time(rule, clock)
         if rule.at_ms > now_ms:
@@ -100,7 +110,7 @@ def moved_rule(schedule: StoredSchedule, when: str, now_ms: int, zone: tzinfo | 
     return Once.parse(when, now_ms, zone, old.time())
 
 
-def _at_other_time(rule: Rule, clock: time) -> Rule:
+def _at_other_time(rule: Rule, clock: time) -> Cron | Recurrence:
     if isinstance(rule, Recurrence):
         return replace(rule, start=datetime.combine(rule.start.date(), clock))
     if isinstance(rule, Cron) and (found := re.fullmatch(r"\d+ \d+ (.+)", rule.text)):

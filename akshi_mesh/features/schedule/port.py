@@ -11,13 +11,14 @@ from functools import partial, reduce
 from operator import or_
 from typing import Final
 
+from akshi_mesh.features.schedule.conversational import parse_conversational
 from akshi_mesh.features.schedule.moments import Once, describe_moment
 from akshi_mesh.features.schedule.moving import times_of
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.repeats import parse_rule
-from akshi_mesh.features.schedule.rows import StoredSchedule
+from akshi_mesh.features.schedule.rows import Rule, StoredSchedule
 from akshi_mesh.features.schedule.stored import StoredSchedules
-from akshi_mesh.features.schedule.times import Interval
+from akshi_mesh.features.schedule.times import EndingRule, Interval
 from akshi_mesh.process.machine_clock import local_zone_name
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
@@ -166,15 +167,20 @@ class AgentSchedules:
         now_ms = self.stored.clock.now_ms()
         timezone = request.timezone or self.zone_of(task.agent)
         try:
+            zone = zone_named(timezone)
+            parse: Callable[[str], Rule] = partial(parse_rule, now_ms=now_ms, zone=zone)
+            if request.is_conversational:
+                parse = partial(parse_conversational, now_ms=now_ms, zone=zone, parse=parse)
             schedule = StoredSchedule(
                 agent=task.agent,
                 kind=request.kind,
-                rule=parse_rule(request.when, now_ms, zone_named(timezone)),
+                rule=parse(request.when),
                 timezone="" if timezone == LOCAL else timezone,
                 text=request.text,
                 conversation=received.context,
                 creator=received.peer,
                 is_by_agent=True,
+                has_baseline=request.has_baseline,
             )
             self.check_limits(schedule, now_ms)
         except MalformedInput as malformed:
@@ -187,6 +193,9 @@ class AgentSchedules:
         is_once = isinstance(schedule.rule, Once)
         if is_once and schedule.kind == "watch":
             raise MalformedInput('a watcher must repeat; write a time that starts with "every"')
+        if isinstance(schedule.rule, EndingRule) and schedule.after(now_ms) is None:
+            rule = describe_rule(str(schedule.rule))
+            raise MalformedInput(f"{rule} is not due again before its end; write a later end")
         total, repeating = self.stored.count_by_agent(schedule.agent)
         if replaced is not None:
             total -= 1

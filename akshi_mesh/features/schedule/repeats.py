@@ -37,7 +37,7 @@ from sandbox.formats.schedule_words import MONTHS, SHORTEST_MONTH_DAYS, WEEKDAYS
 from sync.clock import DAY_MS
 
 # "Every day at 7" means 7:00. An earlier hour, as in "at 3", is refused as ambiguous.
-_MORNING_HOURS: Final = range(6, 13)
+MORNING_HOURS: Final = range(6, 13)
 _FORMS: Final = "every DAY at HH:MM, every N hours, or cron and five fields"
 # These reduce the ways to say "every" to that one word.
 _REWRITES: Final = (
@@ -51,6 +51,10 @@ _REWRITES: Final = (
         r"every \2",
     ),
     (re.compile(r"\bevery other\b"), "every 2"),
+    (
+        re.compile(r"\bevery ([2-9]|\d\d)(?:nd|rd|th) (day|week|month)\b(?!.{0,40} month)"),
+        r"every \1 \2",
+    ),
     (re.compile(r"\bevery (every ){1,2}"), "every "),
 )
 # Matches what follows "every", such as "2 weeks". In "every 14 March", 14 is not a count.
@@ -63,11 +67,11 @@ _END: Final = re.compile(
     r"|\bfor (the next )?\d+ ?(minute|hour|day|week|month|year)|\d times$"
 )
 _START: Final = re.compile(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? ")
-_NO_END: Final = (
+NO_END: Final = (
     "has an end, but a repeating schedule cannot end automatically; leave out the end, and add "
     "one reminder on the last day that says to cancel it"
 )
-_MONTH_ENDS: Final = {"last day": "L", "last weekday": "LW", "last workday": "LW"}
+_MONTH_ENDS: Final = {"end": "L", "last day": "L", "last weekday": "LW", "last workday": "LW"}
 _UNITS: Final = {"d": "days", "w": "weeks"}
 _DAY_GROUPS: Final = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7)}
 
@@ -98,7 +102,7 @@ def parse_rule(
 
 
 def is_repeating(when: str) -> bool:
-    return re.search(r"every|^cron |\*", _rewritten(when)) is not None
+    return re.search(r"every|^cron |\*", rewritten(when)) is not None
 
 
 def parse_repeat(
@@ -106,9 +110,9 @@ def parse_repeat(
 ) -> Interval | Cron | Recurrence:
     """Parse a repeating time. See `parse_rule` for `old`. Raises MalformedInput."""
     with explaining(when, _FORMS):
-        text = _rewritten(without_own_zone(when, now_ms, zone))
+        text = rewritten(without_own_zone(when, now_ms, zone))
         if _END.search(text):
-            raise MalformedInput(_NO_END)
+            raise MalformedInput(NO_END)
         text, *start = _START.split(text)
         interval = _parse_interval(text)
         if interval is not None and not start:
@@ -146,7 +150,8 @@ def parse_repeat(
         return Recurrence(count, days.unit, first)
 
 
-def _rewritten(when: str) -> str:
+def rewritten(when: str) -> str:
+    """Return `when` as `normalized` does, with the word `every` for any repetition."""
     text = normalized(when)
     for pattern, replacement in _REWRITES:
         text = pattern.sub(replacement, text)
@@ -176,7 +181,7 @@ def _split_time_of_day(text: str, old: time | None) -> tuple[str, time | None]:
     text = re.sub(r"^every (\d+) ?([dw])\b", lambda m: f"every {m[1]} {_UNITS[m[2]]}", text)
     if old is not None:
         return split_clock(text, partial(is_near, old))
-    return split_clock(text, lambda hour: hour in _MORNING_HOURS)
+    return split_clock(text, lambda hour: hour in MORNING_HOURS)
 
 
 def _parse_period(text: str, earliest: date, *, has_start: bool) -> tuple[int, _Days]:
@@ -211,7 +216,10 @@ def _parse_days(text: str, unit: str, earliest: date) -> _Days:
 
     if unit == "month" and text in _MONTH_ENDS:
         return _Days(f"{_MONTH_ENDS[text]} * *", "mo", None)
-    text = text.replace("first", "1st")
+    nth = re.fullmatch(r"(?:last|([1-4])(?:st|nd|rd|th)) (\w+)", text)
+    if unit == "month" and nth and (weekday := index_of(nth[2], WEEKDAYS)) is not None:
+        position = f"#{nth[1]}" if nth[1] else "L"
+        return _Days(f"* * {weekday + 1}{position}", "mo", None)
     ordinal = re.fullmatch(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?", text)
     if unit in ("", "month") and (ordinal or not text):
         first = days_named(f"{ordinal[1]}th" if ordinal else "", earliest)[0]

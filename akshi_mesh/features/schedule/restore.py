@@ -26,11 +26,11 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
                 " WHERE rule = 'once' AND kind != 'remind' AND coalesce(due_ms, 0) <= ?",
                 (now_ms,),
             )
+            skipped += _skip_stored(database, now_ms)
             notes += describe_held(database)
             sql = "SELECT count(*) FROM stored_schedules WHERE kind = 'remind' AND due_ms <= ?"
             if count := database.value(sql, (now_ms,)):
                 notes.append(f"reminders that fell due after the backup will arrive again: {count}")
-            skipped += _skip_stored(database, now_ms)
         if database.has_table("schedules"):
             skipped += _skip_configured(database, now_ms)
     return notes + [
@@ -44,6 +44,10 @@ def _skip_stored(database: Database, now_ms: int) -> Iterator[str]:
     due = "rule != 'once' AND kind != 'remind' AND due_ms <= ?"
     for schedule in list(select(database, due, now_ms)):
         missed = occurrence_of(schedule.rule, schedule.due_ms or 0, now_ms, schedule.zone)
+        if missed.next_ms is None:  # its last run is held, like a one-time task
+            sql = "UPDATE stored_schedules SET held = 'restore' WHERE number = ?"
+            database.execute(sql, (schedule.number,))
+            continue
         database.execute(
             "UPDATE stored_schedules SET due_ms = ?, planned_ms = ?, original_ms = NULL"
             " WHERE number = ?",

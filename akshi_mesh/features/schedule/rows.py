@@ -11,6 +11,7 @@ from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.times import (
     MACHINE_ZONE,
     Cron,
+    EndingRule,
     Interval,
     Recurrence,
     parse_repeating,
@@ -43,7 +44,8 @@ _COLUMNS: Final = """
     original_ms INTEGER,
     is_delay INTEGER NOT NULL DEFAULT 0,
     held TEXT NOT NULL DEFAULT '',
-    typed_urls TEXT"""
+    typed_urls TEXT,
+    has_baseline INTEGER"""
 COLUMN_NAMES: Final = ", ".join(line.split()[0] for line in _COLUMNS.strip().splitlines())
 SCHEMA: Final = (
     f"""
@@ -73,7 +75,7 @@ HELD_BECAUSE: Final = {
     "clock": "it fell due while the clock skipped more than a month",
     "restore": "the node was restored, and it may have run after the backup",
 }
-Rule = Once | Interval | Cron | Recurrence
+Rule = Once | Interval | Cron | Recurrence | EndingRule
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,6 +91,7 @@ class StoredSchedule:
         held: A key of HELD_BECAUSE, or empty.
         typed_urls: The URLs that the owner typed when they asked an assistant with an edition for
             this task. None for any other schedule.
+        has_baseline: Whether a watcher's first result may be silent. With None, its text decides.
     """
 
     number: int = 0
@@ -110,6 +113,7 @@ class StoredSchedule:
     plan: DuePlan = DuePlan(0)  # noqa: RUF009 - immutable
     held: str = ""
     typed_urls: str | None = None
+    has_baseline: bool | None = None
 
     @property
     def id(self) -> str:
@@ -154,6 +158,7 @@ def insert(database: Database, schedule: StoredSchedule) -> int:
         "is_delay": isinstance(schedule.rule, Once) and schedule.rule.is_delay,
         "held": schedule.held,
         "typed_urls": schedule.typed_urls,
+        "has_baseline": schedule.has_baseline,
     }
     columns = ", ".join(row)
     marks = ", ".join("?" for _ in row)
@@ -200,4 +205,5 @@ def _decode(row: dict[str, Any]) -> StoredSchedule:
         plan=DuePlan(row["planned_ms"], row["original_ms"]),
         held=row["held"],
         typed_urls=row["typed_urls"],
+        has_baseline=None if row["has_baseline"] is None else bool(row["has_baseline"]),
     )

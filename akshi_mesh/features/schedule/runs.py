@@ -78,6 +78,8 @@ _BASELINE_WATCH: Final = (
     f' new yet: write "{_BASELINE}" and then what is there now. For any other request:'
 )
 # Other watchers are not offered a baseline, because a model could silence a real alert with it.
+# The assistant's tool states which kind a watcher is. For those of release 0.7, of `schedule add`
+# and of other callers, the text decides, as documented.
 _ASKS_FOR_NEWS: Final = re.compile(r"\b(news?|change[sd]?|updates?)\b")
 _LATER_WATCH: Final = (
     "If the request names a condition and it is not met, or if nothing has changed since your last"
@@ -97,6 +99,7 @@ class NewRun:
         conversation: Where the result is delivered, if anywhere.
         note: A remark to add to the result, unless it is a watcher's.
         typed_urls: As in `StoredSchedule`.
+        has_baseline: As in `StoredSchedule`.
     """
 
     schedule: str
@@ -111,6 +114,7 @@ class NewRun:
     is_silent: bool = False
     note: str = ""
     typed_urls: str | None = None
+    has_baseline: bool | None = None
 
 
 class _Row(NamedTuple):
@@ -194,7 +198,10 @@ class RunTracker:
         is_quiet = run.typed_urls is not None
         if run.is_typed:  # the owner wrote the schedule, so the agent's setting decides
             is_quiet = self.has_quiet_watchers(agent_of(run.schedule))
-        if is_quiet and not self._has_run(run.schedule) and _ASKS_FOR_NEWS.search(run.text):
+        has_baseline = run.has_baseline
+        if has_baseline is None:
+            has_baseline = is_quiet and _ASKS_FOR_NEWS.search(run.text) is not None
+        if has_baseline and not self._has_run(run.schedule):
             return f"\n\n{_BASELINE_WATCH} {_FIRST_WATCH}", CLEAN
         if post is None and is_quiet:
             return f"\n\n{_FIRST_WATCH}", CLEAN
@@ -213,6 +220,9 @@ class RunTracker:
 
     def schedule_of(self, task_id: bytes) -> str:
         return next((row.schedule for row in self._rows("task = ?", task_id)), "")
+
+    def has_undelivered(self, schedule: str) -> bool:
+        return bool(self._rows("schedule = ?", schedule))
 
     def creator_of(self, task_id: bytes) -> bytes | None:
         return next((row.creator for row in self._rows("task = ?", task_id)), None)

@@ -23,7 +23,7 @@ from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import StoredSchedule, encode_label, insert, select
 from akshi_mesh.features.schedule.runs import NewRun, RunTracker
-from akshi_mesh.features.schedule.times import Cron, Recurrence
+from akshi_mesh.features.schedule.times import Cron, EndingRule, Recurrence
 from sandbox.errors import MalformedInput
 from sync.clock import DAY_MS
 from sync.errors import SubmitRefused
@@ -82,7 +82,7 @@ class StoredSchedules:
             )
             self._update(schedule, timezone=schedule.timezone, label=encode_label(schedule.label))
             self._update(schedule, due_ms=due_ms, planned_ms=now_ms, original_ms=None, held="")
-        self.on_added()
+        self.resume_paused()  # which also removes a schedule whose end has passed
         return replace(schedule, due_ms=due_ms)
 
     def hold(self, schedule: StoredSchedule, why: str) -> None:
@@ -111,6 +111,13 @@ class StoredSchedules:
             self._db.execute("DELETE FROM stored_schedules WHERE number = ?", (schedule.number,))
             self.delivered.forget("number", schedule.number)
             if schedule.kind != "remind":
+                self.runs.forget(schedule.id)
+
+    def _drop(self, schedule: StoredSchedule) -> None:
+        """Remove a schedule that is over. A watcher's open run still needs its last result."""
+        with self._db.transaction():
+            self._db.execute("DELETE FROM stored_schedules WHERE number = ?", (schedule.number,))
+            if not self.runs.has_undelivered(schedule.id):
                 self.runs.forget(schedule.id)
 
     def find(self, name: str) -> StoredSchedule | None:
@@ -208,6 +215,9 @@ class StoredSchedules:
         for schedule in list(self._where("due_ms IS NULL AND held = ''")):
             if not self.obstacle_to(schedule):
                 due_ms = now_ms if isinstance(schedule.rule, Once) else schedule.after(now_ms)
+                if due_ms is None:  # its end has passed
+                    self._drop(schedule)
+                    continue
                 with self._db.transaction():
                     self._update(schedule, due_ms=due_ms, planned_ms=now_ms, original_ms=None)
         self._may_resume = False
@@ -220,10 +230,12 @@ class StoredSchedules:
         affected = """due_ms NOT NULL AND (planned_ms > ? OR original_ms NOT NULL
             OR planned_ms >= ? AND planned_ms < ? OR planned_ms = 0 AND rule != 'once')"""
         for schedule in list(self._where(affected, now_ms, jump.undone.start, jump.undone.stop)):
-            is_cron = isinstance(schedule.rule, Cron | Recurrence)
+            rule = schedule.rule.rule if isinstance(schedule.rule, EndingRule) else schedule.rule
+            is_cron = isinstance(rule, Cron | Recurrence)
             is_task = schedule.kind != "remind"
             plan = jump.replanned(schedule.plan, now_ms, is_cron=is_cron, is_task=is_task)
             due_ms = _due_under(plan, schedule, now_ms)
+            self._may_resume |= due_ms is None
             self._update(
                 schedule, due_ms=due_ms, planned_ms=plan.at_ms, original_ms=plan.original_ms
             )
@@ -240,7 +252,7 @@ class StoredSchedules:
         is_early = schedule.kind != "remind" and self.clock.may_be_early(
             schedule.plan.at_ms, schedule.due_ms, is_once=is_once
         )
-        if is_early and is_once:
+        if is_early and (is_once or schedule.after(now_ms) is None):
             self._update(schedule, held="clock")
             self.runs.report_early(schedule.id)
             return
@@ -259,7 +271,7 @@ class StoredSchedules:
             chat = self._mesh.tasks.receiver.devices.copy_of(schedule.agent, schedule.conversation)
             self.delivered.keep(schedule, chat.key)
         else:
-            self.remove(schedule)
+            self._drop(schedule)
 
     def start(self, schedule: StoredSchedule, *, note: str = "", wait_until_ms: int = 0) -> None:
         """Post a reminder or start a run, in the caller's transaction."""
@@ -290,6 +302,7 @@ class StoredSchedules:
             is_silent=schedule.is_silent,
             note=note,
             typed_urls=schedule.typed_urls,
+            has_baseline=schedule.has_baseline,
         )
         self._update(schedule, task=self.runs.start(run, rule=str(schedule.rule)))
 

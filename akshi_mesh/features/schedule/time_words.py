@@ -7,7 +7,7 @@ MalformedInput for ambiguous text. `explaining` puts the user's text in front of
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from typing import Final
 
 from akshi_mesh.errors import UsageError
@@ -22,10 +22,34 @@ _DAY_PARTS: Final = {
     "evening": (19, range(16, 24)),
     "night": (20, range(18, 24)),
 }
-_NUMBER_WORDS: Final = "one two three four five six seven eight nine ten eleven twelve"
-_NUMBERS: Final = {word: str(number) for number, word in enumerate(_NUMBER_WORDS.split(), 1)}
-_NUMBERS.update(fifteen="15", twenty="20", thirty="30", forty="40", ninety="90")
+_NIGHT_HOURS: Final = range(6)
+_CARDINALS: Final = (
+    "one two three four five six seven eight nine ten eleven twelve thirteen fourteen fifteen "
+    "sixteen seventeen eighteen nineteen twenty thirty forty fifty sixty seventy eighty ninety"
+)
+_ORDINALS: Final = (
+    "first second third fourth fifth sixth seventh eighth ninth tenth eleventh twelfth thirteenth "
+    "fourteenth fifteenth sixteenth seventeenth eighteenth nineteenth twentieth thirtieth"
+)
+_NUMBERS: Final = {
+    word: f"{number}{suffix}"
+    for words, suffix in ((_CARDINALS, ""), (_ORDINALS, "th"))  # the suffix only marks an ordinal
+    for word, number in zip(words.split(), (*range(1, 20), *range(20, 100, 10)), strict=False)
+    if word != "second"  # see _WORD_REWRITES
+}
+_NUMBER: Final = re.compile(r"\b(?:([a-z]{3,5}ty)[ -])?([a-z]{1,12})\b")  # or "twenty-five"
+# These apply while numbers are still words: "ten to six" is a time, but "10 to 6" may be a range.
+_WORD_REWRITES: Final = (
+    (re.compile(r"\b(five|ten|twenty) to\b"), r"\1 minutes to"),
+    # "Second" is also a unit, so it is only an ordinal where a day or a period is named.
+    (re.compile(r"(?<!in )(?<!every )\btwenty[ -]second\b"), "22nd"),
+    (re.compile(r"(?<=the )second\b|\bsecond(?= (of|\w{0,6}day|week|month)\b)"), "2nd"),
+)
 _REWRITES: Final = (
+    (re.compile(r"\bfortnightly\b"), "every 2 weeks"),
+    (re.compile(r"\b(a |1 )?fortnight\b"), "2 weeks"),
+    (re.compile(r"\bhalf past\b"), "30 past"),
+    (re.compile(r"\b(a )?quarter (?=past|to\b)"), "15 minutes "),
     (re.compile(r"([ap])\.m\.?"), r"\1m"),
     (re.compile(r",|\.$| o['\u2019]?clock"), " "),
     (re.compile(r"\b(noon|midday)\b"), "12:00"),
@@ -50,6 +74,20 @@ _CLOCK: Final = re.compile(
 _BARE_HOUR: Final = re.compile(
     r"(?:^(?=\d\d?$)|\bat |(?<=day )|(?<=tomorrow ))(\d\d?)$|\bat (\d\d?) (?=on |to|every |this )"
 )
+# Minutes before or after an hour: "30 past 6", "15 minutes to 7 pm".
+_OFF_THE_HOUR: Final = re.compile(
+    r"\b([0-5]?\d) (?:(?:minutes? )?(past)|minutes? to) (\d\d?(?::00)?(?: ?[ap]m)?)(?= |$)"
+)
+# "in 2 days", or "1 week from tomorrow".
+_LATER: Final = re.compile(
+    r"(?:in |(?=.{1,20} (?:from|after) ))(?P<count>\d+) ?(?P<unit>d|w|month|year)(?:ay|eek)?s?"
+    r"(?: (?:from|after) (?P<start>.+))?"
+)
+# "end month", "15th next month" or "last friday in march", without the filler words.
+_DAY_OF_MONTH: Final = re.compile(
+    r"(?:end|(?P<nth>last|\d\d?(?=st|nd|rd|th))(?:st|nd|rd|th)?(?: (?P<kind>\w{0,6}day|\w{3}))??)"
+    r" (?:in )?(?P<month>next month|\w+)"
+)
 # "evening", or "8 in the evening".
 _DAY_PART: Final = re.compile(
     r"(?:\b(\d\d?) (?=in the))?(?:in the )?\b(morning|afternoon|evening|night)\b"
@@ -58,15 +96,23 @@ _FILLER: Final = frozenset({"at", "on", "this", "the", "of"})
 _DAYS_AHEAD: Final = {"": (0, 1), "today": (0,), "tomorrow": (1,), "day after tomorrow": (2,)}
 
 
+class UnclearTime(MalformedInput):
+    """`text` was refused. `reason` continues a sentence that starts with it."""
+
+    def __init__(self, text: str, reason: str) -> None:
+        super().__init__(f"{text[:40]!r} {reason}")
+        self.reason = reason
+
+
 @contextmanager
 def explaining(text: str, forms: str) -> Iterator[None]:
     """Turn the errors of this module into one sentence about `text`."""
     try:
         yield
     except MalformedInput as unclear:
-        raise MalformedInput(f"{text[:40]!r} {unclear.why}") from None
+        raise UnclearTime(text, getattr(unclear, "reason", unclear.why)) from None
     except (ValueError, OverflowError, OSError, UsageError):
-        raise MalformedInput(f"{text[:40]!r} is not a valid time; use {forms}") from None
+        raise UnclearTime(text, f"is not a valid time; use {forms}") from None
 
 
 def normalized(text: str) -> str:
@@ -75,20 +121,56 @@ def normalized(text: str) -> str:
     >>> normalized("In an hour and a half"), normalized("Tonight, at eight o'clock")
     ('in 1.5 hour', 'today night at 8')
     """
-    text = re.sub(r"\w+", lambda word: _NUMBERS.get(word[0], word[0]), text.lower())
+    text = " ".join(text.lower().split())
+    for pattern, replacement in _WORD_REWRITES:
+        text = pattern.sub(replacement, text)
+    text = _NUMBER.sub(_in_digits, text)
     for pattern, replacement in _REWRITES:
         text = pattern.sub(replacement, " ".join(text.split()))
     return text
 
 
+def _in_digits(found: re.Match[str]) -> str:
+    tens, ones = (_NUMBERS.get(word, word) for word in found.groups(""))
+    if tens.isdecimal() and found[2] in _NUMBERS and len(ones.removesuffix("th")) == 1:
+        return tens[0] + ones
+    return tens + found[0][len(found[1] or "") : -len(found[2])] + ones
+
+
 def split_clock(
-    text: str, is_meant: Callable[[int], bool] = lambda _: False
+    text: str, is_meant: Callable[[int], bool] = lambda _: False, now: datetime | None = None
 ) -> tuple[str, time | None]:
     """Split `text` into the words about the day, and the time of day.
 
     A bare `7` can mean 7:00 or 19:00. Unless the text has a word such as `evening`, `is_meant` must
-    accept exactly one of the two hours.
+    accept exactly one of the two hours. With `now`, a lone `half past 6` is the next such time,
+    unless that is at night.
     """
+    found = _OFF_THE_HOUR.search(text)
+    if found is None:
+        return _split_clock(text, is_meant)
+    minutes = int(found[1]) if found[2] else -int(found[1])
+    rest = f"{text[: found.start()]} {text[found.end() :]}".split()
+
+    def is_next(hour: int) -> bool:
+        assert now is not None
+        at = hour * 60 + minutes
+        return (
+            at // 60 % 24 not in _NIGHT_HOURS and (at - now.hour * 60 - now.minute - 1) % 1440 < 720
+        )
+
+    is_alone = now is not None and _FILLER.issuperset(rest)
+    text = " ".join((*rest, "at", found[3]))
+    days, hour = _split_clock(text, is_next if is_alone else is_meant, minutes)
+    if hour is None:
+        raise ValueError(text)
+    return days, time(*divmod(hour.hour * 60 + minutes, 60))
+
+
+def _split_clock(
+    text: str, is_meant: Callable[[int], bool], minutes: int | None = None
+) -> tuple[str, time | None]:
+    """Like `split_clock`, without the `minutes` off the hour, which only an error message shows."""
     clock = None
     hours: Sequence[int] = range(24)
     if part := _DAY_PART.search(text):
@@ -111,7 +193,13 @@ def split_clock(
         if 1 <= hour <= 12:
             readings = list(filter(is_meant, (hour % 12, hour % 12 + 12)))
         if len(readings) != 1:
-            raise MalformedInput(f"is ambiguous; write {hour % 12}:00 or {hour % 12 + 12}:00")
+            early, minute = divmod((hour * 60 + (minutes or 0)) % 720, 60)
+            choice = f"{early:02}:{minute:02} or {early + 12}:{minute:02}"
+            if minutes is None:
+                # The assistant's tools need the leading zero for a time at night.
+                night = f" (at night, 0{early}:00)" if early in _NIGHT_HOURS else ""
+                choice = f"{early}:00 or {early + 12}:00{night}"
+            raise MalformedInput(f"is ambiguous; write {choice}")
         clock = time(readings[0])
     if (clock is not None and clock.hour not in hours) or "midnight" in text:
         raise MalformedInput("is ambiguous; write the day, and the time on the 24-hour clock")
@@ -122,20 +210,19 @@ def split_clock(
 def days_named(text: str, today: date) -> list[date]:
     """Return the days that `text` can mean, nearest first."""
     offsets: Sequence[int] | None = _DAYS_AHEAD.get(text)
-    if (weekday := index_of(text, WEEKDAYS)) is not None:
+    if (weekday := index_of(re.sub("^next week | next week$", "", text), WEEKDAYS)) is not None:
         ahead = (weekday - today.weekday()) % 7
-        offsets = (ahead, ahead + 7)
-    if later := re.fullmatch(r"in (\d+) ?(d|w|month|year)(?:ay|eek)?s?", text):
-        count = int(later[1]) * {"w": 7, "year": 12}.get(later[2], 1)
-        if later[2] in ("month", "year"):
-            return [months_after(today, count)]
-        offsets = (count,)
+        offsets = (7 + weekday - today.weekday(),) if "next" in text else (ahead, ahead + 7)
+    if later := _LATER.fullmatch(text):
+        start = days_named(later["start"] or "", today)[0]
+        count = int(later["count"]) * {"w": 7, "year": 12}.get(later["unit"], 1)
+        if later["unit"] in ("month", "year"):
+            return [months_after(start, count)]
+        return [start + timedelta(days=count)]
     if offsets is not None:
         return [today + timedelta(days=offset) for offset in offsets]
-    if last := re.fullmatch(r"last (week)?day month", text):
-        end = months_after(today.replace(day=1), 1) - timedelta(days=1)
-        weekend_days = max(0, end.weekday() - WEEKDAYS.index("Friday")) if last[1] else 0
-        return [end - timedelta(days=weekend_days)]
+    if day := _day_of_month(re.sub(r"^(next month) (.+)", r"\2 \1", text), today):
+        return [day]
     first, _, rest = text.partition(" ")
     if first == "next" and index_of(rest, WEEKDAYS) is not None:
         raise MalformedInput(f"is ambiguous; write {rest} for the coming one, or give the date")
@@ -148,6 +235,28 @@ def days_named(text: str, today: date) -> list[date]:
             return days
         raise MalformedInput("is ambiguous, because the weekday and the date disagree")
     return _dates(text, today)
+
+
+def _day_of_month(text: str, today: date) -> date | None:
+    """Return the day that a text such as `2nd tuesday next month` names, or None for other text."""
+    found = _DAY_OF_MONTH.fullmatch(text)
+    if found is None:
+        return None
+    kind = found["kind"] or "day"
+    weekdays = {"day": range(7), "weekday": range(5)}.get(kind) or [index_of(kind, WEEKDAYS)]
+    months_ahead = {"month": [0], "next month": [1]}.get(found["month"], [])
+    if (month := index_of(found["month"], MONTHS)) is not None:
+        months_ahead = [(month + 1 - today.month) % 12 + extra for extra in (0, 12)]
+    day = None
+    for count in months_ahead:
+        first = months_after(today.replace(day=1), count)
+        days = [first + timedelta(days=offset) for offset in range(31)]
+        days = [day for day in days if day.month == first.month and day.weekday() in weekdays]
+        nth = len(days) if found["nth"] in (None, "last") else int(found["nth"])
+        day = days[nth - 1] if 0 < nth <= len(days) else None
+        if day is None or day >= today:
+            break
+    return day
 
 
 def _dates(text: str, today: date) -> list[date]:

@@ -233,8 +233,35 @@ class Recurrence:
         return self._longest_ms < span_ms
 
 
-def parse_repeating(text: str) -> Interval | Cron | Recurrence:
+@dataclass(frozen=True, slots=True)
+class EndingRule:
+    """A repeating rule that is not due after the minute `until`, which is a local time."""
+
+    rule: Interval | Cron | Recurrence
+    until: datetime
+
+    def __str__(self) -> str:
+        return f"{self.rule} until {self.until.isoformat(timespec='minutes')}"
+
+    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:
+        due_ms = self.rule.after(at_ms, zone)
+        if due_ms is None:
+            return None
+        due = datetime.fromtimestamp(due_ms // 60_000 * 60, zone).replace(tzinfo=None)
+        return due_ms if due <= self.until else None
+
+    def repeats_within(self, span_ms: int) -> bool:
+        return self.rule.repeats_within(span_ms)
+
+
+def parse_repeating(text: str) -> Interval | Cron | Recurrence | EndingRule:
     """Parse the `str` of a repeating rule."""
+    text, _, until = text.partition(" until ")
+    rule = _parse_endless(text)
+    return EndingRule(rule, datetime.fromisoformat(until)) if until else rule
+
+
+def _parse_endless(text: str) -> Interval | Cron | Recurrence:
     if found := re.fullmatch(r"every (\d+)([a-z]+) from (.+)", text):
         return Recurrence(int(found[1]), found[2], datetime.fromisoformat(found[3]))
     word, _, rest = text.partition(" ")

@@ -40,7 +40,8 @@ class Searches:
 
 def answer(task: akshi.Task) -> str:
     searches = Searches()
-    pages = PageReader() if profile_of(settings.EDITION).has_legacy_tools else LinkedPageReader()
+    profile = profile_of(settings.EDITION)
+    pages = PageReader() if profile.has_legacy_tools else LinkedPageReader()
     # The date is in UTC, because the owner's time zone hints at their location.
     today = time.strftime("%Y-%m-%d", time.gmtime(akshi.task.now() // 1_000))
     researcher = akshi.Assistant(
@@ -48,6 +49,7 @@ def answer(task: akshi.Task) -> str:
         tools=[searches.search, pages.tool()] if settings.SEARCH_URL else [pages.tool()],
         model=settings.MODEL,
         max_turns=TURNS_MAX,
+        name_tools=profile.names_tools,
     )
     text = str(researcher.run(task.text))
     if searches.failure and not searches.urls:

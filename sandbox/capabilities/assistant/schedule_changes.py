@@ -14,6 +14,7 @@ from sandbox.capabilities.assistant.schedules import (
     ListSchedules,
     NamingCall,
     ScheduleCall,
+    read_option,
     read_strings,
 )
 from sandbox.capabilities.base import (
@@ -62,6 +63,9 @@ class ScheduleReport(NamedTuple):
 class ScheduleChangePort(Protocol):
     """Changes an agent's schedules. A `when` of None cancels. Methods raise ActFailed."""
 
+    def conversational(self) -> "ScheduleChangePort":
+        """Return this port as the assistant's tools use it; see "Conversational calls"."""
+
     def overview(self, agent: str) -> ScheduleReport:
         """List the agent's schedules."""
 
@@ -83,8 +87,13 @@ class ScheduleChangePort(Protocol):
         """Set the time zone of the task's agent, and return a confirmation."""
 
 
-def _port(ports: "Ports") -> ScheduleChangePort:
-    return require_port(ports.schedule_changes, "this node has no schedules")
+def _port(ports: "Ports", *, is_conversational: bool = False) -> ScheduleChangePort:
+    port = require_port(ports.schedule_changes, "this node has no schedules")
+    return port.conversational() if is_conversational else port
+
+
+def _is_conversational(request: object) -> bool:
+    return bool(read_option(request, "conversational"))
 
 
 def _label(context: CallContext) -> Label | None:
@@ -116,6 +125,7 @@ class CancelMatch(ScheduleCall):
 
     words: str
     when: str | None = None
+    is_conversational: bool = False
     # The labels that earlier searches found. The gate asks for the flow again after the call, when
     # the canceled reminder and its label are gone.
     _searched: set[Label] = field(default_factory=set, compare=False, repr=False)
@@ -123,7 +133,11 @@ class CancelMatch(ScheduleCall):
     @classmethod
     def read(cls, request: object) -> Self:
         (words,) = read_strings(request, "words")
-        return cls(require_max_length("the search", words, NAME_CHARS_MAX))
+        require_max_length("the search", words, NAME_CHARS_MAX)
+        return cls(words, is_conversational=_is_conversational(request))
+
+    def _changes(self, ports: "Ports") -> ScheduleChangePort:
+        return _port(ports, is_conversational=self.is_conversational)
 
     @property
     def shown_arguments(self) -> tuple[str, ...]:
@@ -131,7 +145,7 @@ class CancelMatch(ScheduleCall):
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
         try:
-            target = _port(ports).search(agent, self.words, self.when).target
+            target = self._changes(ports).search(agent, self.words, self.when).target
         except PortRefused as refused:
             return CallPreview(problem=refused.fault)
         moves_task = self.when is not None and target and not target.startswith(REMINDER)
@@ -145,7 +159,7 @@ class CancelMatch(ScheduleCall):
         return ""  # no rule waives the approval
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        found = _port(context.ports).search(agent.name, self.words, self.when)
+        found = self._changes(context.ports).search(agent.name, self.words, self.when)
         self._searched.add(found.label)
         source = CLEAN
         for label in self._searched:
@@ -155,7 +169,7 @@ class CancelMatch(ScheduleCall):
         return Flow(source) if is_harmless else Flow(source, exit=Egress(Reach.CHANGES, PLACE))
 
     async def perform(self, context: CallContext, target: str) -> str:
-        report = _port(context.ports).change(
+        report = self._changes(context.ports).change(
             context.task, self.words, self.when, target=target, label=_label(context)
         )
         return json_response(report._asdict())
@@ -173,7 +187,8 @@ class MoveMatch(CancelMatch):
     def read(cls, request: object) -> Self:
         words, when = read_strings(request, "words", "when")
         require_max_length("the search", words, NAME_CHARS_MAX)
-        return cls(words, require_max_length("the time", when, NAME_CHARS_MAX))
+        require_max_length("the time", when, NAME_CHARS_MAX)
+        return cls(words, when, _is_conversational(request))
 
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:  # noqa: ARG002 - override
         return True if _SCHEDULES_RUN in state.fields else None
@@ -209,12 +224,19 @@ class SetTimeZone(NamingCall):
     is_repeatable = True
     is_synchronous = False
 
+    is_conversational: bool = False
+
     @classmethod
     def read(cls, request: object) -> Self:
-        return cls(zone_of_place(NamingCall.read(request).text))
+        text = NamingCall.read(request).text
+        if not text.startswith("{"):
+            return cls(zone_of_place(text))
+        (place,) = read_strings(request, "zone")
+        return cls(zone_of_place(place), _is_conversational(request))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(exit=Egress(Reach.CHANGES, PLACE))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        return json_response(await _port(context.ports).set_zone(context.task, self.text))
+        port = _port(context.ports, is_conversational=self.is_conversational)
+        return json_response(await port.set_zone(context.task, self.text))

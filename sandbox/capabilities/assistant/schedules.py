@@ -5,7 +5,7 @@ if it may ask a model and has a `timezone`. See docs/spec/schedules.md.
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Final, Literal, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, ClassVar, Final, Literal, NamedTuple, Protocol, Self, cast
 
 from identity import strict_json
 from identity.errors import Malformed
@@ -57,13 +57,21 @@ class RunTerms(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ScheduleRequest:
-    """A schedule that an agent asks for. If `is_brief`, warnings go to the owner, not the model."""
+    """A schedule that an agent asks for.
+
+    Attributes:
+        is_brief: Warnings go to the owner, not the model.
+        is_conversational: `when` is read as the assistant's tools read it.
+        has_baseline: Whether a watcher's first result may be silent. With None, its text decides.
+    """
 
     kind: Kind
     text: str
     when: str
     timezone: str
     is_brief: bool = False
+    is_conversational: bool = False
+    has_baseline: bool | None = None
 
 
 class SchedulePort(Protocol):
@@ -116,6 +124,14 @@ def read_strings(request: object, *names: str) -> list[str]:
     return [str(value).strip() for value in values]
 
 
+def read_option(request: object, name: str) -> bool | None:
+    """Return a boolean field of a body that `read_strings` has accepted, or None for any other."""
+    value = cast(
+        dict[str, object], strict_json.loads(read_fetch(request).body[:BODY_BYTES_MAX].decode())
+    ).get(name)
+    return value if isinstance(value, bool) else None
+
+
 @dataclass(frozen=True, slots=True)
 class ScheduleCall(CallWithoutTarget):
     capability = Capability.INFERENCE
@@ -166,7 +182,16 @@ class _AddSchedule(ScheduleCall):
             raise MalformedInput("the text is empty")
         require_max_length("the text", text, TEXT_CHARS_MAX)
         require_max_length("the time", when + timezone, NAME_CHARS_MAX)
-        return cls(ScheduleRequest(cls.kind, text, when, timezone, is_brief=result == "brief"))
+        schedule = ScheduleRequest(
+            cls.kind,
+            text,
+            when,
+            timezone,
+            is_brief=result == "brief",
+            is_conversational=bool(read_option(request, "conversational")),
+            has_baseline=read_option(request, "baseline"),
+        )
+        return cls(schedule)
 
     @property
     def shown_arguments(self) -> tuple[str, ...]:

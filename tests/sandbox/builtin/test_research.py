@@ -17,6 +17,7 @@ from tests.sandbox.sdk_guest import guest
 __all__ = ["guest"]
 AGENT = str(FOLDER / "research" / "agent.py")
 RESULTS = {"results": [{"url": "https://a.example/", "title": "A", "content": "B"}]}
+SEARCH = [("search", {"query": "why"})]
 JSON = st.recursive(
     st.none() | st.integers() | st.text() | st.just("https://a.example/"),
     lambda inner: (
@@ -116,6 +117,32 @@ def test_pages_have_their_links_only_with_the_edition(guest, search, monkeypatch
     guest[1].host(calls)
     guest[1].ask(AGENT, "Why?")
     assert ["https://a.example/law" in result for result in results] == [bool(edition)]
+
+
+@pytest.mark.parametrize(
+    ("edition", "feedback"),
+    [(None, "Your answer is empty. Answer the question."), ("0.7", "name: search, read_page.")],
+)
+def test_empty_reply_names_the_tools_only_with_the_edition(
+    guest, search, monkeypatch, edition, feedback
+):
+    monkeypatch.setattr(research_settings, "EDITION", edition)
+    model = Model(["", "", "Yes."])
+    guest[1].host({"inference.prompt": model.prompt, "task.now": lambda: "0"})
+    assert guest[1].ask(AGENT, "Why?").startswith("Yes.")
+    assert feedback in model.prompts[1]["messages"][-1]["content"]
+
+
+@pytest.mark.parametrize(("retry", "sources"), [("Yes.", "(none)"), (SEARCH, "https://a.example/")])
+def test_second_try_may_answer_or_call_a_tool(guest, search, monkeypatch, retry, sources):
+    monkeypatch.setattr(research_settings, "EDITION", "0.7")
+    model = Model(["", retry, "Yes."])
+    response = json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(RESULTS)})
+    calls = {"inference.prompt": model.prompt, "http-fetch.fetch": lambda _: response}
+    guest[1].host(calls | {"task.now": lambda: "0"})
+    answer = guest[1].ask(AGENT, "Why?")
+    assert (answer[:4], answer.endswith(sources)) == ("Yes.", True)
+    assert model.prompts[1]["messages"][-1]["content"].startswith("Your reply was empty.")
 
 
 def test_long_page_is_fetched_once_and_read_in_parts(guest):

@@ -35,7 +35,7 @@ def test_rule_is_described_in_words(rule, words):
 @pytest.mark.parametrize(
     "rule",
     [
-        *("cron */7 * * * *", "cron 0 7 13 * fri", "cron 0 7 * 6 *", "cron 0 7 * * 1#2"),
+        *("cron */7 * * * *", "cron 0 7 13 * fri", "cron 0 7 * 6 *", "cron 0 7 * * 1#5"),
         *("cron 0 7 30 2 *", "cron */0 * * * *", "cron @never", "on journal notes", "once", ""),
     ],
 )

@@ -111,6 +111,7 @@ class Assistant:
         earlier_images: bool = False,
         optional_images: bool = False,
         edition: str | None = None,
+        name_tools: bool = False,
     ) -> None:
         """Configure the assistant. This makes no host calls, so it is safe at import time.
 
@@ -145,6 +146,8 @@ class Assistant:
             edition: With "0.7", the system prompt is the same for every task, so that servers can
                 cache it, and the run ends after two empty replies. Each message starts with its
                 time if the agent has a `timezone`, and with the facts of `granted_tools`.
+            name_tools: After an empty reply, tell the model the names of its tools, as an `edition`
+                does. This helps a small model whose server dropped a misspelled call.
         """
         self._profile = profile_of(edition)
         self._instructions = f"{instructions}\n\n{_RULES}" if tools else instructions
@@ -173,6 +176,7 @@ class Assistant:
             max_cost=max_cost,
             summarizes=summarize,
             max_empty_replies=self._profile.max_empty_replies,
+            names_tools=name_tools or self._profile.names_tools,
         )
 
     def run(self, task: Task | str) -> Any:

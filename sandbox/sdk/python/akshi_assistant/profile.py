@@ -19,6 +19,7 @@ class Profile:
         has_memory_tools: Memory gives the tools in `tools/memory.py` and `tools/recall.py`.
         orders_actions: A tool call that takes an action never overlaps another call.
         asks_for_retry: After a call with invalid arguments, the model is told to correct it.
+        names_tools: After an empty reply, the model is told the names of its tools.
         max_empty_replies: The number of empty replies that ends a run, or None for no limit.
     """
 
@@ -28,6 +29,7 @@ class Profile:
     has_memory_tools: bool = False
     orders_actions: bool = False
     asks_for_retry: bool = False
+    names_tools: bool = False
     max_empty_replies: int | None = None
 
 
@@ -39,6 +41,7 @@ _EDITION_0_7 = Profile(
     has_memory_tools=True,
     orders_actions=True,
     asks_for_retry=True,
+    names_tools=True,
     max_empty_replies=2,  # a model that ignores one reminder ignores the later ones too
 )
 

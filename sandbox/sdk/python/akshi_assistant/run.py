@@ -55,6 +55,7 @@ class RunSettings:
         max_cost: str | None,
         summarizes: bool,
         max_empty_replies: int | None = None,
+        names_tools: bool = False,
     ) -> None:
         self.returns = returns
         self.schema, self.is_wrapped = _answer_schema(returns)
@@ -67,6 +68,7 @@ class RunSettings:
         self.max_cost = parse_cost(max_cost) if max_cost else None
         self.summarizes = summarizes
         self.max_empty_replies = max_empty_replies
+        self.names_tools = names_tools
 
 
 class Run:
@@ -179,12 +181,17 @@ class Run:
         return reply
 
     def _feedback_on_empty_reply(self) -> str:
-        if self._settings.max_empty_replies is None or self._settings.schema is not None:
+        if not self._settings.names_tools or self._settings.schema is not None:
             return "Your answer is empty. Answer the question."
-        if self._tools.distinct_calls or not self._prompt.tools:
+        if not self._prompt.tools:
             return "Write your answer in plain words."
         # Ollama drops a call to a tool that was not offered, so the reply arrives empty.
-        return "There is no such tool. Write your answer in plain words."
+        names = ", ".join(tool["name"] for tool in self._prompt.tools)
+        warning = " Do not repeat a call that succeeded." if self._tools.distinct_calls else ""
+        return (
+            f"Your reply was empty. If a tool can help, call it by its exact name: {names}."
+            f"{warning} Otherwise answer in plain words."
+        )
 
     def _read(self, text: str) -> tuple[Any, str | None]:
         """Parse the model's answer. Return (value, None), or (None, feedback for the model)."""

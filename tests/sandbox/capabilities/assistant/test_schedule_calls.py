@@ -207,6 +207,21 @@ async def test_run_keeps_the_typed_urls_unless_the_agent_is_of_0_6(edition, urls
     context.ports.schedules.add.assert_called_once_with(OWN_TASK, stored, None, urls)
 
 
+@pytest.mark.parametrize(("value", "expected"), [(True, True), (False, False), ("yes", None)])
+def test_options_of_a_new_schedule_are_booleans(value, expected):
+    body = {"text": "Look", "conversational": value, "baseline": value}
+    request = request_to("add-watcher", body).call.request
+    assert (request.is_conversational, request.has_baseline) == (bool(expected), expected)
+
+
+@pytest.mark.parametrize("path", ["cancel-match", "move-match", "set-time-zone"])
+def test_conversational_change_still_needs_approval_after_untrusted_text(path):
+    context = node(found=NOTHING)
+    context.ports.schedule_changes.conversational().search.return_value = REMINDER
+    request = request_to(path, {"words": "Ann", "zone": "Tokyo", "conversational": True})
+    assert isinstance(verdict_on(request, context, label=UNTRUSTED), NeedApproval)
+
+
 async def test_calls_reach_only_the_schedules_of_the_calling_agent():
     schedules = Mock(
         listing=lambda task, zone: f"list {task.agent} {zone}",

@@ -5,6 +5,7 @@ small models copy them.
 """
 
 import json
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Annotated
@@ -16,7 +17,7 @@ from akshi_values import Fault
 
 _When = Annotated[
     str,
-    "the user's words in English, with 'every' if it repeats, and a 24-hour clock. Do not "
+    "the user's words in English, with 'every' if it repeats, any end, and a 24-hour clock. Do not "
     "calculate a date.",
 ]
 _NewTime = Annotated[str, "the new time, in the user's words in English"]
@@ -38,12 +39,15 @@ def watch(
     task: Annotated[str, "what to check, with any URL"],
     how_often: str,
     condition: Annotated[str, "when to tell the user"] = "",
+    news_only: Annotated[bool | None, "true if only later changes matter"] = None,
 ) -> str:
     """Check something regularly, and tell the user only when it changes or meets a condition."""
     if condition.strip():
         task = f"{task}\nTell me only if: {condition}"
-    is_duration = how_often.strip()[:1].isdecimal() and "*" not in how_often
-    return _add("add-watcher", task, f"every {how_often}" if is_duration else how_often)
+    is_duration = how_often.strip()[:1].isdecimal() and not re.search(r"\*|every|each", how_often)
+    when = f"every {how_often}" if is_duration else how_often
+    has_baseline = not condition.strip() if news_only is None else news_only
+    return _add("add-watcher", task, when, baseline=has_baseline)
 
 
 def list_reminders() -> str:
@@ -53,18 +57,18 @@ def list_reminders() -> str:
 
 def cancel_reminder(word: _Word) -> str:
     """Cancel a reminder: delete or stop it. Also for tasks and watchers."""
-    return _call("cancel-match", json.dumps({"words": word}))
+    return _call("cancel-match", _body(words=word))
 
 
 def move_reminder(word: _Word, when: _NewTime) -> str:
     """Change the time of an existing reminder or task: move, postpone or snooze it."""
     advice = f"{_IN_ENGLISH} To cancel, use cancel_reminder"
-    return _call("move-match", json.dumps({"words": word, "when": when}), advice)
+    return _call("move-match", _body(words=word, when=when), advice)
 
 
 def set_time_zone(zone: str) -> str:
     """Set the user's time zone, by its IANA name."""
-    return _call("set-time-zone", zone)
+    return _call("set-time-zone", _body(zone=zone))
 
 
 def stop_watching() -> str:
@@ -72,9 +76,12 @@ def stop_watching() -> str:
     return _call("pause-watcher", "")
 
 
-def _add(function: str, text: str, when: str) -> str:
-    body = json.dumps({"text": text, "when": when, "result": "brief"})
-    return _call(function, body, _IN_ENGLISH)
+def _add(function: str, text: str, when: str, **options: bool) -> str:
+    return _call(function, _body(text=text, when=when, result="brief", **options), _IN_ENGLISH)
+
+
+def _body(**fields: object) -> str:
+    return json.dumps({**fields, "conversational": True})
 
 
 def _call(function: str, body: str, advice: str = "") -> str:
