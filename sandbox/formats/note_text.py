@@ -1,4 +1,7 @@
-"""Change the lines of a note, and keep its encoding, line ends and all other lines as they are."""
+"""Change the lines of a note, and keep its encoding, line ends and all other lines as they are.
+
+`appending` and `replacing` treat a note as plain text. `note_edits.py` follows its structure.
+"""
 
 import codecs
 import re
@@ -51,10 +54,10 @@ class NoteText:
     has_final_newline: bool
 
     @classmethod
-    def decode(cls, data: bytes) -> Self:
+    def decode(cls, data: bytes, encoding: str | None = None) -> Self:
         """Detect the encoding and line ends of `data`. Raises MalformedInput if it is not text."""
         mark = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
-        encoding = _BYTE_ORDER_MARKS.get(mark) or _encoding_of(data)
+        encoding = encoding or _BYTE_ORDER_MARKS.get(mark) or _encoding_of(data)
         try:
             text = data[len(mark) :].decode(encoding, "surrogateescape")
             is_text = "\0" not in text and mark + text.encode(encoding, "surrogateescape") == data
@@ -71,7 +74,7 @@ class NoteText:
     def encode(self) -> bytes:
         """Raises MalformedInput if the note's encoding lacks one of its characters."""
         lines = self.lines
-        if lines and not self.has_final_newline:
+        if any(bare(lines[-1:])) and not self.has_final_newline:
             lines = (*lines[:-1], *bare(lines[-1:]))
         try:
             return self.mark + "".join(lines).encode(self.encoding, "surrogateescape")
@@ -84,27 +87,32 @@ class NoteText:
         """The note with Unix line ends."""
         return "".join(f"{line}\n" for line in bare(self.lines))
 
-    def spliced(self, splice: Splice) -> Self:
-        rest = self.lines[splice.start + len(splice.removed) :]
-        return replace(self, lines=(*self.lines[: splice.start], *splice.added, *rest))
+    def spliced(self, *splices: Splice) -> Self:
+        """Return the note after `splices`, which are in order and do not overlap."""
+        lines = list(self.lines)
+        for splice in reversed(splices):
+            lines[splice.start : splice.start + len(splice.removed)] = splice.added
+        return replace(self, lines=tuple(lines))
 
     def appending(self, text: str) -> Splice:
         """Return the change that adds `text`, as list items if the note ends with a list."""
         lines = bare(self.lines)
-        added = self._in_same_form(text).split("\n")
+        added = self.in_same_form(text).split("\n")
         end = len(lines)
         while end and not lines[end - 1].strip():
             end -= 1
         is_plain = all(map(_PLAIN_LINE.fullmatch, added))
         last_item = _last_outer_item(lines[:end])
         if last_item and is_plain:
-            added = [_like(last_item, line, offset) for offset, line in enumerate(added, start=1)]
-            return Splice(end, (), self._ended(added))
+            added = [
+                item_like(last_item, line, offset) for offset, line in enumerate(added, start=1)
+            ]
+            return Splice(end, (), self.ended(added))
         if end and lines[end - 1].startswith("|") and added[0].startswith("|"):
-            return Splice(end, (), self._ended(added))  # a blank line would end the table
+            return Splice(end, (), self.ended(added))  # a blank line would end the table
         if lines and end == len(lines) and not is_plain:
             added.insert(0, "")  # a heading, a quote or a block starts its own paragraph
-        return Splice(len(lines), (), self._ended(added))
+        return Splice(len(lines), (), self.ended(added))
 
     def replacing(self, old: str, new: str) -> Splice:
         """Return the change that replaces the only `old`. Raises MalformedInput."""
@@ -119,7 +127,7 @@ class NoteText:
         # Widen the passage to whole lines.
         first = text.rfind("\n", 0, at) + 1
         last = text.index("\n", at + len(old) - 1) + 1
-        changed = text[first:at] + self._in_same_form(new) + text[at + len(old) : last]
+        changed = text[first:at] + self.in_same_form(new) + text[at + len(old) : last]
         added = changed.removesuffix("\n").split("\n")
         item = LIST_ITEM.fullmatch(changed.rstrip())
         if not new.strip() and (not changed.strip() or (item and not item["words"])):
@@ -127,39 +135,13 @@ class NoteText:
         start = text.count("\n", 0, first)
         removed = self.lines[start : start + text.count("\n", first, last)]
         if bare(removed) == added:
-            raise MalformedInput("`old` and `new` are the same")
-        return Splice(start, removed, self._ended(added))
+            raise MalformedInput("nothing was changed: `old` and `new` are the same")
+        return Splice(start, removed, self.ended(added))
 
-    def reverting(
-        self, splice: Splice, above: Sequence[str], below: Sequence[str], *, is_repeated: bool
-    ) -> Splice:
-        """Return the change that reverses `splice`, in a note that has been edited since.
-
-        `above` and `below` are the lines that were next to it. They tell equal passages apart, and
-        locate a passage that was deleted. If the note had the added lines before (`is_repeated`),
-        both must still be there.
-
-        Raises:
-            MalformedInput: The passage has changed, or is ambiguous.
-        """
-        lines = bare(self.lines)
-        contexts = [(above, below)]
-        if not is_repeated:  # then one neighbor is enough, or even none
-            contexts += [(above, ()), ((), below), ((), ())]
-        for before, after in contexts:
-            wanted = bare([*before, *splice.added, *after])
-            starts = [at for at, line in enumerate(lines) if wanted and line == wanted[0]]
-            starts = [at for at in starts if lines[at : at + len(wanted)] == wanted]
-            if len(starts) == 1:
-                return Splice(
-                    starts[0] + len(before), splice.added, self._ended(bare(splice.removed))
-                )
-        raise MalformedInput("that passage has changed since")
-
-    def _ended(self, lines: Sequence[str]) -> tuple[str, ...]:
+    def ended(self, lines: Sequence[str]) -> tuple[str, ...]:
         return tuple(line + self.newline for line in lines)
 
-    def _in_same_form(self, text: str) -> str:
+    def in_same_form(self, text: str) -> str:
         """Return `text` in the Unicode normalization form that the note uses."""
         is_decomposed = not all(unicodedata.is_normalized("NFC", line) for line in self.lines)
         return unicodedata.normalize("NFD" if is_decomposed else "NFC", text)
@@ -170,13 +152,23 @@ def bare(lines: Sequence[str]) -> list[str]:
     return [line.rstrip("\r\n") for line in lines]
 
 
+def indent_of(line: str) -> int:
+    """Return the width of a line's indentation, in columns."""
+    return len(line[: len(line) - len(line.lstrip(" \t"))].expandtabs(4))
+
+
 def _encoding_of(data: bytes) -> str:
     """Guess the encoding of a file without a byte order mark."""
     if b"\0" in data:
         return "utf-16-be" if data[::2].count(0) > data[1::2].count(0) else "utf-16-le"
-    # A wrong guess between single-byte encodings is harmless, since the existing bytes are kept.
-    has_utf8 = data.isascii() or not data.decode(errors="ignore").isascii()
-    return "utf-8" if has_utf8 else "cp1252"
+    text = data.decode(errors="surrogateescape")
+    invalid = len(re.findall(r"[\udc80-\udcff]", text))
+    valid = len(text) - len(text.encode("ascii", "ignore")) - invalid
+    if valid >= 5 * invalid:
+        return "utf-8"
+    # Western text has few accents in a row. Any other legacy encoding, such as GBK, is valid UTF-8
+    # in places by chance. Its bytes are kept, and only ASCII can be added to it.
+    return "ascii" if valid or re.search(rb"[\x80-\xff]{4}", data) else "cp1252"
 
 
 def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:
@@ -189,7 +181,7 @@ def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:
     return min(items, key=lambda item: len(item["indent"]), default=None)
 
 
-def _like(last: re.Match[str], line: str, offset: int) -> str:
+def item_like(last: re.Match[str], line: str, offset: int) -> str:
     """Return `line` as the list item that comes `offset` places after the item `last`."""
     item = LIST_ITEM.fullmatch(line)
     marker = last["bullet"] or f"{int(last['number']) + offset}{last['dot']}"

@@ -73,6 +73,20 @@ def test_instruction_in_a_note_waits_for_an_approval_that_shows_the_change(chat)
     assert note.read_bytes() == LIST.replace(b"tea", b"gin")
 
 
+def test_items_are_added_under_a_heading_and_ticked_off_by_name(chat):
+    phone, note = chat
+    text = b"## Caf\xe9\r\n- [ ] eggs\r\n- [ ] ham\r\n- [ ] tea\r\n\r\n## Shops\r\n- Deli"
+    note.write_bytes(text)
+    phone.send(call("read_file", path="/notes/Shopping.md"))
+    phone.see("Café")
+    phone.send("Add milk. " + call("append_note", path="shopping", text="milk", heading="café"))
+    phone.see("Shopping.md, under Café: - [ ] milk")
+    phone.send("Shopping: " + call("edit_note", path="shopping", tick=["eggs", "milk"]))
+    phone.see("ticked off 2: eggs; milk")
+    ticked = text.replace(b"[ ] eggs", b"[x] eggs").replace(b"tea\r\n", b"tea\r\n- [x] milk\r\n")
+    assert note.read_bytes() == ticked
+
+
 def test_bill_from_an_earlier_message_is_kept(chat):
     phone, note = chat
     data = bytes(range(256)) * 2_000

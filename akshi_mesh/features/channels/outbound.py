@@ -1,6 +1,5 @@
 """Collect what agents have for the owner, and put it into a channel's outbox."""
 
-import re
 from typing import Any, Final
 
 import trio
@@ -20,6 +19,7 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.blobs import blob_at, kind_of
 from identity.keys import Did
+from sandbox.formats.file_names import portable, with_letters_only
 from sandbox.pacing.signal import Signal
 from sync.errors import UnknownTask
 
@@ -28,7 +28,6 @@ RECHECK_S: Final = 5.0  # a task's reason for waiting can change without an even
 SILENT_MS: Final = 15_000  # then the owner is told why a task is not running
 FOLLOWED_MAX: Final = 64  # the oldest open tasks; later ones are collected when these end
 REASON_CHARS_MAX: Final = 1_000
-_UNSAFE_IN_NAME: Final = re.compile(r"[^\w .()+-]")
 
 
 def question_key(task_id: str, question_id: str) -> str:
@@ -222,4 +221,4 @@ def _failure_of(info: TaskInfo) -> str:
 
 
 def _safe_name(name: str) -> str:
-    return _UNSAFE_IN_NAME.sub("_", name[-100:]).strip(". ") or "file"
+    return portable(with_letters_only(name[-100:], " .()+-").strip(". ")) or "file"

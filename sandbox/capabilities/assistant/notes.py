@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 PLACE: Final = "notes"
 TEXT_CHARS_MAX: Final = 12_000  # per call: a long recipe, which an approval request can still show
+NAMES_MAX: Final = 100  # items that one call ticks off or removes
 Kind = Literal["append", "edit", "keep"]
 
 
@@ -49,6 +50,8 @@ class WriteRequest:
         new: The text that replaces `old`, or that is appended.
         mask: Finds the node's secrets in a note.
         exceptions: Finds the exception that the change qualifies for.
+        heading: The section to change, or "" for any. None treats the note as plain text.
+        tick, remove: The names of the items that an edit changes, instead of `old`.
     """
 
     kind: Kind
@@ -58,6 +61,9 @@ class WriteRequest:
     new: str = ""
     mask: Mask | None = None
     exceptions: NoteExceptions = field(default_factory=NoteExceptions)
+    heading: str | None = None
+    tick: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +73,8 @@ class NoteChange:
     Attributes:
         below: The file's path below the writable directory.
         old, new: The whole lines that it removes and adds. For an attachment, `new` describes it.
+        heading: The heading above those lines, if the request follows the note's structure.
+        is_new: Whether it creates the note.
         exemption: The exception that the change qualifies for, if any.
         changes_urls: Whether it may change the URLs that a viewer loads for the note.
         is_trusted, is_public: Whether any agent lists the file's folder as `trusted`, or `public`.
@@ -75,6 +83,8 @@ class NoteChange:
     below: str
     old: str
     new: str
+    heading: str = ""
+    is_new: bool = False
     exemption: Exemption | None = None
     changes_urls: bool = False
     is_trusted: bool = False
@@ -137,6 +147,9 @@ class _WriteCall(HostCall):
     path: str
     new: str = ""
     old: str = ""
+    heading: str | None = None
+    tick: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
     prepared: _PlanSlot = field(default_factory=_PlanSlot, compare=False, repr=False)
 
     @classmethod
@@ -147,11 +160,22 @@ class _WriteCall(HostCall):
             raise MalformedInput(f"expected an object with the strings {', '.join(keys)}")
         texts = {name: str(body[key]).replace("\r\n", "\n") for name, key in cls.keys.items()}
         path = texts.pop("path")
-        if len(path) + sum(map(len, texts.values())) > TEXT_CHARS_MAX:
+        heading = body.get("heading")
+        if not isinstance(heading, str | None):
+            raise MalformedInput("heading: expected a string")
+        tick = _names(body, "tick") if cls.kind == "edit" else ()
+        remove = _names(body, "remove") if cls.kind == "edit" else ()
+        if tick or remove:
+            if texts["old"] or texts["new"]:
+                raise MalformedInput("give either `old` and `new`, or `tick` and `remove`")
+            heading = heading or ""
+        written = "".join([*texts.values(), heading or "", *tick, *remove])
+        if len(path) + len(written) > TEXT_CHARS_MAX:
             raise MalformedInput(f"the text exceeds {TEXT_CHARS_MAX} characters; send it in parts")
-        if any(letter < " " and letter not in "\n\t" for letter in "".join(texts.values())):
+        if any(letter < " " and letter not in "\n\t" for letter in written):
             raise MalformedInput("the text contains a control character")
-        return cls(path.strip(), texts.get("new", ""), texts.get("old", ""))
+        heading = heading and heading.strip()
+        return cls(path.strip(), texts.get("new", ""), texts.get("old", ""), heading, tick, remove)
 
     @property
     def target(self) -> str:
@@ -205,6 +229,7 @@ class _WriteCall(HostCall):
         )
         mask = secrets_mask(context)
         request = WriteRequest(self.kind, root, name, self.old, self.new, mask, exceptions)
+        request = replace(request, heading=self.heading, tick=self.tick, remove=self.remove)
         context.charge(THREAD_MS)
         return _Plan(request, await _port(context).plan(context.task, request))
 
@@ -215,6 +240,9 @@ class _WriteCall(HostCall):
             return (self.path,)
         change = plan.change
         path = f"/{mount_name(plan.request.root)}/{change.below}"
+        # A notification may show an append, so it has only a heading that the agent already knows.
+        if change.heading and (self.heading or self.kind == "edit"):
+            path += f", under {change.heading}"
         return (path, change.old, change.new) if self.kind == "edit" else (path, change.new)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
@@ -240,6 +268,15 @@ class _WriteCall(HostCall):
         change = plan.change if uses_exemption else replace(plan.change, exemption=None)
         await port.write(context.task, context.number, plan.request, change)
         return json_response(None)
+
+
+def _names(body: Mapping[str, object], key: str) -> tuple[str, ...]:
+    names = body.get(key, [])
+    if not (isinstance(names, list) and all(isinstance(name, str) for name in names)):
+        raise MalformedInput(f"{key}: expected a list of strings")
+    if len(names) > NAMES_MAX:
+        raise MalformedInput(f"{key}: expected at most {NAMES_MAX} items; send them in parts")
+    return tuple(names)
 
 
 def _reach(context: CallContext, plan: _Plan) -> Reach:
@@ -286,7 +323,7 @@ class AppendNote(_WriteCall):
 
 @dataclass(frozen=True, slots=True)
 class EditNote(_WriteCall):
-    """Replace the only occurrence of a passage in a note."""
+    """Replace the only occurrence of a passage in a note, or tick off and remove items."""
 
     name = "filesystem.edit-note"
     past_tense = "edited"

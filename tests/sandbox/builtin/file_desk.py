@@ -28,6 +28,7 @@ class FileDesk(Desk):
         self.host = testing.host(
             {
                 "filesystem.list-files": self._list,
+                "filesystem.read-file": self._file,
                 "filesystem.read-piece": self._piece,
                 "http-fetch.fetch": self._fetch,
                 "database.query": lambda *given: self._sql(self.sql.query, *given),
@@ -45,7 +46,8 @@ class FileDesk(Desk):
     def tools(self, edition="0.7"):
         from akshi_assistant.tools.grants import Grants
 
-        return {tool.name: tool for tool in Grants(**self.grants, edition=edition).tools()}
+        grants = Grants(**{"has_revised_tools": True} | self.grants, edition=edition)
+        return {tool.name: tool for tool in grants.tools()}
 
     def call(self, tool, **arguments):
         from akshi_assistant import NotCalled
@@ -58,6 +60,9 @@ class FileDesk(Desk):
     @property
     def attached(self):
         return {part["filename"]: self._bytes_of(part) for part in self.akshi._attached}
+
+    def _file(self, path):
+        return json.dumps({"base64": json.loads(self._piece(path, "0", 1 << 20))["base64"]})
 
     def _bytes_of(self, part):
         if "raw" in part:

@@ -2,6 +2,7 @@
 
 import mimetypes
 import re
+import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -10,6 +11,7 @@ from typing import Any, Final
 
 from identity.blobs import blob_at
 from sandbox.errors import MalformedInput
+from sandbox.formats.file_names import portable, with_letters_only
 
 STEM_CHARS_MAX: Final = 50  # fits a file name, even if each character takes four bytes
 # Types that are neither notes nor programs, and that load nothing when they are opened.
@@ -39,7 +41,8 @@ class Attachment:
             raise MalformedInput(
                 "only documents, images, recordings and zip files are kept; add text to a note"
             )
-        stem = re.sub(r"[^\w ()+,-]+", "_", path.stem)[:STEM_CHARS_MAX].strip(" _-")
+        stem = re.sub(r"\0+", "_", with_letters_only(path.stem, " _()+,-", "\0"))
+        stem = portable(stem[:STEM_CHARS_MAX].strip(" _-"))
         return PurePosixPath(f"{stem or 'attachment'}{suffix}")
 
 
@@ -69,10 +72,10 @@ def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Att
 
     `messages` has the newest first. The photos of an album all have the same name.
     """
-    wanted = PurePosixPath(name.casefold())
+    wanted = PurePosixPath(_folded(name))
 
     def is_similar(file: Attachment) -> bool:
-        found = PurePosixPath(file.name.casefold())
+        found = PurePosixPath(_folded(file.name))
         return wanted.name in {found.name, found.stem}
 
     for fits in (lambda file: file.name == name, is_similar):
@@ -86,3 +89,7 @@ def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Att
     if latest and (are_images or (len(latest) == 1 and not wanted.suffix)):
         return latest
     raise MalformedInput("this conversation has no attachment of that name")
+
+
+def _folded(name: str) -> str:
+    return unicodedata.normalize("NFC", name.casefold())

@@ -8,11 +8,12 @@ been undone or has turned out to be impossible to undo. An undo has a row only w
 """
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Final, Literal
 
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap
-from akshi_mesh.features.documents.notes.planning import Reversal
+from akshi_mesh.features.documents.notes.undoing import Reversal
 from sync.storage.database import Database
 
 CHANGES_MAX: Final = 100  # per agent, that can be undone
@@ -74,7 +75,7 @@ class RecordedChange:
     root: str
     below: str
     swap: Swap
-    reversal: Reversal | None
+    reversals: Sequence[Reversal]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +85,11 @@ class ChangeLog:
     database: Database
 
     def begin(
-        self, cause: WriteCause | UndoCause, file: FolderFile, swap: Swap, reversal: Reversal | None
+        self,
+        cause: WriteCause | UndoCause,
+        file: FolderFile,
+        swap: Swap,
+        reversals: Sequence[Reversal],
     ) -> int:
         """Record a pending change, and return its ID."""
         if isinstance(cause, WriteCause):
@@ -100,7 +105,7 @@ class ChangeLog:
             columns |= {"exception": 0, "quote": ""}
         columns |= {"agent": cause.agent, "root": file.root, "below": file.below, **asdict(swap)}
         columns |= {
-            "reversal": json.dumps(asdict(reversal)) if reversal else "",
+            "reversal": json.dumps(list(map(asdict, reversals))),
             "state": "pending",
         }
         places = ", ".join("?" * len(columns))
@@ -180,7 +185,13 @@ class ChangeLog:
                 root,
                 below,
                 Swap(before, after),
-                Reversal(**json.loads(reversal)) if reversal else None,
+                _reversals(reversal),
             )
             for change_id, kind, quote, state, root, below, before, after, reversal in rows
         ]
+
+
+def _reversals(stored: str) -> list[Reversal]:
+    """Parse the column `reversal`, in which release 0.7 stored one object or nothing."""
+    value = json.loads(stored or "[]")
+    return [Reversal(**fields) for fields in (value if isinstance(value, list) else [value])]

@@ -3,11 +3,12 @@
 import os
 import re
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from sandbox.errors import MalformedInput
+from sandbox.formats.file_names import JOINER, portable
 
 NOTE_SUFFIXES: Final = (".md", ".txt")
 ENTRIES_MAX: Final = 20_000  # names that a search looks at: about 100 ms in a thread
@@ -21,11 +22,12 @@ _OBEYED: Final = re.compile(
 _OTHER_SUFFIX: Final = re.compile(r"\.[A-Za-z][A-Za-z0-9]{1,3}")
 
 
-def note_path(root: str, name: str) -> str:
+def note_path(root: str, name: str, *, is_portable: bool) -> str:
     """Return the path below `root` of the note `name`, which need not exist. This blocks.
 
     Letter case, separators, the extension and a final "list" may differ. A name without a folder
-    also finds a note in a subfolder.
+    also finds a note in a subfolder. With `is_portable`, emoji and spaces may differ too, and a
+    new note gets a path that Android and Windows can store.
 
     Raises:
         MalformedInput: The name is not allowed, or fits several notes.
@@ -34,21 +36,50 @@ def note_path(root: str, name: str) -> str:
     has_suffix = path.suffix.lower() in NOTE_SUFFIXES
     if not has_suffix and _OTHER_SUFFIX.fullmatch(path.suffix):
         raise MalformedInput("a note is a .md or .txt file")
-    stem = name.removesuffix(path.suffix) if has_suffix else name
+    stem = stem_of(name)
     new_path = _checked(f"{stem}.md")
     if has_suffix and os.path.lexists(Path(root, name)):
         return _checked(name)
-    found = _best_match(list(_notes_in(root)), stem)
+    notes = list(_notes_in(root))
+    found = _best_match(notes, stem, [str, _folded, _without_list])
+    if found is None and is_portable:
+        stem = _portable_path(root, stem)
+        new_path = _checked(f"{stem}.md")
+        # Only the name of a list may be singular: "Luca" and "Lucas" are different notes.
+        plurals = [_singular] if _folded(stem).endswith(" list") else []
+        found = _best_match(notes, stem, [str, _squeezed, *plurals])
     return new_path if found is None else _checked(found)
 
 
-def _best_match(notes: list[str], stem: str) -> str | None:
+def stem_of(name: str) -> str:
+    """Return `name` without the extension of a note."""
+    suffix = PurePosixPath(name).suffix
+    return name.removesuffix(suffix) if suffix.lower() in NOTE_SUFFIXES else name
+
+
+def _portable_path(root: str, stem: str) -> str:
+    """Return a portable form of `stem`, in the existing folders that it names in any case."""
+    first, *rest = stem.split("/")
+    done: list[str] = []
+    for part in rest:
+        _, folders, _ = next(os.walk(Path(root, *done)), ("", [], []))
+        same = [name for name in sorted(folders) if _folded(name) == _folded(first)]
+        if not same and first[-1:].isdigit() and part[:1].isdigit():  # a date, such as 3/2/27
+            first = f"{first}-{part}"
+        else:
+            done.append(first if first in same else next(iter(same), portable(first)))
+            first = part
+    return "/".join([*done, portable(first)])
+
+
+def _best_match(notes: list[str], stem: str, forms: list[Callable[[str], str]]) -> str | None:
     """Return the note that `stem` names, by the strictest comparison that finds any."""
     paths = {note: note.rpartition(".")[0] for note in notes}
     base_names = {note: PurePosixPath(path).name for note, path in paths.items()}
-    for normalize in (str, _folded, _without_list):
+    for normalize in forms:
+        wanted = normalize(stem)
         for names in (paths, base_names):
-            matches = [note for note, name in names.items() if normalize(name) == normalize(stem)]
+            matches = [note for note, name in names.items() if normalize(name) == wanted]
             if len(matches) > 1:
                 raise MalformedInput("several notes have that name; give the whole path of one")
             if matches:
@@ -58,10 +89,11 @@ def _best_match(notes: list[str], stem: str) -> str | None:
 
 def _checked(below: str) -> str:
     """Return `below`. Raises MalformedInput if an agent must not write to that path."""
-    parts = unicodedata.normalize("NFKC", below).casefold().split("/")
+    plain = unicodedata.normalize("NFKC", JOINER.sub("", below))  # which also unifies spaces
+    parts = plain.casefold().split("/")
     if any(part.strip()[:1] in {"", "."} for part in parts):
         raise MalformedInput("the name is empty or hidden")
-    if not below.isprintable() or "\\" in below:
+    if not plain.isprintable() or "\\" in below:
         raise MalformedInput("the name contains a backslash or an invisible character")
     if _OBEYED.fullmatch(parts[-1].replace(" ", "")):
         raise MalformedInput("other programs obey a file of that name; choose another")
@@ -74,6 +106,17 @@ def _folded(name: str) -> str:
 
 def _without_list(name: str) -> str:
     return _folded(name).removesuffix(" list")
+
+
+def _squeezed(name: str) -> str:
+    """Drop emoji, and any space that does not separate numbers."""
+    kept = [letter for letter in name if unicodedata.category(letter) not in {"So", "Sk", "Cf"}]
+    words = _without_list("".join(kept).replace("\ufe0f", "").strip())
+    return re.sub(r"(?<!\d) | (?!\d)", "", words) or name
+
+
+def _singular(name: str) -> str:
+    return re.sub(r"(?:ies|ie|y)$", "y", _squeezed(name)).removesuffix("s")
 
 
 def _notes_in(root: str) -> Iterator[str]:

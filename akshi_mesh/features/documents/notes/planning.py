@@ -4,55 +4,23 @@ import os
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
 from akshi_mesh.config.labels import folders_of
 from akshi_mesh.features.documents.notes.attachments import Attachment
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
-from akshi_mesh.features.documents.notes.names import note_path
+from akshi_mesh.features.documents.notes.names import note_path, stem_of
+from akshi_mesh.features.documents.notes.undoing import Reversal, restored, reversals_of, reverted
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.errors import MalformedInput
+from sandbox.formats.note_edits import Outline
+from sandbox.formats.note_outline import TooComplex
 from sandbox.formats.note_text import NoteText, Splice, bare
 from sandbox.rules.note_exceptions import Exemption, ExemptionReason
 from sandbox.rules.notes import changes_loaded_urls
 
 NOTE_BYTES_MAX: Final = 1 << 20  # the most that an agent can read in one call
-
-
-@dataclass(frozen=True, slots=True)
-class Reversal:
-    """What is needed to undo a change to a note. It is stored as JSON, so keep the field names.
-
-    Attributes:
-        start, removed, added: The change, as in `Splice`.
-        above, below: The line on each side of the change, if there was one.
-        newline, has_final_newline: The note's line ends before the change.
-        is_repeated: Whether the note already had each of the added lines.
-    """
-
-    start: int
-    removed: Sequence[str]
-    added: Sequence[str]
-    above: Sequence[str]
-    below: Sequence[str]
-    newline: str
-    has_final_newline: bool
-    is_repeated: bool
-
-    @classmethod
-    def of(cls, note: NoteText, splice: Splice) -> Self:
-        end = splice.start + len(splice.removed)
-        return cls(
-            splice.start,
-            splice.removed,
-            splice.added,
-            above=note.lines[: splice.start][-1:],
-            below=note.lines[end : end + 1],
-            newline=note.newline,
-            has_final_newline=note.has_final_newline,
-            is_repeated=bool(splice.added) and set(bare(splice.added)) <= set(bare(note.lines)),
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +30,7 @@ class Draft:
     file: FolderFile
     before: bytes
     data: bytes | None
-    reversal: Reversal | None = None
+    reversals: Sequence[Reversal] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,30 +46,33 @@ class Planner:
 
     def note(self, request: WriteRequest) -> tuple[NoteChange, Draft]:
         """Plan an append or an edit. Raises MalformedInput."""
-        file = self.file(request.root, note_path(request.root, request.name))
+        is_structured = request.heading is not None
+        below = note_path(request.root, request.name, is_portable=is_structured)
+        file = self.file(request.root, below)
         data = file.read(NOTE_BYTES_MAX)
         note = NoteText.decode(data or b"")
         if request.kind == "append":
-            new_name = file.below.removesuffix(".md") if data is None else None
-            splice, exemption = _appending(note, request, new_name)
+            splices, heading, exemption = _appending(note, request, is_new=data is None)
         elif data is None:
             raise MalformedInput("there is no such note")
         elif request.mask is not None and request.mask.cover(data) != data:
             # Matching would reveal the secret, and changing a part of it would unmask the rest.
             raise MalformedInput("the note contains one of the node's secrets")
         else:
-            splice = note.replacing(request.old, request.new)
-            name = Path(file.below).stem
-            exemption = request.exceptions.for_edit(bare(splice.removed), bare(splice.added), name)
-        after = note.spliced(splice)
+            splices, heading = _editing(note, request)
+            exemption = request.exceptions.for_edit(*_lines_of(splices), Path(below).stem)
+        removed, added = _lines_of(splices)
+        after = note.spliced(*splices)
         change = NoteChange(
-            file.below,
-            old=_shown(splice.removed),
-            new=_shown(splice.added),
+            below,
+            old=_shown(removed),
+            new=_shown(added),
+            heading=_shown([heading]),
+            is_new=data is None,
             exemption=exemption,
             changes_urls=changes_loaded_urls(note.text, after.text),
         )
-        draft = Draft(file, digest_of(data), after.encode(), Reversal.of(note, splice))
+        draft = Draft(file, digest_of(data), after.encode(), list(reversals_of(note, splices)))
         return self._with_listings(change, file), draft
 
     def kept(self, root: str, attachment: Attachment, data: bytes) -> tuple[NoteChange, Draft]:
@@ -130,21 +101,58 @@ class Planner:
 
 
 def _appending(
-    note: NoteText, request: WriteRequest, new_name: str | None
-) -> tuple[Splice, Exemption | None]:
+    note: NoteText, request: WriteRequest, *, is_new: bool
+) -> tuple[list[Splice], str, Exemption | None]:
+    """Return an append's change, the heading above it, and its exception."""
     text = request.new.strip("\n").rstrip()
     if not text:
         raise MalformedInput("the text is empty")
+    heading = request.heading
+    if heading and text.partition("\n")[0].lstrip("#") == f" {heading.lstrip('# ')}":
+        heading = ""  # the text brings the heading
+    if heading and not note.text.strip():  # the heading is new text, which the exceptions must see
+        text = f"## {' '.join(heading.lstrip('# ').split())}\n{text}"
+        heading = ""
+    new_name = stem_of(request.name) if is_new else None
     text = request.exceptions.respelled(text, new_name)
-    return note.appending(text), request.exceptions.for_append(text, new_name)
+    exemption = request.exceptions.for_append(text, new_name)
+    if heading is not None and not is_new:
+        try:
+            splice, title = Outline.of(note).appending(text, heading)
+        except TooComplex:  # such as a long log, which grows at its end
+            if heading:
+                raise
+        else:
+            return [splice], title, exemption
+    return [note.appending(text)], "", exemption
+
+
+def _editing(note: NoteText, request: WriteRequest) -> tuple[list[Splice], str]:
+    """Return an edit's changes, and their heading if they share one."""
+    if request.heading is None:
+        return [note.replacing(request.old, request.new)], ""
+    outline = Outline.of(note)
+    if request.tick or request.remove:
+        splices = outline.marking(request.tick, request.remove, request.heading)
+    else:
+        splices = outline.replacing(request.old, request.new, request.heading)
+    starts = [splice.start if splice.removed else max(splice.start - 1, 0) for splice in splices]
+    titles = {outline.section_at(start).title for start in starts}
+    return splices, titles.pop() if len(titles) == 1 else ""
+
+
+def _lines_of(splices: Sequence[Splice]) -> tuple[list[str], list[str]]:
+    """Return all the lines that `splices` remove, and all that they add."""
+    removed = [line for splice in splices for line in bare(splice.removed)]
+    return removed, [line for splice in splices for line in bare(splice.added)]
 
 
 def _shown(lines: Sequence[str]) -> str:
     """Join lines for display, and replace the bytes that the note's encoding could not decode."""
-    return "\n".join(bare(lines)).encode(errors="replace").decode()
+    return "\n".join(lines).encode(errors="replace").decode()
 
 
-def undoing(file: FolderFile, swap: Swap, reversal: Reversal | None) -> Draft:
+def undoing(file: FolderFile, swap: Swap, reversals: Sequence[Reversal]) -> Draft:
     """Return the draft that reverses a change. A file that it created is removed if unchanged."""
     data = file.read()
     if data is None:
@@ -152,15 +160,7 @@ def undoing(file: FolderFile, swap: Swap, reversal: Reversal | None) -> Draft:
     digest = digest_of(data)
     if digest == swap.after and not swap.before:
         return Draft(file, digest, None)
-    if reversal is None:
+    if not reversals:
         raise MalformedInput("the file has changed since")
-    note = NoteText.decode(data)
-    if digest == swap.after:
-        note = replace(note, newline=reversal.newline, has_final_newline=reversal.has_final_newline)
-        splice = Splice(reversal.start, reversal.added, reversal.removed)
-    else:
-        made = Splice(reversal.start, reversal.removed, reversal.added)
-        splice = note.reverting(
-            made, reversal.above, reversal.below, is_repeated=reversal.is_repeated
-        )
-    return Draft(file, digest, note.spliced(splice).encode())
+    reverse = restored if digest == swap.after else reverted
+    return Draft(file, digest, reverse(NoteText.decode(data), reversals).encode())

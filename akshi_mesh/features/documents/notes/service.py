@@ -32,11 +32,14 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.capabilities.base import require_port
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
+from sandbox.formats.note_edits import summary_of_ticks
+from sandbox.formats.plain_text import truncate
 from sandbox.ports import Ports, TaskRun
 from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
 RETRY_S: Final = 0.05
+_HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must leave room for the change
 _BUSY: Final = "another program keeps writing to it"
 _SENTENCES: Final = {
     "append": "Added to a note (/undo reverts it):",
@@ -119,7 +122,7 @@ class NoteService:
             for _ in range(TRIES_MAX):
                 try:
                     draft = await trio.to_thread.run_sync(
-                        undoing, file, change.swap, change.reversal
+                        undoing, file, change.swap, change.reversals
                     )
                 except MalformedInput as impossible:
                     with self.ports.memory.transaction():
@@ -204,7 +207,7 @@ class NoteService:
         try:
             await trio.to_thread.run_sync(file.stage, draft.data)
             with self.ports.memory.transaction(durable=True):
-                change_id = self._log.begin(cause, file, swap, draft.reversal)
+                change_id = self._log.begin(cause, file, swap, draft.reversals)
         except (OSError, PortRefused):
             await trio.to_thread.run_sync(file.clear)
             raise
@@ -267,6 +270,10 @@ def _is_same_change(request: WriteRequest, current: NoteChange, *, judged: NoteC
     if request.kind == "append":
         # Another append may have changed the list's numbering, but not the text to add.
         current = replace(current, new=judged.new)
+        if judged.is_new or request.heading is None:  # or it may have created the note
+            current = replace(current, is_new=judged.is_new)
+        if judged.is_new and request.heading:
+            current = replace(current, heading=judged.heading)
     if judged.exemption is None:  # the gate did not rely on one
         current = replace(current, exemption=None)
     return current == judged
@@ -276,9 +283,14 @@ def _quote(change: NoteChange) -> str:
     """Describe a change on one line. For an attachment, that is only its name."""
     if not change.below.lower().endswith(NOTE_SUFFIXES):
         return change.below
+    place = change.below + (" (new note)" if change.is_new else "")
+    if change.heading:
+        place += f", under {truncate(change.heading, _HEADING_CHARS_MAX)}"
+    if summary := summary_of_ticks(change.old.splitlines(), change.new.splitlines()):
+        return f"{place}: {summary}"
     old = _on_one_line(change.old)
     new = _on_one_line(change.new.strip())
-    return f"{change.below}: " + (f"{old} → {new or '(removed)'}" if change.old else new)
+    return f"{place}: " + (f"{old} → {new or '(removed)'}" if change.old else new)
 
 
 def _on_one_line(text: str) -> str:

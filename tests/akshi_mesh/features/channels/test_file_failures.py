@@ -1,10 +1,11 @@
-"""Files that a Bot API server does not serve, or that a mail server rejects."""
+"""Files that a Bot API server does not serve or a mail server rejects, and their names."""
 
 from contextlib import closing
 
 import pytest
 
 from akshi_mesh.features.channels.messenger import ContentRejected, IncomingFile
+from akshi_mesh.features.channels.outbound import _safe_name
 from akshi_mesh.features.channels.telegram import Telegram
 from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, fake_telegram
 
@@ -16,6 +17,14 @@ def server():
     with fake_telegram() as server:
         server.files[FILE.id] = b"%PDF"
         yield server
+
+
+@pytest.mark.parametrize(
+    ("name", "sent"),
+    [("Ka\u0308se.pdf", "Käse.pdf"), ("किराया.pdf", "किराया.pdf"), ("../a\u202e:b", "_a__b")],
+)
+def test_sent_file_keeps_only_the_letters_of_its_name(name, sent):
+    assert _safe_name(name) == sent
 
 
 async def download(server):

@@ -278,7 +278,7 @@ def test_undo_from_another_device_goes_back_one_change_at_a_time(group):
         say(group.laptop, call("append_note", path="ideas", text=text))
     assert command(group.laptop, "/undo") == "Undone: “ideas.md: - two”"
     assert note.read_text() == "- one\n"
-    assert "“ideas.md: - one”, from an earlier message" in command(group.laptop, "/undo")
+    assert "“ideas.md (new note): - one”, from an earlier message" in command(group.laptop, "/undo")
     assert note.exists()
     command(group.laptop, "/undo older")
     assert not note.exists()

@@ -4,6 +4,7 @@ A result comes with notes: sentences that tell the model what was not searched.
 """
 
 import re
+import unicodedata
 from collections import deque
 
 import akshi
@@ -20,6 +21,7 @@ _FILE_FAULTS = ("invalid", "not-allowed", "unavailable")
 _PLAIN_TEXT = (".md", ".txt", ".csv")  # quick to read, so they come first
 _MEDIA = (".jpg", ".jpeg", ".png", ".gif", ".heic", ".webp", ".mp3", ".mp4", ".mov", ".zip")
 _LIST_ITEM = re.compile(r"(?m)^\s?(?:[-*+]|\d+[.)]) ")
+_LINES_MAX = 8  # matching lines that are shown for a file, so that ten files fit one result
 _LIST_BYTES_MAX = 4_000  # a longer note is more than a list
 
 
@@ -38,7 +40,32 @@ def named(folders: list[str], typed: str) -> tuple[list[str], list[str]]:
     return names.best_named(files, typed), notes
 
 
-def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
+def in_other_form(folders: list[str], path: str) -> str | None:
+    """Return the file whose path differs from `path` only in how its accents are encoded."""
+    files, _ = _walk([] if path.isascii() else folders)
+    wanted = unicodedata.normalize("NFC", path)
+    return next((file for file in files if unicodedata.normalize("NFC", file) == wanted), None)
+
+
+def note_text(path: str) -> str | None:
+    """Return the text of a note as it is stored, or None if the document reader must read it."""
+    if not path.lower().endswith((".md", ".txt")):
+        return None
+    try:
+        data = akshi.filesystem.read_file(path)
+        text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
+    except UnicodeError:
+        if re.search(rb"[\x80-\xff]{4}", data):  # the node does not take that for Western text
+            return None
+        text = data.decode("cp1252", "replace")
+    except Fault as fault:
+        if fault.code not in _FILE_FAULTS:
+            raise
+        return None
+    return None if "\0" in text else re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff"))
+
+
+def list_named(folders: list[str], query: str, *, as_it_is: bool = False) -> tuple[str, str] | None:
     """Return the path and text of the one short list whose name is `query`. Read no other file."""
     wanted = set(names.words_of(query)) - {"list", "md"}
     files, _ = _walk(folders)
@@ -46,7 +73,7 @@ def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
     if not wanted or len(paths) != 1 or files[paths[0]].bytes > _LIST_BYTES_MAX:
         return None
     try:
-        text = akshi.files.text(paths[0]).text
+        text = (as_it_is and note_text(paths[0])) or akshi.files.text(paths[0]).text
     except Fault as fault:
         if fault.code not in _FILE_FAULTS:
             raise
@@ -59,8 +86,13 @@ def _name_words(path: str) -> set[str]:
     return set(names.words_of(stem)) - {"list"}
 
 
-def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
-    """Return the best matches for `query`, as an excerpt or "" for each path, and notes."""
+def find(
+    folders: list[str], query: str, *, shows_all: bool = False
+) -> tuple[dict[str, str], list[str]]:
+    """Return the best matches for `query`, as an excerpt or "" for each path, and notes.
+
+    With `shows_all`, an excerpt has the best matching lines, and counts the others.
+    """
     words = names.words_of(query)
     files, notes = _walk(folders)
     newest = sorted(files, key=lambda path: -files[path].modified_ms)
@@ -71,6 +103,7 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
     waiting = deque((path, "") for path in readable)
     in_text: dict[str, set[str]] = {}
     excerpts: dict[str, str] = {}
+    matching: dict[str, list[tuple[int, str]]] = {}
     unread = set()
     end_ms = akshi.task.now() + READING_MS
     for _ in range(READS_MAX):
@@ -93,6 +126,8 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
             in_text.setdefault(path, set()).update(hits)
             scores[path] = names.score(words, path, in_text[path])
             excerpts[path] = excerpts.get(path) or names.excerpt(hits, document.text)
+            if shows_all:
+                matching.setdefault(path, []).extend(_matching_lines(hits, document.text))
     if waiting:
         notes.append(f"The search reached its limit before the text of {len(waiting)} files.")
     if unread:
@@ -100,7 +135,27 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
     best = names.ranked(scores, words)
     if len(best) == names.FOUND_MAX:
         notes.append("More files may match.")
+    excerpts |= {path: _best_lines(words, matching[path]) for path in best if path in matching}
     return {path: excerpts.get(path, "") for path in best}, notes
+
+
+def _matching_lines(words: list[str], text: str) -> list[tuple[int, str]]:
+    """Return the lines that have any of `words`, each after the total length of those."""
+    lines = zip(names.folded(text).split("\n"), text.split("\n"), strict=True)
+    rated = ((sum(len(word) for word in words if word in folded), line) for folded, line in lines)
+    return [(score, line) for score, line in rated if score]
+
+
+def _best_lines(words: list[str], matching: list[tuple[int, str]]) -> str:
+    best = sorted(range(len(matching)), key=lambda at: -matching[at][0])[:_LINES_MAX]
+    shown = []
+    for at in sorted(best):
+        line = matching[at][1].strip()
+        excerpt = names.excerpt(words, line)
+        shown.append(excerpt if excerpt == line else f"{excerpt} (part of a line)")
+    if len(matching) > len(best):
+        shown.append(f"({len(matching) - len(best)} more matching lines; read the file for them)")
+    return "\n  ".join(shown)
 
 
 def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:

@@ -15,10 +15,10 @@ from akshi_assistant.files import remote, search, tables
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, read_file
+from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, text_part
 from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
-from akshi_values import Json
+from akshi_values import Fault, Json
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
@@ -60,26 +60,43 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     if not (is_inside and has_suffix):  # the model wrote a name, such as "the lease"
         matches, _ = search.named(grants.folders, path)
     if len(matches) == 1 and matches[0] != full_path:
-        return f"File {matches[0]}\n{document_part(matches[0], part)}"
+        return f"File {matches[0]}\n{_text_of(grants, matches[0], part)}"
     if grants.documents and not (matches or is_inside):
         found, file = _locate(grants, path)
         return f"File {found}\n{document_part(file, part)}"
-    return read_file(path, part)
+    try:
+        return _text_of(grants, full_path, part)
+    except Fault as fault:
+        is_missing = fault.code == "invalid" and grants.has_revised_tools
+        if is_missing and (stored := search.in_other_form(grants.folders, full_path)):
+            return _text_of(grants, stored, part)
+        raise
+
+
+def _text_of(grants: "Grants", path: str, part: int) -> str:
+    """Return a part of a file's text. A writable note is shown as it is, so it can be edited."""
+    is_writable = any(path.startswith(f"{folder}/") for folder in grants.writable)
+    text = search.note_text(path) if is_writable and grants.has_revised_tools else None
+    return text_part(text, part) if text else document_part(path, part)
 
 
 def _find_files(grants: "Grants", query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
     # Reading any other file or asking an agent would add to the task's label, and then ticking off
     # an item of this list would need approval.
-    if grants.has_documents_rules and (listed := search.list_named(grants.writable, query)):
+    is_revised = grants.has_revised_tools
+    folders = grants.writable if grants.has_documents_rules else []
+    if listed := search.list_named(folders, query, as_it_is=is_revised):
         return f"{_listed(list(listed))}\nThis list has that name, so nothing else was searched."
     # The agents are asked first, because the folders' label could make that need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
-    found, notes = search.find(grants.folders, query)
+    found, notes = search.find(grants.folders, query, shows_all=is_revised)
     for request in requests:
         answer = request.answer()
         found |= answer.found
         notes += answer.notes
+        if answer.found and is_revised:
+            notes.append("A documents agent shows one match per file. Read the file for the rest.")
     lines = [f"{path}\n  {excerpt}".rstrip() for path, excerpt in found.items()]
     return "\n".join([_listed(lines) if lines else "No file was found.", *notes])
 

@@ -16,21 +16,41 @@ from akshi_values import Fault
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
+_NOT_GIVEN = "\0"  # a forgotten `new` must not remove `old`
+_NO_ITEMS: list[str] = []
+
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the note tools, if the task may write to a directory."""
-    return _TOOLS if grants.profile.has_note_tools and grants.writable else []
+    if not (grants.profile.has_note_tools and grants.writable):
+        return []
+    return _TOOLS if grants.has_revised_tools else _tools_of_0_7()
 
 
-def append_note(path: Annotated[str, "the note's name"], text: str) -> str:
+def append_note(
+    path: Annotated[str, "the note's name"],
+    text: str,
+    heading: Annotated[str, "to add under"] = "",
+) -> str:
     """Add an item or text to one of the user's lists or notes, or start a new note."""
-    _write("append-note", path=path, text=text)
+    _write("append-note", path=path, text=text, heading=heading)
     return "Added."
 
 
-def edit_note(path: str, old: str, new: Annotated[str, "empty to remove it"]) -> str:
-    """Change, tick off or remove an item in a list or note. If unsure which, use list_files."""
-    _write("edit-note", path=path, old=old, new=new)
+def edit_note(
+    path: str,
+    old: Annotated[str, "whole lines"] = "",
+    new: str = _NOT_GIVEN,
+    *,
+    tick: Annotated[list[str], "item names"] = _NO_ITEMS,
+    remove: list[str] = _NO_ITEMS,
+    heading: str = "",
+) -> str:
+    """Tick off or remove list items, or replace old with new. If unsure which note, list_files."""
+    if not (tick or remove or (old and new != _NOT_GIVEN)):
+        raise NotCalled("give `tick` or `remove`, or both `old` and `new`")
+    new = "" if new == _NOT_GIVEN else new
+    _write("edit-note", path=path, old=old, new=new, tick=tick, remove=remove, heading=heading)
     return "Changed."
 
 
@@ -40,7 +60,7 @@ def keep_file(name: str) -> str:
     return "Saved."
 
 
-def _write(function: str, **arguments: str) -> None:
+def _write(function: str, **arguments: str | list[str]) -> None:
     try:
         call_node(function, json.dumps(arguments, ensure_ascii=False))
     except Fault as fault:
@@ -52,6 +72,20 @@ def _write(function: str, **arguments: str) -> None:
 def _tool(function: Callable[..., str], verb: str, key: str) -> Tool:
     tool = tool_of(function, title=lambda arguments: f"{verb} {arguments[key]}", is_atomic=True)
     return replace(tool, is_trusted=True)
+
+
+def _tools_of_0_7() -> list[Tool]:
+    def append_note(path: Annotated[str, "the note's name"], text: str) -> str:
+        """Add an item or text to one of the user's lists or notes, or start a new note."""
+        _write("append-note", path=path, text=text)
+        return "Added."
+
+    def edit_note(path: str, old: str, new: Annotated[str, "empty to remove it"]) -> str:
+        """Change, tick off or remove an item in a list or note. If unsure which, use list_files."""
+        _write("edit-note", path=path, old=old, new=new)
+        return "Changed."
+
+    return [_tool(append_note, "added to", "path"), _tool(edit_note, "edited", "path"), _TOOLS[2]]
 
 
 _TOOLS = [

@@ -122,11 +122,11 @@ class Turn:
         request = {"url": url, "method": "POST", "body": json.dumps(body)}
         return await self.call("http-fetch.fetch", json.dumps(request))
 
-    async def append(self, path, text):
-        return await self._post("append-note", path=path, text=text)
+    async def append(self, path, text, **options):
+        return await self._post("append-note", path=path, text=text, **options)
 
-    async def edit(self, path, old, new):
-        return await self._post("edit-note", path=path, old=old, new=new)
+    async def edit(self, path, old="", new="", **options):
+        return await self._post("edit-note", path=path, old=old, new=new, **options)
 
     async def keep(self, name):
         return await self._post("keep-file", name=name)

@@ -1,0 +1,413 @@
+"""Work out changes to a note from its structure. An ambiguous or partial match is refused.
+
+Functions raise MalformedInput with advice for a model, which never quotes the note.
+"""
+
+import operator
+import re
+import unicodedata
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Final, Self
+
+from sandbox.errors import MalformedInput
+from sandbox.formats.note_outline import Item, NoteSection, sections_of, visible_lines
+from sandbox.formats.note_text import LIST_ITEM, NoteText, Splice, bare, indent_of, item_like
+
+SPLICES_MAX: Final = 100  # of one change; undo searches the note for each
+_MATCHES_MAX: Final = 200  # of `old` that are examined
+_LABEL_LEVEL: Final = 7  # below that of any heading
+_LOOKALIKES: Final = str.maketrans(
+    "\u2018\u2019\u02bc\u201c\u201d\u201e\u00a0\u202f\u0130\u03c2", "'''\"\"\"  i\u03c3"
+)
+_BOX: Final = re.compile(r"\[.\](?:[ \t]+|$)")  # note apps have more states than [ ] and [x]
+_MARKUP: Final = re.compile(r"[\s*_~`\[\]]+")
+_NOT_AN_ITEM: Final = re.compile(r"$|[\s>|]|#+\s|```|~~~|---")
+_RULE: Final = re.compile(r"[-*_ ]*")  # or a blank line
+_SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
+_NAME_A_HEADING: Final = "read the note, and give the heading or the line above the right list"
+
+
+@dataclass(frozen=True, slots=True)
+class Outline:
+    """A note, its lines without their ends, and its sections."""
+
+    note: NoteText
+    lines: Sequence[str]
+    sections: Sequence[NoteSection]
+
+    @classmethod
+    def of(cls, note: NoteText) -> Self:
+        """Parse `note`. Raises TooComplex."""
+        lines = bare(note.lines)
+        return cls(note, lines, sections_of(lines))
+
+    def section_at(self, line: int) -> NoteSection:
+        return next(section for section in reversed(self.sections) if section.start <= line)
+
+    def appending(self, text: str, heading: str) -> tuple[Splice, str]:
+        """Return the change that adds `text` below `heading`, and the heading that it ends up in.
+
+        `heading` may be empty if the note has only one place, or if `text` starts a new section.
+        """
+        added = self.note.in_same_form(text).split("\n")
+        if re.match(r"#{1,6} ", text):
+            section = self._with_subsections(heading)[-1]
+            return self._after(section, added), heading and self._named(heading).title
+        section = self._named(heading) if heading else self._only_place()
+        lists = self._lists(section)
+        if not _are_items(added):
+            return self._after(section, added), section.title
+        if not lists:
+            return self._first_items(section, added), section.title
+        if len(lists) > 1 and self._label_of(lists[0], section):
+            raise MalformedInput(f"there are several lists; {_NAME_A_HEADING}")
+        last = lists[0][-1]
+        rest = self.lines[last.end : section.end]
+        is_prose = _is_sentence(text) and any(map(_is_sentence, rest))
+        if is_prose:  # it continues the text below the list
+            return self._after(section, added), section.title
+        items = _as_items(added, self.lines[last.start])
+        return Splice(last.end, (), self.note.ended(items)), section.title
+
+    def marking(self, tick: Sequence[str], remove: Sequence[str], heading: str) -> list[Splice]:
+        """Return the changes that tick off items, and remove items with their children."""
+        by_name: dict[str, list[Item]] = {}
+        for section in self._with_subsections(heading):
+            for item in section.items:
+                by_name.setdefault(name_of(self.lines[item.start]), []).append(item)
+        changed: dict[int, str | None] = {}
+        for name in tick:
+            item = self._item(by_name, name, prefers_open=True)
+            if not _is_ticked(self.lines[item.start]):
+                changed[item.start] = _ticked(self.lines[item.start])
+        for name in remove:
+            item = self._item(by_name, name, prefers_open=False)
+            changed |= dict.fromkeys(range(item.start, item.end))
+        if not changed:
+            raise MalformedInput("nothing was changed: those items are already ticked off")
+        return self._splices(changed)
+
+    def replacing(self, old: str, new: str, heading: str) -> list[Splice]:
+        """Return the changes that replace `old`, which must be whole items or whole words."""
+        sections = self._with_subsections(heading)
+        offset = sections[0].start
+        text = "".join(f"{line}\n" for line in self.lines[offset : sections[-1].end])
+        old = self.note.in_same_form(old).strip("\n")
+        new = self.note.in_same_form(new).strip("\n")
+        at = _only_match(text, old, needs_whole_lines=not new.strip())
+        end = at + len(old)
+        first = text.rfind("\n", 0, at) + 1
+        last = text.index("\n", end)
+        start = offset + text.count("\n", 0, first)
+        removed = text[first:last].split("\n")
+        before = text[first:at]
+        replaced = _joined(before, _respelled(new, old, text[at:end])) + text[end:last]
+        added = replaced.split("\n") if new.strip() else []
+        if added == removed:
+            raise MalformedInput("nothing was changed: the note already says that")
+        if len(added) == len(removed):
+            pairs = enumerate(zip(removed, added, strict=True), start)
+            return self._splices({line: to for line, (was, to) in pairs if was != to})
+        same = _same_start(removed, added)
+        same_end = _same_start(removed[same:][::-1], added[same:][::-1])
+        stop = start + len(removed) - same_end
+        start += same
+        added = added[same : len(added) - same_end]
+        items = [item for section in sections for item in section.items]
+        if not added:  # children go with their item
+            stop = max([stop, *(item.end for item in items if start <= item.start < stop)])
+        elif start == stop and indent_of(added[0]) <= indent_of(self.lines[start - 1]):
+            # A new item comes after the children of the item above it.
+            start = stop = next((item.end for item in items if item.start == start - 1), start)
+        return [Splice(start, self.note.lines[start:stop], self.note.ended(added))]
+
+    def _named(self, heading: str) -> NoteSection:
+        """Return the section with the title `heading`, or else the list below such a line."""
+        labeled = []
+        for section in self.sections:
+            starts = [item.start for item in section.items]
+            for outer in self._lists(section):
+                if label := self._label_of(outer, section):
+                    start = outer[0].start
+                    end = outer[-1].end
+                    items = section.items[bisect_left(starts, start) : bisect_left(starts, end)]
+                    labeled.append(NoteSection(label, _LABEL_LEVEL, start, start, end, items))
+        for sections in (self.sections[1:], labeled):
+            for key in (_bare_title, _title_key):
+                found = [section for section in sections if key(section.title) == key(heading)]
+                if len(found) > 1:
+                    raise MalformedInput("several headings have that name; use `old` and `new`")
+                if found:
+                    return found[0]
+        raise MalformedInput(
+            "the note has no such heading; read it. To add a heading, start the text with `## `"
+        )
+
+    def _with_subsections(self, heading: str) -> Sequence[NoteSection]:
+        if not heading:
+            return self.sections
+        found = [self._named(heading)]
+        for section in self.sections:
+            if section.start > found[0].start:
+                if section.level <= found[0].level:
+                    break
+                found.append(section)
+        return found
+
+    def _only_place(self) -> NoteSection:
+        top, *headed = self.sections
+        if top.items or not headed:  # no heading could name this list
+            return top
+        # A heading that only introduces subheadings, such as a title, is not a place.
+        places = [
+            section
+            for section, following in zip(headed, [*headed[1:], top], strict=True)
+            if section.items or following.level <= section.level
+        ]
+        if len(places) > 1:
+            raise MalformedInput(f"the note has several sections; {_NAME_A_HEADING}")
+        return places[0]
+
+    def _lists(self, section: NoteSection) -> list[list[Item]]:
+        """Return the outer items of each list in `section`."""
+        lists: list[list[Item]] = []
+        for item in section.items:
+            last = lists[-1][-1] if lists else None
+            if last and item.start < last.end:
+                continue
+            if (
+                last is None
+                or "".join(self.lines[last.end : item.start]).strip()
+                or indent_of(self.lines[item.start]) < indent_of(self.lines[last.start]) - 1
+            ):
+                lists.append([])
+            lists[-1].append(item)
+        return lists
+
+    def _label_of(self, items: Sequence[Item], section: NoteSection) -> str:
+        """Return the line of text above a list, such as "Dairy:", or ""."""
+        above = self.lines[max(section.body, items[0].start - 2) : items[0].start]
+        label = next((line for line in reversed(above) if line.strip()), "")
+        is_label = not (LIST_ITEM.fullmatch(label) or _RULE.fullmatch(label) or "::" in label)
+        return label.strip() if is_label else ""
+
+    def _first_items(self, section: NoteSection, added: list[str]) -> Splice:
+        """Start a list in a section without one, in the style of the note's other lists."""
+        end = self._text_end(section)
+        title = LIST_ITEM.fullmatch(self.lines[section.start]) if section.level else None
+        others = [self.lines[other.items[0].start] for other in self.sections if other.items]
+        has_prose = any(line[:1].isalnum() for line in self.lines[section.body : end])
+        if title:
+            added = _as_items(added, f"{title['indent']}\t-")
+        elif others and not has_prose and not others[0].lstrip()[0].isdigit():
+            added = _as_items(added, others[0])
+        return self._after(section, added)
+
+    def _after(self, section: NoteSection, added: Sequence[str]) -> Splice:
+        """Add lines after the text of `section`, with the blank lines that Markdown needs."""
+        end = self._text_end(section)
+        above = self.lines[end - 1] if end else ""
+        is_row = above.startswith("|") and added[0].startswith("|")
+        is_item = bool(LIST_ITEM.fullmatch(added[0]))
+        is_text_below_text = not section.items and _are_items(added)
+        if above.strip() and not (is_row or is_item or is_text_below_text):
+            added = ["", *added]
+        if not is_item and "".join(self.lines[end : end + 1]).strip():
+            added = [*added, ""]
+        return Splice(end, (), self.note.ended(added))
+
+    def _text_end(self, section: NoteSection) -> int:
+        """Return where a section's text ends, before blank lines, rules and comments."""
+        visible = list(visible_lines(self.lines))
+        for end in range(section.end, section.body, -1):
+            if not _RULE.fullmatch(visible[end - 1]):
+                return end
+        return section.body if section.level else section.end  # which is below any front matter
+
+    def _item(self, by_name: dict[str, list[Item]], name: str, *, prefers_open: bool) -> Item:
+        items = by_name.get(name_of(name), []) if name_of(name) else []
+        if not items:
+            raise MalformedInput(
+                f"nothing was changed: no list item is called {name!r}; give its whole text"
+            )
+        if prefers_open:
+            items = [item for item in items if not _is_ticked(self.lines[item.start])] or items[:1]
+        exact = [item for item in items if self.lines[item.start].strip() == name.strip()]
+        if len(exact or items) > 1:
+            raise MalformedInput(
+                f"nothing was changed: several items are called {name!r}; give the heading"
+            )
+        return (exact or items)[0]
+
+    def _splices(self, changed: dict[int, str | None]) -> list[Splice]:
+        """Turn new lines by number, with None for a removed one, into a splice for each run."""
+        runs: list[tuple[int, list[str], list[str]]] = []
+        for at, line in sorted(changed.items()):
+            if at - 1 not in changed:
+                runs.append((at, [], []))
+            _, removed, added = runs[-1]
+            removed.append(self.note.lines[at])
+            if line is not None:
+                added.append(line + self.note.lines[at][len(self.lines[at]) :])
+        if len(runs) > SPLICES_MAX:
+            raise MalformedInput(f"that changes over {SPLICES_MAX} passages; do it in parts")
+        return [Splice(*run) for run in runs]
+
+
+def name_of(line: str) -> str:
+    """Return what identifies an item or a line, whatever its marker, box, case and markup.
+
+    >>> name_of("  * [x] **Mum\u2019s**  gift"), name_of("mum's gift")
+    ("mum's gift", "mum's gift")
+    """
+    words = _split(line.strip())[2]
+    return _MARKUP.sub(" ", _folded(unicodedata.normalize("NFC", words))).strip()
+
+
+def summary_of_ticks(removed: Sequence[str], added: Sequence[str]) -> str:
+    """Describe a change that only ticks off and removes several lines. Return "" for any other."""
+    ticked = Counter(added)
+    if len(removed) < 2 or ticked - Counter(
+        _ticked(line) for line in removed if line not in ticked
+    ):
+        return ""
+    words: dict[str, list[str]] = {"removed": [], "ticked off": []}
+    for line in filter(str.strip, removed):
+        ticked[_ticked(line)] -= 1
+        verb = "ticked off" if ticked[_ticked(line)] >= 0 else "removed"
+        words[verb].append(_split(line)[2].strip())
+    return ", and ".join(f"{verb} {len(of)}: {'; '.join(of)}" for verb, of in words.items() if of)
+
+
+def _split(line: str) -> tuple[str, str, str]:
+    """Return a line's list marker, box and words. The first two may be empty."""
+    item = LIST_ITEM.fullmatch(line)
+    marker = line[: item.start("box" if item["box"] else "words")] if item else ""
+    box = _BOX.match(line, len(marker))
+    return marker, box[0] if box else "", line[box.end() if box else len(marker) :]
+
+
+def _is_marker(text: str) -> bool:
+    return not _split(text)[2].strip()
+
+
+def _is_ticked(line: str) -> bool:
+    return _split(line)[1].lower().startswith("[x]")
+
+
+def _ticked(line: str) -> str:
+    marker, box, words = _split(line)
+    return f"{marker}[x]{box[3:] or ' '}{words}"
+
+
+def _folded(text: str) -> str:
+    """Ignore letter case and the shape of quotes, without moving any character."""
+    return text.translate(_LOOKALIKES).lower().replace("\u03c2", "\u03c3")
+
+
+def _bare_title(title: str) -> str:
+    return title.strip().lstrip("-# ")
+
+
+def _title_key(title: str) -> str:
+    """Reduce a heading to its letters and numbers, so that "to-do" finds "To do:"."""
+    spaced = "".join(c if unicodedata.category(c)[0] in "LMN" else " " for c in name_of(title))
+    return re.sub(r"(?<!\d) | (?!\d)", "", " ".join(spaced.split())) or _bare_title(title)
+
+
+def _is_sentence(text: str) -> bool:
+    return text.rstrip().endswith(_SENTENCE_ENDS) and _split(text.partition("\n")[0])[0] == ""
+
+
+def _are_items(lines: Sequence[str]) -> bool:
+    """Return whether `lines` can be list items, with indented lines as their children."""
+    outer = [lines[0], *(line for line in lines[1:] if not indent_of(line))]
+    return not any(map(_NOT_AN_ITEM.match, outer))
+
+
+def _as_items(lines: Sequence[str], model_line: str) -> list[str]:
+    model = LIST_ITEM.fullmatch(model_line)
+    assert model is not None, "only list items are used as models"
+    items = []
+    count = 0
+    for line in lines:
+        if indent_of(line):
+            items.append(model["indent"] + line)
+        else:
+            count += 1
+            items.append(item_like(model, line, count))
+    return items
+
+
+def _only_match(text: str, old: str, *, needs_whole_lines: bool) -> int:
+    """Return where `old` is in `text`. Whole lines come first, and then the exact spelling."""
+    folded = _folded(text)
+    wanted = _folded(old)
+    by_rank: dict[tuple[bool, bool], list[int]] = {}
+    problem = "the note does not contain `old`; read it, and copy the passage"
+    for at in _occurrences(folded, wanted):
+        end = at + len(old)
+        before = text[text.rfind("\n", 0, at) + 1 : at]
+        after = text[end : text.index("\n", end)]
+        is_whole_start = _is_marker(before)
+        is_whole_end = not after.strip()
+        cuts_item = (not is_whole_start and _split(before)[0]) or (
+            not is_whole_end and _split(text[text.rfind("\n", 0, end) + 1 : end + 1])[0]
+        )
+        cuts_word = _is_one_word(before[-1:] + old[0]) or _is_one_word(old[-1] + after[:1])
+        is_partial = not (is_whole_start and is_whole_end)
+        if cuts_item or cuts_word or (is_partial and needs_whole_lines):
+            problem = "`old` is only a part of an item or word; give its whole line"
+        else:
+            by_rank.setdefault((is_partial, text[at:end] != old), []).append(at)
+    if not by_rank:
+        raise MalformedInput(problem)
+    best, *others = by_rank[min(by_rank)]
+    if others:
+        raise MalformedInput("`old` occurs more than once; give its whole line, or the heading")
+    return best
+
+
+def _occurrences(text: str, part: str) -> Iterator[int]:
+    at = -1
+    for _ in range(_MATCHES_MAX):
+        at = text.find(part, at + 1) if part.strip() else -1
+        if at < 0:
+            return
+        yield at
+    raise MalformedInput("`old` occurs too often; give its whole line, or the heading")
+
+
+def _is_one_word(pair: str) -> bool:
+    """Return whether two characters belong to one word. Chinese and Japanese have no spaces."""
+    return len(pair) == 2 and all(
+        unicodedata.category(letter)[0] in "LMN" and unicodedata.east_asian_width(letter) != "W"
+        for letter in pair
+    )
+
+
+def _same_start(first: Sequence[str], second: Sequence[str]) -> int:
+    """Return the length of the common prefix."""
+    return len(list(takewhile(bool, map(operator.eq, first, second))))
+
+
+def _respelled(new: str, old: str, found: str) -> str:
+    """Return `new`, with the note's spelling `found` wherever `new` repeats `old`."""
+    if old in new:
+        return new.replace(old, found, 1)
+    same_end = _same_start(old[::-1], new[::-1])
+    return new[: len(new) - same_end] + found[len(found) - same_end :]
+
+
+def _joined(before: str, new: str) -> str:
+    """Join the start of a line and `new`, without a second list marker or box."""
+    marker, _, words = _split(before)
+    new_marker, new_box, new_words = _split(new.partition("\n")[0])
+    if marker and not words and (new_marker or new_box):
+        box = new_box or before[len(marker) :]
+        return marker + box + new_words + new[len(new_marker + new_box + new_words) :]
+    return before + new

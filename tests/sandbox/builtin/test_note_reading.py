@@ -1,0 +1,48 @@
+"""The model reads a writable note as it is, and a search says what it left out."""
+
+import unicodedata
+
+import pytest
+
+from tests.sandbox.builtin.file_desk import desk
+from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
+
+__all__ = ["desk"]
+NOTE = "# Shop\n\n## Dairy\n- café  \n\n| a   | b |\n|-----|---|\n| 1   | 2 |\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_writable_note_is_shown_as_it_is(desk, encoding):
+    desk.grants |= {"writable": ["/notes"], "has_documents_rules": True}
+    desk.note("Shop.md", NOTE.replace("\n", "\r\n").encode(encoding))
+    assert desk.call("read_file", path="/notes/Shop.md") == NOTE
+    assert NOTE in desk.call("read_file", path="shop")
+    assert NOTE in desk.call("find_files", query="shop")
+
+
+def test_decomposed_name_is_found_by_its_composed_form(desk):
+    desk.note(unicodedata.normalize("NFD", "Käse.md"), "Gouda")
+    assert desk.call("read_file", path="/notes/Käse.md") == "Gouda"
+
+
+def test_search_shows_every_match_or_counts_the_rest(desk):
+    desk.note("few.md", "- invoice 1: open\n- rent\n- invoice 2: open\n")
+    desk.note("many.md", "invoice paid\n" * 20 + "invoice 3: open\n")
+    result = desk.call("find_files", query="open invoice")
+    assert all(f"invoice {number}: open" in result for number in (1, 2, 3))
+    assert "13 more matching lines" in result
+
+
+def test_old_without_new_removes_nothing(desk):
+    desk.grants["writable"] = ["/notes"]
+    assert "both `old` and `new`" in desk.call("edit_note", path="a", old="tea")
+    assert desk.host.calls == []
+
+
+def test_task_of_release_0_7_keeps_its_parameters_and_calls(desk):
+    desk.grants |= {"writable": ["/notes"], "has_revised_tools": False}
+    desk.note("a.md", "- tea 1\n- tea 2\n")
+    assert list(desk.tools()["edit_note"].schema["properties"]) == ["path", "old", "new"]
+    assert "tea 2" not in desk.call("find_files", query="tea")
+    desk.call("read_file", path="/notes/a.md")
+    assert desk.calls("filesystem.read-file") == []
