@@ -41,8 +41,6 @@ class ReadGrants(AssistantCall):
             "is_owner": permissions is not None and permissions.is_owner(context.task),
             "folders": _folders(context),
             "writable": writable_folders(context),
-            # A task that release 0.7 started replays a result without this, and keeps its tools.
-            "has_revised_tools": True,
             "hosts": _hosts(context),
             "has_web": WEB in context.agent.endpoints and _may_use(context, _ANY_PAGE),
             "skills": await skills.descriptions(context),

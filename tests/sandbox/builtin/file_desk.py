@@ -46,8 +46,7 @@ class FileDesk(Desk):
     def tools(self, edition="0.7"):
         from akshi_assistant.tools.grants import Grants
 
-        grants = Grants(**{"has_revised_tools": True} | self.grants, edition=edition)
-        return {tool.name: tool for tool in grants.tools()}
+        return {tool.name: tool for tool in Grants(**self.grants, edition=edition).tools()}
 
     def call(self, tool, **arguments):
         from akshi_assistant import NotCalled

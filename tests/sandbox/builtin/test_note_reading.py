@@ -37,12 +37,3 @@ def test_old_without_new_removes_nothing(desk):
     desk.grants["writable"] = ["/notes"]
     assert "both `old` and `new`" in desk.call("edit_note", path="a", old="tea")
     assert desk.host.calls == []
-
-
-def test_task_of_release_0_7_keeps_its_parameters_and_calls(desk):
-    desk.grants |= {"writable": ["/notes"], "has_revised_tools": False}
-    desk.note("a.md", "- tea 1\n- tea 2\n")
-    assert list(desk.tools()["edit_note"].schema["properties"]) == ["path", "old", "new"]
-    assert "tea 2" not in desk.call("find_files", query="tea")
-    desk.call("read_file", path="/notes/a.md")
-    assert desk.calls("filesystem.read-file") == []

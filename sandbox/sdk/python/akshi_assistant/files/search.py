@@ -65,7 +65,7 @@ def note_text(path: str) -> str | None:
     return None if "\0" in text else re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff"))
 
 
-def list_named(folders: list[str], query: str, *, as_it_is: bool = False) -> tuple[str, str] | None:
+def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
     """Return the path and text of the one short list whose name is `query`. Read no other file."""
     wanted = set(names.words_of(query)) - {"list", "md"}
     files, _ = _walk(folders)
@@ -73,7 +73,7 @@ def list_named(folders: list[str], query: str, *, as_it_is: bool = False) -> tup
     if not wanted or len(paths) != 1 or files[paths[0]].bytes > _LIST_BYTES_MAX:
         return None
     try:
-        text = (as_it_is and note_text(paths[0])) or akshi.files.text(paths[0]).text
+        text = note_text(paths[0]) or akshi.files.text(paths[0]).text
     except Fault as fault:
         if fault.code not in _FILE_FAULTS:
             raise
@@ -86,12 +86,10 @@ def _name_words(path: str) -> set[str]:
     return set(names.words_of(stem)) - {"list"}
 
 
-def find(
-    folders: list[str], query: str, *, shows_all: bool = False
-) -> tuple[dict[str, str], list[str]]:
+def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
     """Return the best matches for `query`, as an excerpt or "" for each path, and notes.
 
-    With `shows_all`, an excerpt has the best matching lines, and counts the others.
+    An excerpt has the best matching lines, and counts the others.
     """
     words = names.words_of(query)
     files, notes = _walk(folders)
@@ -102,7 +100,6 @@ def find(
     # Each entry is a path and a cursor. The rest of a long file waits for the other files' turns.
     waiting = deque((path, "") for path in readable)
     in_text: dict[str, set[str]] = {}
-    excerpts: dict[str, str] = {}
     matching: dict[str, list[tuple[int, str]]] = {}
     unread = set()
     end_ms = akshi.task.now() + READING_MS
@@ -125,9 +122,7 @@ def find(
         if hits := [word for word in words if word in text]:
             in_text.setdefault(path, set()).update(hits)
             scores[path] = names.score(words, path, in_text[path])
-            excerpts[path] = excerpts.get(path) or names.excerpt(hits, document.text)
-            if shows_all:
-                matching.setdefault(path, []).extend(_matching_lines(hits, document.text))
+            matching.setdefault(path, []).extend(_matching_lines(hits, document.text))
     if waiting:
         notes.append(f"The search reached its limit before the text of {len(waiting)} files.")
     if unread:
@@ -135,8 +130,7 @@ def find(
     best = names.ranked(scores, words)
     if len(best) == names.FOUND_MAX:
         notes.append("More files may match.")
-    excerpts |= {path: _best_lines(words, matching[path]) for path in best if path in matching}
-    return {path: excerpts.get(path, "") for path in best}, notes
+    return {path: _best_lines(words, matching.get(path, [])) for path in best}, notes
 
 
 def _matching_lines(words: list[str], text: str) -> list[tuple[int, str]]:

@@ -67,7 +67,7 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     try:
         return _text_of(grants, full_path, part)
     except Fault as fault:
-        is_missing = fault.code == "invalid" and grants.has_revised_tools
+        is_missing = fault.code == "invalid"
         if is_missing and (stored := search.in_other_form(grants.folders, full_path)):
             return _text_of(grants, stored, part)
         raise
@@ -76,7 +76,7 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
 def _text_of(grants: "Grants", path: str, part: int) -> str:
     """Return a part of a file's text. A writable note is shown as it is, so it can be edited."""
     is_writable = any(path.startswith(f"{folder}/") for folder in grants.writable)
-    text = search.note_text(path) if is_writable and grants.has_revised_tools else None
+    text = search.note_text(path) if is_writable else None
     return text_part(text, part) if text else document_part(path, part)
 
 
@@ -84,18 +84,16 @@ def _find_files(grants: "Grants", query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
     # Reading any other file or asking an agent would add to the task's label, and then ticking off
     # an item of this list would need approval.
-    is_revised = grants.has_revised_tools
-    folders = grants.writable if grants.has_documents_rules else []
-    if listed := search.list_named(folders, query, as_it_is=is_revised):
+    if grants.has_documents_rules and (listed := search.list_named(grants.writable, query)):
         return f"{_listed(list(listed))}\nThis list has that name, so nothing else was searched."
     # The agents are asked first, because the folders' label could make that need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
-    found, notes = search.find(grants.folders, query, shows_all=is_revised)
+    found, notes = search.find(grants.folders, query)
     for request in requests:
         answer = request.answer()
         found |= answer.found
         notes += answer.notes
-        if answer.found and is_revised:
+        if answer.found:
             notes.append("A documents agent shows one match per file. Read the file for the rest.")
     lines = [f"{path}\n  {excerpt}".rstrip() for path, excerpt in found.items()]
     return "\n".join([_listed(lines) if lines else "No file was found.", *notes])

@@ -40,8 +40,6 @@ class Grants:
         writable: The folders in which notes may be written.
         documents: The addresses of the owner's documents agents among `agents`.
         has_documents_rules: Whether each of those may be asked without approval after private data.
-        has_revised_tools: False in a task that release 0.7 started. Its replay must make the same
-            calls and prompts, so it keeps that release's parameters and results.
         edition: The release whose tools the agent has asked for, or None for release 0.6.
     """
 
@@ -60,7 +58,6 @@ class Grants:
     documents: list[str] = field(default_factory=list)
     has_memory: bool = False
     has_documents_rules: bool = False
-    has_revised_tools: bool = False
 
     @classmethod
     def of_task(cls, edition: str | None = None) -> "Grants":

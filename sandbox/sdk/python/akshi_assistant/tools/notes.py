@@ -22,9 +22,7 @@ _NO_ITEMS: list[str] = []
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return the note tools, if the task may write to a directory."""
-    if not (grants.profile.has_note_tools and grants.writable):
-        return []
-    return _TOOLS if grants.has_revised_tools else _tools_of_0_7()
+    return _TOOLS if grants.profile.has_note_tools and grants.writable else []
 
 
 def append_note(
@@ -72,20 +70,6 @@ def _write(function: str, **arguments: str | list[str]) -> None:
 def _tool(function: Callable[..., str], verb: str, key: str) -> Tool:
     tool = tool_of(function, title=lambda arguments: f"{verb} {arguments[key]}", is_atomic=True)
     return replace(tool, is_trusted=True)
-
-
-def _tools_of_0_7() -> list[Tool]:
-    def append_note(path: Annotated[str, "the note's name"], text: str) -> str:
-        """Add an item or text to one of the user's lists or notes, or start a new note."""
-        _write("append-note", path=path, text=text)
-        return "Added."
-
-    def edit_note(path: str, old: str, new: Annotated[str, "empty to remove it"]) -> str:
-        """Change, tick off or remove an item in a list or note. If unsure which, use list_files."""
-        _write("edit-note", path=path, old=old, new=new)
-        return "Changed."
-
-    return [_tool(append_note, "added to", "path"), _tool(edit_note, "edited", "path"), _TOOLS[2]]
 
 
 _TOOLS = [
