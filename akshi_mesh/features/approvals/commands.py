@@ -182,10 +182,15 @@ def approve(
     if private and not_private:
         raise UsageError("--private and --not-private cannot be combined")
     if private or not_private:
-        if note or not ids or any(info["function"] != operations.REMEMBER for info in questions):
-            flag = "--private" if private else "--not-private"
+        flag = "--private" if private else "--not-private"
+        functions = {info["function"] for info in questions}
+        if operations.REMEMBER_PRIVATELY in functions and not_private:
+            why = "the assistant was asked to remember this fact privately"
+            raise UsageError(why, hint="approve it, and then run: akshi-node memory review")
+        if note or not ids or functions - {operations.REMEMBER, operations.REMEMBER_PRIVATELY}:
             raise UsageError(f"{flag} needs the id of a request to store a fact, and no --note")
-        note = operations.PRIVATE if private else operations.NOT_PRIVATE
+        if operations.REMEMBER in functions:
+            note = operations.PRIVATE if private else operations.NOT_PRIVATE
     _answer(session, questions, "approve", note, ask=not (ids or yes))
 
 

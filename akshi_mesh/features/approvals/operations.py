@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 ANSWERS_MAX = 1_024  # answers in one request
 ATTEND_S = 30  # how long one `attend` call lasts
 REMEMBER: Final = "memory.remember"
+REMEMBER_PRIVATELY: Final = "memory.remember-privately"
 # As the note of a vote, this stores the fact as not private. An API client's note has a prefix.
 NOT_PRIVATE: Final = "store as not private"
 PRIVATE: Final = "store as private"  # likewise, even if the task has read no private data

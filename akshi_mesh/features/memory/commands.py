@@ -137,3 +137,5 @@ def _print_marked(fact: StoredFact) -> None:
 
 def _print_deleted(facts: list[StoredFact]) -> None:
     output.print_lines("deleted 1 fact" if len(facts) == 1 else f"deleted {len(facts)} facts")
+    if any(fact.is_private for fact in facts):
+        output.note(operations.STILL_IN_CONVERSATIONS)

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.memory.service import MemoryService
 
 STILL_IN_CONVERSATIONS: Final = (
-    "Conversations that mention this private fact still contain it, and the assistant can search "
+    "Conversations that mention a private fact still contain it, and the assistant can search "
     "them. To delete them, search for it on the dashboard's Chat page, open each result, and "
     'choose "Rename or delete".'
 )

@@ -438,6 +438,10 @@ ELSEWHERE = {  # other tests run these as printed
     "models remove 'X/*'": "tests/akshi_mesh/features/inference/test_followed_models.py",
     "approvals approve X --not-private": "tests/akshi_mesh/features/memory/test_shared_memory.py",
     "approvals approve X --private": "tests/akshi_mesh/features/memory/test_private_facts.py",
+    "memory review": "tests/akshi_mesh/features/memory/test_review.py",
+    "models add URL --transcription --replace": (
+        "tests/akshi_mesh/features/inference/test_transcription_commands.py"
+    ),
     "memory remove X": "tests/akshi_mesh/features/memory/test_shared_memory.py",
     "agents deny X filesystem:X --write": "tests/promises/test_notes.py",
     "models vectors": "tests/akshi_mesh/features/inference/test_encoder_setup.py",

@@ -28,7 +28,9 @@ def remove_agent(session: Session, name: str, *, purges: bool, is_asked: bool) -
     for reference in done.references:
         if reference.command:
             output.hint(reference.command)
-    if not purges:
+    if purges:
+        output.hint("your own copies of its conversations remain: akshi-node task conversations")
+    else:
         output.hint(f"to also delete its data: akshi-node agents remove {name} --purge")
 
 

@@ -123,6 +123,21 @@ def test_fact_is_private_if_the_user_asks_for_that(home):
     assert kinds(home) == {SECRET: True}
 
 
+def test_private_option_approves_a_fact_that_is_private_anyway(home):
+    request = pending_request(home, READ_MAIL + call("remember", fact=SECRET, private=True))
+    refused = home.node.type("approvals", "approve", request["id"], "--not-private")
+    home.node.must("approvals", "approve", request["id"], "--private")
+    home.call(tasks.wait, request["task_id"], wait_s=world.WAIT_S)
+    assert (refused.code, kinds(home)) == (2, {SECRET: True})
+
+
+def test_deleting_a_private_fact_warns_that_conversations_keep_it(home):
+    home.node.ask("self/assistant", call("remember", fact="I am vegetarian"))
+    assert "still contain it" not in home.node.must("memory", "clear", "assistant").err
+    add_private_fact(home)
+    assert "still contain it" in home.node.must("memory", "clear", "assistant").err
+
+
 def test_forgetting_after_private_data_needs_approval(home):
     home.node.ask("self/assistant", call("remember", fact="I am vegetarian"))
     request = pending_request(home, READ_DIARY + call("forget", fact="vegetarian"))
