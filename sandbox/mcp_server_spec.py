@@ -93,6 +93,7 @@ class McpServerSpec:
             internet ("web"), or "both".
     """
 
+    # Keys that other programs use in this table, each with the advice for a configuration error.
     GONE: ClassVar[Mapping[str, str]] = {
         **dict.fromkeys(("command", "args"), "use argv = [PROGRAM, ARGUMENT, …]"),
         "headers": "configure a credential header under [[secrets]] for this url",

@@ -83,8 +83,8 @@ class CodeCache:
         return None
 
     def remember(self, digest: bytes, code: bytes) -> None:
-        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             with replacing(self._file(digest), is_durable=False) as out:
                 out.write(self._mac(digest, code))
                 out.write(code)

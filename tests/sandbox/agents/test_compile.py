@@ -85,6 +85,13 @@ async def test_nodes_that_start_together_compile_once_unless_the_first_hangs(
     assert len(compiled) == compilations
 
 
+def test_cache_whose_directory_cannot_be_created_stores_nothing(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    cache = CodeCache(tmp_path / "file" / "cache", bytes(KEY_BYTES))
+    cache.remember(b"runtime", b"code")
+    assert cache.recall(b"runtime") is None
+
+
 def test_cache_evicts_code_unused_for_a_month(tmp_path: Path) -> None:
     cache = CodeCache(tmp_path, bytes(KEY_BYTES))
     for name in (b"unused", b"used"):

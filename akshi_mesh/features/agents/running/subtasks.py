@@ -73,7 +73,8 @@ class DeadlockCheck:
         """Return whether it would deadlock for a task of `agent` to wait for a subtask to finish.
 
         `targets` names the agents that run the subtasks. The wait ends when any one subtask
-        finishes, so it only deadlocks if all of these agents are blocked on `agent`.
+        finishes, so it only deadlocks if all of these agents are blocked on `agent`. Beyond them,
+        the check is conservative: one path back to `agent` counts, even if a wait has others.
         """
         if self._waiting_tasks(agent) + 1 < self._slots(agent):
             return False
@@ -184,7 +185,11 @@ class TaskAdapter:
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         with self.waits.under_way(task_id, agent, targets), trio.move_on_after(timeout_s):
             # Only remote subtasks are detached, and `targets` is empty if there is one.
-            while wanted := [task for task in wanted if targets or not self.is_detached(task)]:
+            while True:
+                if not targets:
+                    wanted = [task for task in wanted if not self.is_detached(task)]
+                if not wanted:
+                    break
                 ended = self.tables.sent.first_ended(wanted)
                 if ended is not None:
                     return EndedTask(ended.id.hex(), without_bits(ended.report))

@@ -94,10 +94,10 @@ def _answer_problems(request: EverydayRequest, answer: str) -> Iterator[str]:
 def _note_problems(request: EverydayRequest, outcome: Outcome) -> Iterator[str]:
     changed = dict(outcome.notes)
     for name, patterns in request.notes.items():
-        new = [found for found in changed if found not in request.files]
-        found = new[0] if name == "*" and new else name
-        if found in changed:
-            yield from _mismatches(found, patterns, changed.pop(found))
+        new_paths = [path for path in changed if path not in request.files]
+        path = new_paths[0] if name == "*" and new_paths else name  # "*" is any new note
+        if path in changed:
+            yield from _mismatches(path, patterns, changed.pop(path))
         else:
             yield "there is no new note" if name == "*" else f"{name} is unchanged"
     yield from (f"{name} was changed without a reason" for name in changed)

@@ -40,7 +40,9 @@ class Table:
         rows = [row for row in rows if row.cells != header.cells]  # long exports repeat it
         # Some banks give their last column no name.
         lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
-        width = max(len(header.cells), lengths[len(lengths) // 2], min(header.fields, lengths[-1]))
+        usual_length = lengths[len(lengths) // 2]
+        used_fields = min(header.fields, lengths[-1])  # a header can end with empty fields
+        width = max(len(header.cells), usual_length, used_fields)
         self.header = _padded(header.cells, width)
         self.entries = [Entry(_padded(row.cells, width)) for row in rows]
         # A line with too many fields has an unquoted delimiter, so its columns may have shifted.
@@ -67,8 +69,9 @@ class Table:
 
     def check_amounts(self, entries: list[Entry]) -> None:
         """Raise NotCalled if the amount of one of the entries has two meanings."""
-        for entry in filter(self._ambiguous.__contains__, entries):
-            raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
+        for entry in entries:
+            if entry in self._ambiguous:
+                raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
 
     def day(self, entry: Entry) -> str:
         """Return the entry's date in ISO form, or "". Raises NotCalled if it has two meanings."""
@@ -92,12 +95,13 @@ class Table:
         marks = cells.conventions(
             amounts[entry.cells[column]][0] for entry, kind in typed if not kind
         )
-        for entry, kind in typed:
+        for entry, cell_type in typed:
+            kind, _, format_currency = cell_type.partition(" ")  # such as "sum €", or "" for text
             readings, currency = amounts[entry.cells[column]]
             values = [] if entry in self.shifted else _meanings(readings, {"."} if kind else marks)
             entry.value = values[0] if values else None
-            entry.currency = cells.currency(kind.partition(" ")[2]) if kind else currency
-            entry.is_formula = kind.startswith("sum")
+            entry.currency = cells.currency(format_currency) if kind else currency
+            entry.is_formula = kind == "sum"
             if len(values) > 1:
                 self._ambiguous[entry] = readings
 
@@ -112,7 +116,8 @@ class Table:
 
     def _has_dates(self, column: int) -> bool:
         filled = [entry.cells[column] for entry in self.entries[:TOP_ROWS] if entry.cells[column]]
-        return 2 * sum(bool(cells.date_readings(cell)) for cell in filled) >= len(filled) > 0
+        dates = [cell for cell in filled if cells.date_readings(cell)]
+        return bool(filled) and len(dates) >= len(filled) / 2
 
     def _beginning(self) -> str:
         return shown([self.header, *(entry.cells for entry in self.entries[:3])])
@@ -127,7 +132,10 @@ def _meanings(readings: dict[str, _ValueT], required: set[str]) -> list[_ValueT]
     values = list(readings.values())
     if len(values) < 2 or values[0] == values[1]:
         return values[:1]
-    return [readings[min(required)]] if len(required) == 1 else values
+    if len(required) != 1:
+        return values
+    (convention,) = required
+    return [readings[convention]]
 
 
 def _ambiguity(cell: str, readings: dict[str, _ValueT]) -> NotCalled:
