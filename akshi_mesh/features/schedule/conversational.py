@@ -87,6 +87,8 @@ def _with_end(
     if is_daily and day_text and clock and not split_clock(text, MORNING_HOURS.__contains__)[1]:
         rule = _endless(parse(f"at {clock:%H:%M} {text}"))  # "every day until Friday at 8pm"
         clock = None
+    if is_daily and (end["unit"] in ("minute", "hour") or (clock and not day_text)):
+        raise MalformedInput("would end after the first time; leave out how long each one lasts")
 
     def due(number: int) -> datetime:
         at_ms = now_ms

@@ -125,6 +125,8 @@ def test_stored_rule_ends(text, expected):
         ("every day for 3 days until Friday", "two ends"),
         ("every day until March", "until DAY"),
         ("every day 3 times", "for N times"),
+        ("every Monday at 18:00 for an hour", "leave out"),
+        ("every day at 8:00 until 20:00", "leave out"),
         *((text, "not a valid") for text in ("29.02.2027", "31st of next month", "5 to 6pm")),
         *((text, "not a valid") for text in ("fifth Monday of next month", "ten to 12am")),
     ],
