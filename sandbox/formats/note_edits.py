@@ -27,6 +27,7 @@ _BOX: Final = re.compile(r"\[.\](?:[ \t]+|$)")  # note apps have more states tha
 _MARKUP: Final = re.compile(r"[\s*_~`\[\]]+")
 _NOT_AN_ITEM: Final = re.compile(r"$|[\s>|]|#+\s|```|~~~|---")
 _RULE: Final = re.compile(r"[-*_ ]*")  # or a blank line
+_TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new table
 _SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
 _NAME_A_HEADING: Final = "read the note, and give the heading or the line above the right list"
 
@@ -88,7 +89,7 @@ class Outline:
             item = self._item(by_name, name, prefers_open=False)
             changed |= dict.fromkeys(range(item.start, item.end))
         if not changed:
-            raise MalformedInput("nothing was changed: those items are already ticked off")
+            raise MalformedInput("nothing to change: those items are already ticked off")
         return self._splices(changed)
 
     def replacing(self, old: str, new: str, heading: str) -> list[Splice]:
@@ -108,7 +109,7 @@ class Outline:
         replaced = _joined(before, _respelled(new, old, text[at:end])) + text[end:last]
         added = replaced.split("\n") if new.strip() else []
         if added == removed:
-            raise MalformedInput("nothing was changed: the note already says that")
+            raise MalformedInput("nothing to change: the note already says that")
         if len(added) == len(removed):
             pairs = enumerate(zip(removed, added, strict=True), start)
             return self._splices({line: to for line, (was, to) in pairs if was != to})
@@ -210,6 +211,9 @@ class Outline:
     def _after(self, section: NoteSection, added: Sequence[str]) -> Splice:
         """Add lines after the text of `section`, with the blank lines that Markdown needs."""
         end = self._text_end(section)
+        if added[0].startswith("|") and not any(map(_TABLE_RULE.fullmatch, added)):
+            rows = (at + 1 for at in range(section.body, end) if self.lines[at].startswith("|"))
+            end = max(rows, default=end)  # a row joins its table, above any footer
         above = self.lines[end - 1] if end else ""
         is_row = above.startswith("|") and added[0].startswith("|")
         is_item = bool(LIST_ITEM.fullmatch(added[0]))
@@ -396,11 +400,13 @@ def _same_start(first: Sequence[str], second: Sequence[str]) -> int:
 
 
 def _respelled(new: str, old: str, found: str) -> str:
-    """Return `new`, with the note's spelling `found` wherever `new` repeats `old`."""
-    if old in new:
-        return new.replace(old, found, 1)
-    same_end = _same_start(old[::-1], new[::-1])
-    return new[: len(new) - same_end] + found[len(found) - same_end :]
+    """Return `new`, with the note's spelling `found` where `new` repeats words of `old`."""
+    size = len(old) if old in new else _same_start(old[::-1], new[::-1])
+    start = new.rfind(old[len(old) - size :])
+    end = start + size
+    if any(_is_one_word(new[at - 1 : at + 1]) for at in (start, end)):
+        return new
+    return new[:start] + found[len(found) - size :] + new[end:]
 
 
 def _joined(before: str, new: str) -> str:

@@ -4,6 +4,9 @@ import unicodedata
 
 import pytest
 
+from sandbox.errors import MalformedInput
+from sandbox.formats.note_edits import Outline
+from sandbox.formats.note_text import NoteText
 from tests.sandbox.builtin.file_desk import desk
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
@@ -37,3 +40,16 @@ def test_old_without_new_removes_nothing(desk):
     desk.grants["writable"] = ["/notes"]
     assert "both `old` and `new`" in desk.call("edit_note", path="a", old="tea")
     assert desk.host.calls == []
+
+
+@pytest.mark.parametrize(("item", "start"), [("tea", "Nothing changed"), ("jam", "Not called")])
+def test_only_a_mistaken_tick_asks_for_a_corrected_call(desk, monkeypatch, item, start):
+    with pytest.raises(MalformedInput) as refusal:
+        Outline.of(NoteText.decode(b"- [x] tea\n")).marking([item], [], "")
+
+    def refuse(*_, **__):
+        raise desk.akshi.Fault("invalid", refusal.value.why)
+
+    monkeypatch.setattr(desk.akshi, "_fetch", refuse)
+    desk.grants["writable"] = ["/notes"]
+    assert desk.call("edit_note", path="a", tick=[item]).startswith(start)

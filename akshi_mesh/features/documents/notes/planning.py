@@ -108,8 +108,12 @@ def _appending(
     if not text:
         raise MalformedInput("the text is empty")
     heading = request.heading
-    if heading and text.partition("\n")[0].lstrip("#") == f" {heading.lstrip('# ')}":
-        heading = ""  # the text brings the heading
+    first, _, rest = text.partition("\n")
+    if heading and first.lstrip("#") == f" {heading.lstrip('# ')}":  # the text brings the heading
+        if rest and first in bare(note.lines):
+            text = rest.lstrip("\n")
+        else:
+            heading = ""
     if heading and not note.text.strip():  # the heading is new text, which the exceptions must see
         text = f"## {' '.join(heading.lstrip('# ').split())}\n{text}"
         heading = ""

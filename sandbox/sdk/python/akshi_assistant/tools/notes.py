@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _NOT_GIVEN = "\0"  # a forgotten `new` must not remove `old`
 _NO_ITEMS: list[str] = []
+_IDLE = "nothing to change: "  # starts the refusal of a call that needs no correction
 
 
 def tools(grants: "Grants") -> list[Tool]:
@@ -48,7 +49,12 @@ def edit_note(
     if not (tick or remove or (old and new != _NOT_GIVEN)):
         raise NotCalled("give `tick` or `remove`, or both `old` and `new`")
     new = "" if new == _NOT_GIVEN else new
-    _write("edit-note", path=path, old=old, new=new, tick=tick, remove=remove, heading=heading)
+    try:
+        _write("edit-note", path=path, old=old, new=new, tick=tick, remove=remove, heading=heading)
+    except NotCalled as refusal:
+        if not str(refusal).startswith(_IDLE):
+            raise
+        return f"Nothing changed: {str(refusal).removeprefix(_IDLE)}."
     return "Changed."
 
 
