@@ -9,7 +9,7 @@ import unicodedata
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Final, Self
 
@@ -28,8 +28,12 @@ _MARKUP: Final = re.compile(r"[\s*_~`\[\]]+")
 _NOT_AN_ITEM: Final = re.compile(r"$|[\s>|]|#+\s|```|~~~|---")
 _RULE: Final = re.compile(r"[-*_ ]*")  # or a blank line
 _TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new table
+_FOOTER_RULE: Final = re.compile(r"[-*_]{3,} *")
+_FOOTER_LINES_MAX: Final = 4  # below that rule
+_TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")
+_LINK: Final = re.compile(r"\[\[[^\]]*\]\] *|\[[^\]]*\]\(\S*\) *")
 _SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
-_NAME_A_HEADING: Final = "read the note, and give the heading or the line above the right list"
+_NAME_A_HEADING: Final = "read the note, and set `heading` to the title above the right list"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +60,7 @@ class Outline:
         """
         added = self.note.in_same_form(text).split("\n")
         if re.match(r"#{1,6} ", text):
-            section = self._with_subsections(heading)[-1]
+            section = self._without_footer(self._with_subsections(heading)[-1])
             return self._after(section, added), heading and self._named(heading).title
         section = self._named(heading) if heading else self._only_place()
         lists = self._lists(section)
@@ -113,8 +117,8 @@ class Outline:
         if len(added) == len(removed):
             pairs = enumerate(zip(removed, added, strict=True), start)
             return self._splices({line: to for line, (was, to) in pairs if was != to})
-        same = _same_start(removed, added)
-        same_end = _same_start(removed[same:][::-1], added[same:][::-1])
+        same = same_start(removed, added)
+        same_end = same_start(removed[same:][::-1], added[same:][::-1])
         stop = start + len(removed) - same_end
         start += same
         added = added[same : len(added) - same_end]
@@ -223,6 +227,28 @@ class Outline:
         if not is_item and "".join(self.lines[end : end + 1]).strip():
             added = [*added, ""]
         return Splice(end, (), self.note.ended(added))
+
+    def _without_footer(self, section: NoteSection) -> NoteSection:
+        """Shorten the last section by the note's footer.
+
+        A footer is tags, links after a list, or the note's only rule with a few lines below it.
+        """
+        if section is not self.sections[-1]:
+            return section
+        visible = list(visible_lines(self.lines))
+        filled = [at for at in range(section.body, section.end) if visible[at].strip()]
+        end = section.end
+        while filled:
+            line = visible[filled[-1]]
+            if not (_TAGS.fullmatch(line) or (section.items and _LINK.fullmatch(line))):
+                break
+            end = filled.pop()
+        bodies = (at for other in self.sections for at in range(other.body, other.end))
+        rules = [at for at in bodies if _FOOTER_RULE.fullmatch(visible[at])]
+        if len(rules) == 1 and rules[0] in filled[-_FOOTER_LINES_MAX - 1 :]:
+            is_in_code = any(line.startswith(("```", "~~~")) for line in visible[rules[0] :])
+            end = end if is_in_code else rules[0]
+        return replace(section, end=end)
 
     def _text_end(self, section: NoteSection) -> int:
         """Return where a section's text ends, before blank lines, rules and comments."""
@@ -394,14 +420,14 @@ def _is_one_word(pair: str) -> bool:
     )
 
 
-def _same_start(first: Sequence[str], second: Sequence[str]) -> int:
+def same_start(first: Sequence[str], second: Sequence[str]) -> int:
     """Return the length of the common prefix."""
     return len(list(takewhile(bool, map(operator.eq, first, second))))
 
 
 def _respelled(new: str, old: str, found: str) -> str:
     """Return `new`, with the note's spelling `found` where `new` repeats words of `old`."""
-    size = len(old) if old in new else _same_start(old[::-1], new[::-1])
+    size = len(old) if old in new else same_start(old[::-1], new[::-1])
     start = new.rfind(old[len(old) - size :])
     end = start + size
     if any(_is_one_word(new[at - 1 : at + 1]) for at in (start, end)):

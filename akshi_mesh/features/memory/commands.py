@@ -76,9 +76,9 @@ def review(
     *,
     agent: Annotated[str | None, Option(metavar="AGENT", help="Only this agent's facts.")] = None,
 ) -> None:
-    """List the private facts and, in a terminal, ask which of them become ordinary.
+    """List the private facts, and choose which become ordinary.
 
-    Ordinary facts are in every prompt, so they may reach any website.
+    It asks only in a terminal. Ordinary facts are in every prompt, so they may reach any website.
 
     Example: akshi-node memory review
     """

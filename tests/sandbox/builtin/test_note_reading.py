@@ -53,3 +53,8 @@ def test_only_a_mistaken_tick_asks_for_a_corrected_call(desk, monkeypatch, item,
     monkeypatch.setattr(desk.akshi, "_fetch", refuse)
     desk.grants["writable"] = ["/notes"]
     assert desk.call("edit_note", path="a", tick=[item]).startswith(start)
+
+
+def test_name_that_fits_no_file_points_to_the_search(desk):
+    desk.note("Shop.md", NOTE)
+    assert "use find_files" in desk.call("read_file", path="grocery list")

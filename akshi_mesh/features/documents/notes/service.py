@@ -32,13 +32,14 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.capabilities.base import require_port
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
-from sandbox.formats.note_edits import summary_of_ticks
+from sandbox.formats.note_edits import same_start, summary_of_ticks
 from sandbox.formats.plain_text import truncate
 from sandbox.ports import Ports, TaskRun
 from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
 RETRY_S: Final = 0.05
+_CONTEXT_CHARS: Final = 12  # that a confirmation shows before a change
 _HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must leave room for the change
 _BUSY: Final = "another program keeps writing to it"
 _SENTENCES: Final = {
@@ -290,6 +291,11 @@ def _quote(change: NoteChange) -> str:
         return f"{place}: {summary}"
     old = _on_one_line(change.old)
     new = _on_one_line(change.new.strip())
+    # A confirmation is shortened, so a long common start would hide the change.
+    start = old.rfind(" ", 0, max(same_start(old, new) - _CONTEXT_CHARS, 0)) + 1
+    if start > _CONTEXT_CHARS:
+        old = f"…{old[start:]}"
+        new = f"…{new[start:]}"
     return f"{place}: " + (f"{old} → {new or '(removed)'}" if change.old else new)
 
 

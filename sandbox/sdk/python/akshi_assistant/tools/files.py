@@ -64,6 +64,8 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     if grants.documents and not (matches or is_inside):
         found, file = _locate(grants, path)
         return f"File {found}\n{document_part(file, part)}"
+    if not (matches or is_inside or "/" in path):
+        raise NotCalled("no file has this name; use find_files or list_files")
     try:
         return _text_of(grants, full_path, part)
     except Fault as fault:

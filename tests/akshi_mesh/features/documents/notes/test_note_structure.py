@@ -209,6 +209,38 @@ async def test_confirmation_names_the_heading_and_a_new_note(desk):
     ]
 
 
+@pytest.mark.parametrize(
+    ("text", "footer"),
+    [
+        ("## A\n- a\n", "\n---\nLast shop: 19 Dec\n#shopping #home\n"),
+        ("## A\n- a\n", "\n#shopping\n[[Home]]\n"),
+        ("## A\nText.\n", "\n#project\n"),
+        ("## A\nSee:\n[[Plan]]\n", ""),
+        ("## A\nMonday.\n\n---\nTuesday.\n\n---\nWednesday.\n", ""),
+        ("## A\n```\n---\nkey: 1\n```\n", ""),
+    ],
+)
+async def test_new_section_goes_above_the_footer(desk, text, footer):
+    note = write(desk, text + footer)
+    await desk.turn().append("plan", "## B\n- b", heading="")
+    assert note.read_text() == f"{text}\n## B\n- b\n{footer}"
+
+
+async def test_new_section_can_be_undone_after_the_footer_has_changed(desk):
+    note = write(desk, "## A\n- a\n\n---\nLast shop: 19 Dec\n")
+    await desk.turn().append("plan", "## B\n- b", heading="")
+    note.write_text(note.read_text().replace("19 Dec", "30 Dec"))
+    await desk.undo()
+    assert note.read_text() == "## A\n- a\n\n---\nLast shop: 30 Dec\n"
+
+
+async def test_confirmation_of_a_long_line_starts_near_the_change(desk):
+    row = "| Priya Shah | Electrician | Elm Street 14 | 0171 555 0188 |"
+    write(desk, f"{row}\n")
+    await desk.turn().edit("plan", "0188", "0199", heading="")
+    assert desk.confirmed == ["Plan.md: …| 0171 555 0188 | → …| 0171 555 0199 |"]
+
+
 async def test_call_without_the_new_arguments_treats_a_note_as_plain_text(desk):
     note = write(desk, "# A\n- 6 eggs\n# B\n- b\n")
     await desk.turn().append("plan", "c")
