@@ -31,7 +31,7 @@ _TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new
 _FOOTER_RULE: Final = re.compile(r"[-*_]{3,} *")
 _FOOTER_LINES_MAX: Final = 4  # below that rule
 _TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")
-_LINK: Final = re.compile(r"\[\[[^\]]*\]\] *|\[[^\]]*\]\(\S*\) *")
+_LINK: Final = re.compile(r"\[\[[^\[\]]*\]\] *|\[[^\[\]]*\]\([^\s\[\]()]*\) *")
 _SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
 _NAME_A_HEADING: Final = "read the note, and set `heading` to the title above the right list"
 
