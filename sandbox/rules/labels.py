@@ -126,11 +126,14 @@ class LabelRules:
         trusted: Sources that only the owner writes.
         public: Sources without private data.
         allow: Rules that exempt calls from approval, such as `GET https://example.org`.
+        ask_less: Changes that the owner can see and undo, and calls that a clean prompt wrote, need
+            no approval.
     """
 
     trusted: tuple[str, ...] = ()
     public: tuple[str, ...] = ()
     allow: tuple[str, ...] = ()
+    ask_less: bool = False
 
     def __post_init__(self) -> None:
         for key in ("trusted", "public", "allow"):
