@@ -44,6 +44,7 @@ class NodeCommands:
     spec: AgentSpec
     asker: bytes
     is_trusted: bool
+    context_id: str = ""  # the chat's conversation, as `asker` names it
 
     async def answer(self, name: str, argument: str) -> CommandReply:
         match name, argument.split():

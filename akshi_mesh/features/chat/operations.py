@@ -33,14 +33,23 @@ operations = Operations("chat")
 
 @operations.changes(timeout_s=COMMAND_S + 10)
 async def command(
-    chat: "ChatService", target: str, name: str, argument: str = "", *, is_trusted: bool = True
+    chat: "ChatService",
+    target: str,
+    name: str,
+    argument: str = "",
+    *,
+    is_trusted: bool = True,
+    context_id: str = "",
 ) -> CommandReply:
     """Answer a chat command about the agent `target`, here or on another of the owner's devices.
 
     `name` is status, cost, model, reminders, memory, undo, or resume with a task's ID. Without
     `is_trusted`, the command changes nothing, and shows only what the agent itself could tell.
+
+    For an agent with `ask_less`, undo reverts all changes of one turn: the task whose full ID is
+    `argument`, or else the latest turn with changes in the conversation `context_id`.
     """
-    return await chat.command(target, name, argument, is_trusted=is_trusted)
+    return await chat.command(target, name, argument, is_trusted=is_trusted, context_id=context_id)
 
 
 @operations.reads(timeout_s=COMMAND_S + 10)

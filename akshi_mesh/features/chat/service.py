@@ -33,7 +33,7 @@ class ChatService:
     node: "NodeContext"
 
     async def command(
-        self, target: str, name: str, argument: str, *, is_trusted: bool
+        self, target: str, name: str, argument: str, *, is_trusted: bool, context_id: str = ""
     ) -> CommandReply:
         did, _, agent = (self.node.find_agent(target) or "").partition("/")
         if not did.startswith("did:"):
@@ -42,18 +42,29 @@ class ChatService:
             raise BadRequest(f"a command takes at most {ARGUMENT_CHARS_MAX} characters")
         peer = Did.parse(did).public_key
         if peer == self.node.me:
-            return await self._answer(peer, agent, name, argument, is_trusted=is_trusted)
+            return await self._answer(
+                peer, agent, name, argument, is_trusted=is_trusted, context_id=context_id
+            )
         request = {"agent": agent, "name": name, "argument": argument, "is_trusted": is_trusted}
+        if context_id:
+            request["context_id"] = context_id
         return await self._ask_device(peer, request)
 
     async def _answer(
-        self, asker: bytes, agent: str, name: str, argument: str, *, is_trusted: bool
+        self,
+        asker: bytes,
+        agent: str,
+        name: str,
+        argument: str,
+        *,
+        is_trusted: bool,
+        context_id: str,
     ) -> CommandReply:
         from akshi_mesh.features.chat.node_commands import NodeCommands
 
         if agent not in self.node.agents:
             raise NotFound(f"there is no agent {agent[:64]!r}", hint="akshi-node agents list")
-        commands = NodeCommands(self.node, self.node.agents[agent], asker, is_trusted)
+        commands = NodeCommands(self.node, self.node.agents[agent], asker, is_trusted, context_id)
         reply = await commands.answer(name, argument)
         return CommandReply(self.node.cleaned(reply.text), reply.hint)
 
@@ -110,13 +121,15 @@ class ChatService:
                 "name": str(name),
                 "argument": str(argument),
                 "is_trusted": bool(is_trusted),
-            }:
+            } if isinstance(context_id := stream.request.get("context_id", ""), str):
                 await stream.receive_some()  # read EOF, so that later errors are not refusals
             case _:
                 raise StreamRefused("the command is malformed")
         is_error = False
         try:
-            reply = await self._answer(stream.peer, agent, name, argument, is_trusted=is_trusted)
+            reply = await self._answer(
+                stream.peer, agent, name, argument, is_trusted=is_trusted, context_id=context_id
+            )
         except (OperatorError, AkshiError) as failure:
             is_error = True
             reply = CommandReply(self.node.cleaned(str(failure)), failure.hint or "")

@@ -91,12 +91,18 @@ class Confirmation:
         quote: the agent's words, shortened, or empty.
         condition: identifies a lasting condition, such as one outage of a model, or is empty. Each
             affected task reports it, so show only the first report.
+        lines: the whole change, escaped, if it may have been made without approval. A display must
+            then show all of these lines, unshortened, in place of `quote`.
+        can_undo: the chat command undo, with the task's ID, reverts this change and all others of
+            the task.
     """
 
     number: int
     text: str
     quote: str = ""
     condition: str = ""
+    lines: tuple[str, ...] = ()
+    can_undo: bool = False
 
 
 @dataclass(frozen=True, slots=True)
