@@ -82,6 +82,8 @@ class TaskRun:
         principal: Who the task is for (see `principal_of`). Empty means the sender.
         allows_large_uploads: False for a task started before release 0.5, whose replay depends on
             HTTP request bodies over 512 KiB being refused.
+        is_attended: The owner sent the message from a chat that shows confirmations, on this node
+            or an unrestricted full device.
     """
 
     id: bytes
@@ -94,6 +96,7 @@ class TaskRun:
     scope: Scope | None = None
     principal: str = ""
     allows_large_uploads: bool = True
+    is_attended: bool = False
 
 
 @dataclass(frozen=True, slots=True)

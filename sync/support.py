@@ -66,6 +66,7 @@ class Feature(Enum):
     PUBLIC_FACTS = ("public-facts", "store an approved fact as not private")
     PRIVATE_FACTS = ("private-facts", "store an approved fact as private on request")
     CHAT_COMMANDS = ("chat-commands", "answer the commands of a chat on another device")
+    ATTENDED = ("attended", "tell that you are looking at a chat")
     STREAMS = ("streams", "share its models, or forward a port")
 
     def __init__(self, wire_name: str, ability: str) -> None:

@@ -28,6 +28,7 @@ PREVIEW_CHARACTERS_MAX: Final = 256 << 10  # streamed text per task; the rest is
 # The metadata key reserved for node-to-node data. Older nodes pass it through to the agent.
 OURS: Final = "akshi"
 BUILTIN: Final = "builtin"  # within OURS: the only kind of agent that may run the task
+ATTENDED: Final = "attended"  # within OURS: the user is looking at the chat
 compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -146,6 +147,19 @@ def required_builtin(message: str) -> object:
     """Return the built-in agent to which a validated Message is restricted, or None."""
     ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{BUILTIN}"' in message else None
     return ours.get(BUILTIN) if isinstance(ours, dict) else None
+
+
+def as_attended(message: str) -> str:
+    """Mark a validated Message as sent by a user who is looking at the chat."""
+    fields = json.loads(message)
+    fields.setdefault("metadata", {}).setdefault(OURS, {})[ATTENDED] = True
+    return compact(fields)
+
+
+def is_attended(message: str) -> bool:
+    """Return whether a validated Message has the mark of `as_attended`."""
+    ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{ATTENDED}"' in message else None
+    return isinstance(ours, dict) and ours.get(ATTENDED) is True
 
 
 def in_context(message: str, context_id: str) -> str:

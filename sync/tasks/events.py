@@ -239,6 +239,7 @@ class StartAttempt(NamedTuple):
     scope: Scope | None = None
     received_ms: int = 0
     begun_by: bytes | None = None  # set if the task continues another device's conversation
+    is_attended: bool = False  # `peer` claims that its user is looking at the chat
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
-from sync.tasks.dialogue import as_given, in_context, required_builtin
+from sync.tasks.dialogue import as_given, in_context, is_attended, required_builtin
 from sync.tasks.events import (
     SHARE_OF_AGENTS,
     CancelAttempt,
@@ -733,6 +733,7 @@ class TaskReceiver:
                 row.scope,
                 row.created_ms,
                 None if named is None else named.device,
+                is_attended=not row.chain and is_attended(row.message),
             ),
             Changed(row.id),
         ]

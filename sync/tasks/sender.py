@@ -95,6 +95,7 @@ class NewTask(NamedTuple):
         label: The sending agent's data flow label, if it has one.
         at_least_once: Reassign a pool task if its member is lost.
         builtin: If set, the receiver runs the task only if `agent` is this built-in agent.
+        is_attended: The user is looking at a chat that shows the task's confirmations.
     """
 
     peer: bytes
@@ -116,6 +117,7 @@ class NewTask(NamedTuple):
     label: LabelBits | None = None
     at_least_once: bool = False
     builtin: str = ""
+    is_attended: bool = False
 
     @property
     def sent_message_id(self) -> str | None:
@@ -148,6 +150,7 @@ class TaskSender:
         self._outbox = outbox
         self._clock = clock
         self._limits = limits
+        self._support = PeerSupport(store.database, me=author.public_key)
         self.replying = Replying(store, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
@@ -514,6 +517,15 @@ class TaskSender:
             metadata[dialogue.OURS] = ours | order.label.metadata[dialogue.OURS]
             task = replace(task, message=dialogue.with_metadata(bare, metadata))
             body = task.encode()
+        if (
+            order.is_attended
+            and not order.chain
+            and self._support.supports(order.peer, Feature.ATTENDED)
+        ):
+            marked = replace(task, message=dialogue.as_attended(task.message))
+            if len(marked.encode()) <= BODY_BYTES_MAX:  # otherwise the stricter rules apply
+                task = marked
+                body = task.encode()
         if order.traceparent and "traceparent" not in (order.metadata or ()):
             traced = replace(
                 task, message=messages.with_traceparent(task.message, order.traceparent)
@@ -530,8 +542,7 @@ class TaskSender:
         scope = order.scope
         if scope is None or not any(cap.names_pool for cap in scope.caps):
             return scope
-        support = PeerSupport(self._store.database, me=self._author.public_key)
-        if not support.lacks(order.peer, Feature.POOLS):
+        if not self._support.lacks(order.peer, Feature.POOLS):
             return scope
         return Scope(frozenset(cap for cap in scope.caps if not cap.names_pool), scope.spend)
 

@@ -233,6 +233,7 @@ class MessageQueue:
                 row.agent,
                 context_id=route.context_id,
                 is_lasting=True,
+                is_attended=bool(row.is_trusted and row.is_conversational),
                 # A batch's parts can differ on a retry, so only the ID identifies it.
                 given_id=message_id if route.batch_key else None,
                 **message,

@@ -1,5 +1,6 @@
 """Print the node's confirmations of what a chat's tasks have changed, and of fallback models."""
 
+import sys
 from contextlib import suppress
 
 from akshi_mesh.api.errors import NotFound
@@ -14,6 +15,7 @@ class ConfirmationPrinter:
     def __init__(self, session: Session, *, is_interactive: bool) -> None:
         self._session = session
         self._is_on = is_interactive and not session.as_json
+        self.is_attended = self._is_on and sys.stderr.isatty()
         self._shown: set[str] = set()
 
     def show(self, task_id: str) -> None:

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from akshi_mesh.api.errors import ControlError
+from akshi_mesh.api.errors import OLDER_NODE, BadRequest, ControlError
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.conversations import (
@@ -220,14 +220,14 @@ class TerminalChat:
         message_id = secrets.token_hex(16)
 
         def send() -> ChatTurn:
-            task = session.call(
-                tasks.send,
-                self._target,
-                parts=parts,
-                context_id=name,
-                message_id=message_id,
-                is_lasting=True,
-            )
+            call = partial(session.call, tasks.send, self._target, parts=parts, context_id=name)
+            call = partial(call, message_id=message_id, is_lasting=True)
+            try:
+                task = call(is_attended=self._confirmations.is_attended)
+            except BadRequest as refusal:
+                if not str(refusal).startswith(OLDER_NODE):
+                    raise
+                task = call()
             self._turn = ChatTurn(session, self._keyboard, task)
             return self._turn
 

@@ -356,6 +356,7 @@ async def send(
     given_id: str | None = None,
     at_least_once: bool = False,
     interrupt: bool = False,
+    is_attended: bool = False,
     wait_s: float = 0.0,
 ) -> TaskInfo:
     """Store a task and start delivering it.
@@ -382,6 +383,9 @@ async def send(
 
     With `interrupt`, the conversation's unfinished tasks are cancelled, and their messages are
     repeated before this one, so that the agent knows what is being corrected.
+
+    `is_attended` is for the owner's chats. It promises that the owner is looking, and will be shown
+    the task's `confirmations`. An API client may not set it.
     """
     return await tasks.send(
         caller,
@@ -398,6 +402,7 @@ async def send(
         given_id=given_id,
         at_least_once=at_least_once,
         interrupt=interrupt,
+        is_attended=is_attended,
         wait_s=wait_s,
     )
 

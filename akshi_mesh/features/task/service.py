@@ -169,8 +169,11 @@ class TaskService:
         given_id: str | None = None,
         at_least_once: bool = False,
         interrupt: bool = False,
+        is_attended: bool = False,
         wait_s: float = 0.0,
     ) -> TaskInfo:
+        if is_attended and caller.client is not None:
+            raise Denied("only the owner's own chats may set `is_attended`")
         bounds = None if scope is None else read_scope(scope, None, self.trust.store)
         if caller.work is not None:
             bounds = caller.work if bounds is None else caller.work.intersection(bounds)
@@ -200,6 +203,7 @@ class TaskService:
                 references=references,
                 given_id=given_id,
                 at_least_once=at_least_once,
+                is_attended=is_attended and (peer == self._me or self.trust.is_own_device(peer)),
             )
             task_id = await self.commit(partial(self._submit, new_task, now))
             if not isinstance(task_id, bytes):

@@ -85,6 +85,7 @@ class Attempts:
     flushed: Flushed = trio.lowlevel.checkpoint_if_cancelled
     tracer: Tracer = OFF
     token_of: Callable[[str], bytes] = lambda _: b""  # see `NodeHooks.token_of_client`
+    is_unrestricted_device: Callable[[bytes], bool] = lambda _: False
     approvals: ports.ApprovalPort | None = None
     labels: ResultLabels | None = None
 
@@ -370,6 +371,9 @@ class Attempts:
         task = task_run(attempt, self.mesh.me, self.token_of)
         if task.id in self.running.with_old_upload_limit:
             task = replace(task, allows_large_uploads=False)
+        peer = attempt.peer
+        if attempt.is_attended and (peer == self.mesh.me or self.is_unrestricted_device(peer)):
+            task = replace(task, is_attended=True)
         try:
             ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:

@@ -144,6 +144,7 @@ class AgentHost:
             flushed=node.flusher.wait,
             tracer=self.ports.tracer,
             token_of=node.hooks.token_of_client,
+            is_unrestricted_device=node.hooks.is_unrestricted_device,
             approvals=approvals,
         )
         self.service = self._service(refusal)

@@ -336,6 +336,7 @@ async def send(view: View) -> Response:
             context_id=name,
             message_id=message_id,
             is_lasting=True,
+            is_attended=True,
             interrupt=bool(form.get("interrupt")),
         )
     return view.go(path_of(target, name))
@@ -350,7 +351,9 @@ async def again(view: View) -> Response:
         raise NotFound("this conversation has no message to send again")
     if asked["task_id"] == view.form.get("task"):  # otherwise this is a double click
         parts = asked["message"]["parts"]
-        await view.call(operations.send, target, parts=parts, context_id=name, is_lasting=True)
+        await view.call(
+            operations.send, target, parts=parts, context_id=name, is_lasting=True, is_attended=True
+        )
     return view.go(path_of(target, name))
 
 

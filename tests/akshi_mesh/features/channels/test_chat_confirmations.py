@@ -100,3 +100,14 @@ async def test_change_before_a_local_approval_is_confirmed_while_it_waits(paired
         chat.node.confirm(*REMINDER)  # a local task has no `wait_reason`
         await chat.ask(task_id=f"{1:032x}")
         assert "⚙️ Reminder r1 set:\n│ parcel" in await texts()
+
+
+@pytest.mark.parametrize("is_trusted", [False, True])
+@pytest.mark.parametrize("is_conversational", [False, True])
+async def test_only_a_trusted_conversational_chat_is_attended(
+    paired, mock_clock, is_trusted, is_conversational
+):
+    options = {"is_trusted": is_trusted, "is_conversational": is_conversational}
+    async with paired(mock_clock, **options) as chat:
+        await turn(chat)
+        assert chat.node.options[0]["is_attended"] == (is_trusted and is_conversational)
