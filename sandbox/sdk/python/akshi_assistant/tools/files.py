@@ -3,6 +3,7 @@
 The docstrings of the tool functions are sent to the model.
 """
 
+# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 import inspect
 import re
 from collections.abc import Callable
@@ -15,15 +16,20 @@ from akshi_assistant.files import remote, search, tables
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, text_part
+from akshi_assistant.tools.release_0_6 import (
+    LISTED_MAX,
+    PART_CHARS,
+    document_part,
+    list_files,
+    read_file,
+    text_part,
+)
 from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
-from akshi_values import Fault, Json
+from akshi_values import Document, Fault, Json
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
-else:  # earlier releases had the names of `release_0_6` in this module
-    __getattr__ = partial(getattr, release_0_6)
 
 ATTACHED_MAX = 32  # half of the parts that a message may have
 ATTACHED_BYTES_MAX = 128 << 20  # the node's limit for one message

@@ -100,10 +100,10 @@ def document_part(
     return "\n".join([text, *list(notes)[:_NOTES_MAX]])
 
 
-def text_part(text: str, part: int, part_chars: int = PART_CHARS) -> str:
+def text_part(text: str, part: int, part_chars: int = PART_CHARS, *, first_part: int = 1) -> str:
     """Return part number `part` of `text`, and tell the model if another part follows."""
-    start = (part - 1) * part_chars
-    if part < 1 or (part > 1 and start >= len(text)):
+    start = (part - first_part) * part_chars
+    if part < first_part or (part > 1 and start >= len(text)):
         raise NotCalled(f"there is no part {part}; the parts start at 1 and end where one says so")
     shown = text[start : start + part_chars]
     if len(text) > start + part_chars:

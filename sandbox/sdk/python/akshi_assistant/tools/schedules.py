@@ -1,16 +1,17 @@
 """Choose the tools for reminders and schedules. `reminders.py` implements them."""
 
+# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 from dataclasses import replace
-from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
+from akshi_assistant.node import call_node
 from akshi_assistant.tools import release_0_6, reminders
-from akshi_assistant.tools.base import Tool
+from akshi_assistant.tools.base import Tool, tool_of
+from akshi_assistant.tools.release_0_6 import cancel_schedule, list_schedules, schedule
+from akshi_values import Json
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
-else:  # earlier releases had the names of `release_0_6` in this module
-    __getattr__ = partial(getattr, release_0_6)
 
 # A model may still call the older tools, for example if it sees them in a conversation's history.
 _UNLISTED = tuple(replace(tool, is_listed=False) for tool in release_0_6.SCHEDULE_TOOLS)

@@ -5,6 +5,7 @@ approval. `research` sends one question to a separate agent instead, which needs
 for any number of pages. The docstrings of the tool functions are sent to the model.
 """
 
+# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 import json
 import re
 from collections.abc import Sequence
@@ -12,13 +13,15 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import urljoin
+from urllib.parse import urljoin, urlsplit
 
 import akshi
 from akshi_assistant.tools import release_0_6
-from akshi_assistant.tools.base import Tool
+from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, Tool, tool_of
 from akshi_assistant.tools.release_0_6 import (
+    HOSTS_SHOWN_MAX,
     PART_CHARS,
+    SOURCES_HEADING,
     PageReader,
     checked_url,
     document_part,
@@ -26,12 +29,11 @@ from akshi_assistant.tools.release_0_6 import (
     sendable,
     text_part,
 )
+from akshi_schema import object_schema, problem_in
 from akshi_values import Document, Json, Response
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
-else:  # earlier releases had the names of `release_0_6` in this module
-    __getattr__ = partial(getattr, release_0_6)
 
 ERROR_CHARS_MAX = 600  # of an error response's text; its cause comes first
 REQUESTS_MAX = 4  # per page, for the redirects that the node leaves to the agent
@@ -120,8 +122,7 @@ def _page_part(text: str, part: int) -> str:
         return text_part(text, part)
     if part == 1:
         return f"{text[: end.start()]}\n(The page's menus and more links are in part 2.)"
-    first_part = " " * PART_CHARS  # stands for the content, so that the menus begin part 2
-    return text_part(first_part + text[end.start() :].lstrip(), part)
+    return text_part(text[end.start() :].lstrip(), part, first_part=2)
 
 
 def _error_of(response: Response) -> str:

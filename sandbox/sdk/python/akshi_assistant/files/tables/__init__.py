@@ -1,20 +1,24 @@
 """Total a column of a table exactly, and say which rows were left out or are in doubt.
 
-`sheets` reads a file and finds its tables, and `cells` reads one amount or date. `table` turns rows
-into entries. Among those, `summaries` finds the totals and balances, `matching` finds the rows
-that were asked for, and `splits` finds what must not be added together. Start with `report`,
-which puts these steps together.
+`sheets` reads a file and finds its tables, and `table` turns rows into entries. Among those,
+`summaries` finds the totals and balances, `matching` finds the rows that were asked for, and
+`splits` finds what must not be added together. Start with `report`, which combines these steps.
 """
 
+# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 from decimal import localcontext
 
+from akshi_assistant.files import cells
+from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables import sheets
-from akshi_assistant.files.tables.report import Question, report
+from akshi_assistant.files.tables.report import GROUPS_MAX, Question, report
+from akshi_assistant.files.tables.sheets import CHARS_MAX, ROWS_MAX
 from akshi_assistant.files.tables.table import Table
 from akshi_assistant.tools.base import NotCalled
+from akshi_attachments import marked
 from akshi_values import Json
 
-__all__ = ["Question", "total"]
+Rows = list[list[str]]
 _DIGITS = 300  # more than any sum of cells has, so that nothing is rounded
 
 

@@ -4,8 +4,8 @@ import re
 from collections import Counter
 from itertools import pairwise
 
+from akshi_assistant.files.cells import period_of
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.cells import period_of
 from akshi_assistant.files.tables.sheets import column_in
 from akshi_assistant.files.tables.table import Entry, Table
 from akshi_assistant.tools.base import NotCalled

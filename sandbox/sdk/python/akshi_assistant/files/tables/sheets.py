@@ -5,8 +5,8 @@ from itertools import pairwise
 from typing import NamedTuple
 
 import akshi
+from akshi_assistant.files.cells import amount_readings, is_value
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.cells import amount_readings, is_value
 from akshi_assistant.tools.base import NotCalled
 from akshi_attachments import marked
 from akshi_values import Json, Note

@@ -3,8 +3,8 @@
 import re
 from typing import NamedTuple
 
+from akshi_assistant.files import cells
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables import cells
 from akshi_assistant.files.tables.sheets import TOP_ROWS
 from akshi_assistant.files.tables.table import Entry, Table
 

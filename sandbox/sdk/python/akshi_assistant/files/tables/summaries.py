@@ -12,8 +12,8 @@ from decimal import Decimal
 from enum import Enum
 from itertools import accumulate
 
+from akshi_assistant.files.cells import is_value
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.cells import is_value
 from akshi_assistant.files.tables.table import Entry, Table
 
 _SURE = 2  # points

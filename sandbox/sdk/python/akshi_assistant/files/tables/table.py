@@ -5,7 +5,7 @@ from datetime import date
 from decimal import Decimal
 from typing import TypeVar
 
-from akshi_assistant.files.tables import cells
+from akshi_assistant.files import cells
 from akshi_assistant.files.tables.sheets import TOP_ROWS, Row, column_in, problem, shown
 from akshi_assistant.tools.base import NotCalled
 
