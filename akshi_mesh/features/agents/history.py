@@ -3,8 +3,6 @@
 The senders keep their own copies of the conversations.
 """
 
-import trio
-
 from sync.storage.database import Database
 from sync.tasks import dropped_turns
 from sync.tasks.conversations import ConversationTable
@@ -16,6 +14,8 @@ async def erase_history(database: Database, conversations: ConversationTable, ag
     A running node erases those tasks immediately, and a stopped node at its next start. A task
     that is unfinished, or whose result is undelivered, waits for a later round of `Erasure`.
     """
+    import trio  # loaded late: commands that only read files need no event loop
+
     if not database.has_table("conversations"):  # the node has never run
         return
     database.create(dropped_turns.SCHEMA)
