@@ -69,6 +69,23 @@ def test_step_printer_shows_each_change_once_with_escapes(capsys):
     ]
 
 
+@pytest.mark.parametrize(
+    ("statuses", "lines"),
+    [
+        (["completed"], ["tool: read a"]),
+        (["running", "completed"], ["tool (running): read a"]),
+        (["running", "failed"], ["tool (running): read a", "tool (failed): read a"]),
+    ],
+)
+def test_step_printer_repeats_a_tool_only_if_it_fails(capsys, statuses, lines):
+    steps = []
+    printer = StepPrinter(SimpleNamespace(call=lambda *_, after: steps[after:]))
+    for status in statuses:
+        steps[:] = [AgentStep(1, "tool", "read a", status, None, "")]
+        printer.show({"id": "0", "step_count": 1})
+    assert capsys.readouterr().err.splitlines() == lines
+
+
 def test_downloads_are_folded_without_hiding_other_requests():
     def call(what, kind="fine"):
         return ShownCall(0, "", "", "http-fetch.fetch", "Web", what, kind, "", "effect")
