@@ -94,7 +94,7 @@ def test_tools_read_times_and_ends_as_people_say_them(home):
 
 
 def test_tools_cancel_duplicates_and_say_that_the_zone_is_the_same(home):
-    zone = call("set_time_zone", zone="Asia/Tokyo")
+    zone = call("set_time_zone", zone="Europe/Lisbon")  # another test needs Tokyo to be new
     add = call("set_reminder", text="Water the fern", when="3 May 2031")
     cancel = call("cancel_reminder", word="fern")
     _, same_zone, _, _, first, second = results_of(home, zone, zone, add, add, cancel, cancel)
