@@ -66,7 +66,9 @@ def type_step(step, environment, invitation):
         screen = "\n".join(terminal.rows)
         assert terminal.process.wait(world.WAIT_S) == 0, screen
     parts = (unwrapped(part) for line in shown for part in line.split("…"))
-    assert re.search(".*".join(map(re.escape, parts)), unwrapped(screen)), screen
+    # A tool gets one line, which says "running" if the chat saw the call before it ended.
+    printed = unwrapped(screen.replace("tool (running):", "tool:"))
+    assert re.search(".*".join(map(re.escape, parts)), printed), screen
     return screen
 
 
