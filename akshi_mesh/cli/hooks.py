@@ -76,6 +76,8 @@ class CommandHooks:
         self.offer_budget: Hook[[Session, bool], None] = Hook()
         # Offers to connect a messenger to the assistant.
         self.offer_messenger: Hook[[Session], None] = Hook()
+        # Offers `ask_less` for the new assistant. Returns the typed line if it was not an answer.
+        self.offer_ask_less: Hook[[Session], str] = Hook()
         # Restarts the node, after a command changed a setting that cannot be reloaded.
         self.restart_node: Hook[[Session], None] = Hook()
 

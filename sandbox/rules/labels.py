@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Self
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations, tool_lines
 from sandbox.rules.approvals import SCOPES_MAX
+from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
 
@@ -133,7 +134,7 @@ class LabelRules:
     trusted: tuple[str, ...] = ()
     public: tuple[str, ...] = ()
     allow: tuple[str, ...] = ()
-    ask_less: bool = False
+    ask_less: bool = field(default=False, metadata=HASHED_IF_SET)
 
     def __post_init__(self) -> None:
         for key in ("trusted", "public", "allow"):

@@ -16,6 +16,7 @@ from sandbox.capabilities.mcp import READS
 from sandbox.gate import decide
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, ApprovalRule
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.labels import LabelRules
 from tests.sandbox.fakes import ALL, FRIEND, ME, PARTS, asked, spec
 
 STATE = NodeState(me=ME, resolve={"friend": FRIEND}.get, risks=RISKS, target="home")
@@ -157,6 +158,11 @@ def test_server_ask_setting_decides_which_tools_need_approval(ask, when, fields,
 def test_fingerprint_includes_allow_rules_only_if_there_are_any():
     assert b",allow=" not in fingerprint(AGENT)
     assert fingerprint(with_rule_for(web())) != fingerprint(AGENT)
+
+
+def test_fingerprint_includes_ask_less_only_if_it_is_on():
+    assert fingerprint(LabelRules()) == b"LabelRules(trusted=(),public=(),allow=())"
+    assert fingerprint(LabelRules(ask_less=True)) != fingerprint(LabelRules())
 
 
 def test_the_private_package_directory_does_not_change_a_fingerprint():

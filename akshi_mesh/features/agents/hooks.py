@@ -26,6 +26,7 @@ def fill_commands(hooks: CommandHooks) -> None:
     hooks.print_agent_log.fill(_print_log)
     hooks.note_changed_agents.fill(_note_changed)
     hooks.set_up_assistant.fill(_set_up_assistant)
+    hooks.offer_ask_less.fill(_offer_ask_less)
     hooks.offer_budget.fill(_offer_budget)
 
 
@@ -65,6 +66,12 @@ def _set_up_assistant(session: Session) -> None:
     from akshi_mesh.features.agents.commands.first_assistant import set_up_assistant
 
     set_up_assistant(session)
+
+
+def _offer_ask_less(session: Session) -> str:
+    from akshi_mesh.features.agents.commands.first_assistant import offer_ask_less
+
+    return offer_ask_less(session)
 
 
 def _offer_budget(session: Session, suggests_amount: bool) -> None:

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
@@ -480,6 +480,8 @@ class AgentLabels:
         worlds: for each MCP server with network access, what it can reach (its `world` setting).
         sources: the agent's directories and offline MCP servers, which the owner may want to
             mark as trusted.
+        ask_less: changes that can be undone, and calls written from the owner's words alone, need
+            no approval.
     """
 
     agent: str
@@ -490,7 +492,17 @@ class AgentLabels:
     worlds: dict[str, str]
     stores: tuple[LabelledStore, ...]
     sources: tuple[str, ...] = ()
+    ask_less: bool = False
 
+
+ASK_LESS_EFFECT: Final = (
+    "It then changes notes and reminders at once, and shows you each change to undo. A web "
+    "question or a fact that was written from your words alone needs no approval."
+)
+ASK_LESS_COST: Final = (
+    "The cost: text injected into a web page can make a visible, reversible change to your notes "
+    "and reminders. Leave this off if other people share the notes folder."
+)
 
 operations = Operations("agents")
 
@@ -1041,12 +1053,16 @@ async def change_labels(
     allow: Sequence[str] = (),
     remove: Sequence[str] = (),
     only: str | None = None,
+    ask_less: bool | None = None,
 ) -> Done:
-    """Add or remove entries in [agents.labels]. `only` restricts removal to one list."""
+    """Add or remove entries in [agents.labels], or set its `ask_less`.
+
+    `only` restricts removal to one list.
+    """
     from akshi_mesh.features.agents.changes import labels
 
     added = {"trusted": trusted, "public": public, "allow": allow}
-    return await agents.local.run(labels.change, agent, added, remove, only=only)
+    return await agents.local.run(labels.change, agent, added, remove, only=only, ask_less=ask_less)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)

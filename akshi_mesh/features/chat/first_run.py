@@ -18,6 +18,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import LISTEN_DEFAULT
 from akshi_mesh.errors import OperatorError, Unreachable
+from akshi_mesh.features.chat.keyboard import type_ahead
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing
 from sandbox.builtin import ASSISTANT
@@ -54,6 +55,8 @@ def _prepare(session: Session) -> "list[AgentListing]":
         command_hooks().offer_first_model(session)
         command_hooks().set_up_assistant(session)
         _offer_messenger(session)
+        if message := command_hooks().offer_ask_less(session):
+            type_ahead(message)
         own, *_ = _listings(session, wait_s=0)
         # The web may have added the research agent, which is not the one to chat with.
         assistants = tuple(agent for agent in own.agents if agent.address == _OWN_ASSISTANT)

@@ -310,6 +310,7 @@ ELSEWHERE = {  # other tests run these as printed
     "secrets set brave-search": "tests/stories/web_research.py",
     "agents labels X": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --on": "tests/akshi_mesh/features/agents/test_labels_command.py",
+    "agents labels X --ask-less": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --off": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --remove X": "tests/akshi_mesh/features/agents/test_labels_command.py",

@@ -45,11 +45,13 @@ def change(
     removed: Sequence[str],
     *,
     only: str | None,
+    ask_less: bool | None = None,
 ) -> Done:
     """Add and remove an agent's data-flow label rules in one edit of runtime.toml.
 
     `added` maps the name of each list in [agents.labels] to its new entries. The entries in
     `removed` are deleted from the list named by `only`, or from all lists if `only` is None.
+    `ask_less` stays as it is if None.
 
     Raises:
         BadRequest, UsageError: an entry is malformed, has no effect, or was not found.
@@ -67,6 +69,10 @@ def change(
         section = (*edit.agent(name), "labels")
         if edit.get(section) is None:
             raise BadRequest(f"labels are not enabled for {name}", hint=f"{hint} --on")
+        if ask_less:
+            edit.set((*section, "ask_less"), True)
+        elif ask_less is not None:
+            edit.remove((*section, "ask_less"))
         keys = [key for key in added if only in (None, key)]
         for entry in dict.fromkeys(removed):
             lists = {key: edit.get((*section, key), []) for key in keys}
@@ -105,7 +111,8 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
     closed = (f"mcp:{server.name}" for server in spec.mcp_servers if server.name not in worlds)
     lists = (rules.trusted, rules.public, rules.allow)
-    return AgentLabels(spec.name, is_on, *lists, worlds, stores, (*folders_of(spec), *closed))
+    sources = (*folders_of(spec), *closed)
+    return AgentLabels(spec.name, is_on, *lists, worlds, stores, sources, rules.ask_less)
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:

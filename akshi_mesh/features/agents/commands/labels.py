@@ -40,6 +40,13 @@ def labels(
     remove: Annotated[
         list[str] | None, Option(metavar="ENTRY", help="Remove this source or rule.")
     ] = None,
+    ask_less: Annotated[
+        bool | None,
+        Option(
+            "--ask-less/--no-ask-less",
+            help="Do not ask about changes that you can undo, or calls written from your words.",
+        ),
+    ] = None,
 ) -> None:
     """Show, turn on, change or clear an agent's labels.
 
@@ -49,7 +56,7 @@ def labels(
     Example: akshi-node agents labels clerk --on
     """
     session.require_home()
-    has_entries = bool(trust or public or allow or remove)
+    has_entries = bool(trust or public or allow or remove) or ask_less is not None
     if off and (on or clear or has_entries):
         raise UsageError("--off cannot be combined with other options")
     found = session.call(operations.labels, agent)
@@ -65,6 +72,7 @@ def labels(
             public=public or (),
             allow=allow or (),
             remove=remove or (),
+            ask_less=ask_less,
         )
     if clear:
         session.call(operations.clear_labels, agent)
@@ -79,6 +87,8 @@ def labels(
         _note_unknown(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
+    if ask_less:
+        output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())
 
 
@@ -125,6 +135,7 @@ def _rules(found: AgentLabels) -> list[tuple[str, str]]:
 
 def _print(found: AgentLabels) -> None:
     rows = [("labels", "on" if found.is_on else "off"), *_rules(found)]
+    rows += [("ask less", "on")] if found.ask_less else []
     rows += [("world", f"mcp:{name}: {world}") for name, world in found.worlds.items()]
     rows += [(store.name, store.label.in_words()) for store in found.stores]
     output.print_table(rows)

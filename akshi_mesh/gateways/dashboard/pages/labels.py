@@ -20,6 +20,7 @@ async def labels(view: View) -> Response:
     return view.page(
         "labels.j2",
         found=found,
+        ask_less_text=(operations.ASK_LESS_EFFECT, operations.ASK_LESS_COST),
         rules=[(line, _tool_of(line), describe_rules([line])) for line in found.allow],
         sources=[(source, describe_source(source), source in found.trusted) for source in sources],
         public=[(source, describe_source(source)) for source in found.public],
@@ -55,6 +56,9 @@ async def change(view: View) -> Response:
         case "clear":
             await view.call(operations.clear_labels, name)
             flash = "Cleared the labels on the agent's stored data."
+        case "ask-less" if value in ("on", "off"):
+            await view.call(operations.change_labels, name, ask_less=value == "on")
+            flash = f"Asking less is {value} for {name}."
         case "trust":
             await view.call(operations.change_labels, name, trusted=[value])
             flash = f"Text from {describe_source(value)} is now trusted."

@@ -83,6 +83,18 @@ def test_label_sources_and_rules_are_edited_atomically(node):
     assert section(node, "ruled") == {"trusted": [], "allow": []}
 
 
+def test_ask_less_needs_labels_and_survives_other_edits(node):
+    node.must(*adding(node, "quiet"))
+    labels = ("agents", "labels", "quiet")
+    assert "quiet --on" in node.type(*labels, "--ask-less").err
+    assert "reversible" in node.must(*labels, "--on", "--ask-less").err
+    assert "ask less  on" in node.must(*labels, "--on", "--allow", "GET https://a.example").out
+    assert node.must(*labels, "--remove", "GET https://a.example", "--json").objects[0]["ask_less"]
+    assert node.type(*labels, "--off", "--ask-less").code == 2
+    assert "ask less" not in node.must(*labels, "--no-ask-less").out
+    assert section(node, "quiet") == {"allow": []}
+
+
 def test_label_rule_with_unknown_name_is_written_with_warning(node):
     node.must(*adding(node, "early", "--labels"))
     line = "call-tool mail/send to ann"

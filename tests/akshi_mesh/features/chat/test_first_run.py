@@ -66,6 +66,8 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
                 screen.say("", at="[~/akshi-notes]")
                 screen.say("", at="Let it read the web?")
                 screen.say("", at="messenger")
+                screen.see("reversible")
+                screen.say("", at="Ask less? [Y/n]")
                 screen.say("Add milk to my shopping list")
                 screen.see("Noted.")
             with chat() as screen:
@@ -78,7 +80,29 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
     assert "milk" in note.read_text()
     assert (spec.memory, spec.shared_memory, spec.edition) == (True, True, "0.7")
     assert (spec.timezone, spec.spend, spec.endpoints) == ("local", None, ())
-    assert spec.labels is not None
+    assert spec.labels.ask_less
+
+
+@pytest.mark.parametrize("is_typed_ahead", [True, False])
+def test_answers_for_the_dialog_of_release_0_7_keep_their_meaning(home, is_typed_ahead):
+    home.mkdir(mode=0o700)
+    (home / "runtime.toml").write_text('[mesh]\nlisten = "off"\n')
+    (home / "runtime.toml").chmod(0o600)
+    with serving(script) as servers:
+        servers.ollama = {"llama3.2:latest": TOOLS}
+        own = {"HOME": str(home.parent), "XDG_CACHE_HOME": str(shared_cache(os.environ).parent)}
+        environment = {**os.environ, **servers.environment, **own}
+        try:
+            with Terminal("chat", "--home", str(home), env=environment) as screen:
+                screen.see("Set up an assistant, on a node")
+                screen.press("\n" * 6 + ("yes\n" if is_typed_ahead else ""))
+                if not is_typed_ahead:
+                    screen.say("Are you there?", at="Ask less?")
+                screen.see("| ready")
+        finally:
+            world.typed(home, "stop")
+    (spec,) = ConfigEdit(home / "runtime.toml").check().agents
+    assert not spec.labels.ask_less
 
 
 @pytest.mark.parametrize("arguments", [(), ("--continue",), ("self/assistant",)])

@@ -423,3 +423,17 @@ async def test_chat_shows_denial_once(detail, why, shown):
         page = (await browser.ask("/chat/self/clerk?c=c")).text
     assert [page.count(text) for text in shown] == [1] * len(shown)
     assert not re.search(f"{REFUSAL}|capability-denied|not-allowed", page)
+
+
+@pytest.mark.parametrize(("is_on", "value"), [(False, "on"), (True, "off")])
+async def test_labels_page_states_the_cost_of_asking_less_and_switches_it(is_on, value):
+    found = agents.AgentLabels("a", True, (), (), (), {}, (), ask_less=is_on)
+    api = node({agents.labels: found, agents.change_labels: {"note": ""}})
+    async with serving(api) as browser:
+        await browser.log_in()
+        page = (await browser.ask("/agents/a/labels")).text
+        form = {"csrf": await browser.csrf("/tasks"), "value": value}
+        await browser.ask("/agents/a/labels/ask-less", form=form)
+    assert agents.ASK_LESS_COST in page
+    assert f'name="value" value="{value}"' in page
+    assert calls(api, agents.change_labels)[0]["ask_less"] is not is_on
