@@ -23,6 +23,7 @@ from sandbox.capabilities.a2a import TaskPort
 from sandbox.capabilities.assistant.base import AssistantPort
 from sandbox.capabilities.assistant.delegation import DelegationPort
 from sandbox.capabilities.assistant.notes import NotePort
+from sandbox.capabilities.assistant.offers import OfferPort
 from sandbox.capabilities.assistant.recall import RecallPort
 from sandbox.capabilities.assistant.schedule_changes import ScheduleChangePort
 from sandbox.capabilities.assistant.schedules import SchedulePort
@@ -428,6 +429,7 @@ class Ports:
     assistant: AssistantPort | None = field(default=None, kw_only=True)
     recall: RecallPort | None = field(default=None, kw_only=True)
     notes: NotePort | None = field(default=None, kw_only=True)
+    offers: OfferPort | None = field(default=None, kw_only=True)
     skills: SkillPort | None = field(default=None, kw_only=True)
     schedules: SchedulePort | None = field(default=None, kw_only=True)
     schedule_changes: ScheduleChangePort | None = field(default=None, kw_only=True)

@@ -62,6 +62,7 @@ from sandbox.gate import (
     Script,
     Settle,
     Step,
+    UseOffer,
     WaitForDisk,
     function_of,
     holds,
@@ -207,6 +208,8 @@ class Attempt:
             return _CALL_LIMIT
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
+        if (completed := request.call.completed(opened)) is not request.call:
+            request = opened.request = replace(request, call=completed)
         try:
             if _uses_data(request) and self.context.worker_lease is not None:
                 await self.context.worker_lease.take_turn()
@@ -475,6 +478,9 @@ class Attempt:
             case Consume():
                 self._consume(step)
                 call.is_approved = True
+            case UseOffer(request, offer):
+                assert self._ports.offers is not None, "the task got an offer"
+                self._ports.offers.use(self.task.id, offer, request.number)
             case Reserve():
                 self._reserve(step)
             case Settle():

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.schedules import UNTYPED, SchedulePort
+from sandbox.capabilities.assistant.schedules import SchedulePort
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelPort, LabelStep, TaskLabel
 from sandbox.errors import PortRefused
@@ -30,8 +30,9 @@ from sandbox.rules.labels import (
     Flow,
     Label,
     LabelRules,
+    objection,
 )
-from sandbox.rules.origins import origin_of
+from sandbox.rules.origins import is_attached, origin_of, typed_in
 from sandbox.runtimes.base import ProcessLabel
 
 # The length of a task's provenance. A label can grow at most 18 times; approval requests beyond
@@ -41,7 +42,6 @@ WHAT_CHARS_MAX: Final = 200
 # User-typed values that exempt a call from approval. With more, their order could encode data.
 LOOKS_MAX: Final = 16
 TYPED_CHARS_MAX: Final = 1 << 17  # of user-typed text; later replies exempt no calls
-_FILE_KEYS: Final = frozenset({"raw", "url", "filename"})
 _NO_RULES: Final = LabelRules()
 
 
@@ -193,6 +193,12 @@ class LabelTracker:
             self._exempted_calls.setdefault(word, number)
         return typed if self._exempted_calls.get(word) == number else ""
 
+    def objects_to(self, exit: Egress) -> bool:
+        """Return whether the label would make a new call to `exit` need approval."""
+        is_spent = exit.sole_value in self._exempted_calls or len(self._exempted_calls) >= LOOKS_MAX
+        typed = "" if is_spent else self._typed
+        return objection(self._rules, self.label, exit, typed) is not None
+
     def note_question(self, call: HostCall, exit: Egress) -> None:
         """Record in the task's data flow history that `call` needed approval.
 
@@ -264,11 +270,9 @@ class LabelTracker:
         if self._sender.startswith("agent:"):
             return self._port.of_message(self._task, self._rules, reply=reply)
         label = self._rules.vouched(Label.from_outside(self._sender)) if self._sender else CLEAN
-        inline_parts = [part for part in message["parts"] if not _is_attached(part)]
         if label == CLEAN and len(self._typed) < TYPED_CHARS_MAX:
-            typed = (part for part in inline_parts if part.get("metadata") != UNTYPED)
-            self._typed += "".join(f"{part.get('text', '')}\n" for part in typed)
-        for part in filter(_is_attached, message["parts"]):
+            self._typed += typed_in(message["parts"])
+        for part in filter(is_attached, message["parts"]):
             label |= self._of_attached(part)
         return label
 
@@ -277,10 +281,6 @@ class LabelTracker:
         origin = "" if self._sender else origin_of(part)
         known = self._port.of_origin(self._task, origin, self._rules) if origin else None
         return self._rules.vouched(Label.unknown(ATTACHMENT)) if known is None else known
-
-
-def _is_attached(part: dict[str, Any]) -> bool:
-    return not _FILE_KEYS.isdisjoint(part) or bool(origin_of(part))
 
 
 def _what(call: HostCall) -> str:

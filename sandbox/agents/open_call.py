@@ -338,6 +338,10 @@ class OpenHostCall:
         tracker = self._shared.tracker
         return "" if tracker is None else tracker.typed
 
+    def objects_to(self, call: HostCall) -> bool:
+        tracker = self._shared.tracker
+        return tracker is not None and tracker.objects_to(call.flow(self.agent, self).exit)
+
     def pass_label(self, subtask: str, *, is_declassified: bool = False) -> None:
         if (tracker := self._shared.tracker) is not None:
             tracker.pass_on(bytes.fromhex(subtask), is_declassified=is_declassified)

@@ -22,7 +22,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from secrets import token_hex
@@ -39,6 +39,7 @@ from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
 from sandbox.capabilities import RISKS
+from sandbox.capabilities.assistant.offers import gets_offers
 from sandbox.capabilities.base import (
     NeedApproval,
     NodeState,
@@ -55,7 +56,7 @@ from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
 from sandbox.ports import Grants, Ports, TaskRun
 from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
 from sandbox.rules.budget import Account, Cost, room
-from sandbox.rules.labels import Label
+from sandbox.rules.labels import Egress, Label
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.progress import ProgressTracker
 from sandbox.runtimes.base import ProcessLabel
@@ -382,6 +383,11 @@ class TaskContext:
         self._tracker = None if self.agent.labels is None else self._new_tracker()
         if self._tracker is None and self.ports.labels is not None:
             self.ports.labels.leave(task.id)  # an earlier attempt may have had labels
+        if self.ports.offers is not None and gets_offers(self.agent):
+            # An earlier attempt without `ask_less` may have stored a private fact unrecorded.
+            with suppress(PortRefused):  # the task then gets no offers
+                if self.ports.memory.recall(task.id, 0) is None:
+                    self.ports.offers.begin_turn(task)
         self.extend_deadline()
 
     @property
@@ -480,10 +486,17 @@ class TaskContext:
             return state
         try:
             exit = self.calls[request.number].flow().exit
+            is_offered = self._is_offered(exit)
         except PortRefused as unreadable:
             return replace(state, problem=unreadable.fault)
         typed = tracker.user_text_for(exit, request.number)
-        return replace(state, label=tracker.label, exit=exit, typed=typed)
+        return replace(state, label=tracker.label, exit=exit, typed=typed, is_offered=is_offered)
+
+    def _is_offered(self, exit: Egress) -> bool:
+        port = self.ports.offers
+        if exit.offer is None or port is None or not gets_offers(self.agent):
+            return False
+        return exit.offer in port.unused(self.task.id, exit.offer.purpose)
 
     def _is_asked(self, number: int) -> bool:
         """Return whether host call `number` requested approval before the configuration changed.

@@ -140,6 +140,7 @@ class NodeState:
         is_asked: Whether an earlier attempt already requested approval for this call. If so, the
             user's answer applies even if a newer rule would allow the call without asking.
         payer: The agent whose budget pays for the call, if it is not the calling agent.
+        is_offered: Whether the call equals an unused offer, so that the label does not apply to it.
     """
 
     me: str
@@ -162,6 +163,7 @@ class NodeState:
     typed: str = ""
     is_asked: bool = False
     payer: AgentSpec | None = None
+    is_offered: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,6 +297,10 @@ class CallContext(Protocol):
     @property
     def typed_text(self) -> str:
         """The text that the user typed into this task, if data flow is tracked."""
+        ...
+
+    def objects_to(self, call: "HostCall") -> bool:
+        """Return whether the task's label would make `call` need approval. Raises PortRefused."""
         ...
 
     def pass_label(self, subtask: str, *, is_declassified: bool = False) -> None:
@@ -462,6 +468,10 @@ class HostCall:
             MalformedInput: The arguments are invalid. The guest receives the reason.
         """
         return cls(*arguments)
+
+    def completed(self, context: CallContext) -> "HostCall":  # noqa: ARG002 - the default
+        """Return the call with whatever the node adds to the guest's arguments. Never raises."""
+        return self
 
     @property
     def target(self) -> str:

@@ -13,6 +13,7 @@ from typing import Final
 from sandbox.capabilities.base import CallContext
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.labels import THE_WEB, Egress, Reach
+from sandbox.rules.offers import Offer, Purpose
 
 QUESTION_CHARS_MAX: Final = 500  # short enough to review in an approval request on a phone
 
@@ -53,6 +54,8 @@ def exact_rule(agent: str, question: str) -> str:
 
 def egress_of(agent: str, parts_json: str) -> Egress:
     """Return where a message to the web agent `agent` goes. Raises ActFailed."""
-    # Without `values`, a word that the user typed is not exempt: only an approval declassifies.
-    rule = exact_rule(agent, question_in(parts_json))
-    return Egress(Reach.LOOKS, THE_WEB, (rule,), is_reading=True)
+    # Without `values`, a word that the user typed is not exempt: its choice could carry data.
+    question = question_in(parts_json)
+    rule = exact_rule(agent, question)
+    offer = Offer(Purpose.RESEARCH, question)
+    return Egress(Reach.LOOKS, THE_WEB, (rule,), is_reading=True, offer=offer)

@@ -24,6 +24,7 @@ from sandbox.rules.approvals import SCOPES_MAX
 from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
+from sandbox.rules.offers import Offer
 
 SOURCES_MAX: Final = 8  # per set; additional sources are merged into OTHERS
 OTHERS: Final = "others"
@@ -245,6 +246,7 @@ class Egress:
         is_provisional: Whether the node has not recorded the tool's schema yet. If so, it cannot
             tell which argument names are undeclared, and `values` omits them.
         is_unlisted: Whether only the web rule allows the request, whose host no rule names.
+        offer: The offer that would cover the call, if it is a kind of call that can be offered.
     """
 
     reach: Reach
@@ -258,6 +260,7 @@ class Egress:
     arguments_json: str = ""
     is_provisional: bool = False
     is_unlisted: bool = False
+    offer: Offer | None = None
 
     @property
     def sole_value(self) -> str:

@@ -18,8 +18,7 @@ from akshi_mesh.features.channels.parts import text_parts
 from akshi_mesh.features.channels.store import ChannelStore, ChatRoute, ChatTask
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo
-from sandbox.capabilities.assistant.schedules import UNTYPED
-from sandbox.rules.origins import VOICE, origin_of, with_origin
+from sandbox.rules.origins import UNTYPED, VOICE, origin_of, with_origin
 
 # The longest wait for a task. A local model on an old laptop can take this long.
 TURN_S: Final = 120.0

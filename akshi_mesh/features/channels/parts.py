@@ -23,9 +23,8 @@ from akshi_mesh.features.channels.messenger import (
 )
 from akshi_mesh.features.channels.store import ChannelStore
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline
-from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.rules.labels import LOCATION
-from sandbox.rules.origins import OWNER, VOICE, with_origin
+from sandbox.rules.origins import OWNER, UNTYPED, VOICE, with_origin
 
 
 async def file_part(node: NodeContext, data: bytes) -> dict[str, Any]:

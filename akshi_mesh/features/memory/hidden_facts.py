@@ -54,7 +54,7 @@ class HiddenFactsNotice:
         key = (task.agent, _TOLD)
         if database.value("SELECT 1 FROM agent_records WHERE agent = ? AND kind = ?", key):
             return
-        if not self.owner.is_owner(task) or self.owner.schedule_creator(task.id) is not None:
+        if not self.owner.is_direct(task):
             return
         with suppress(PortRefused, StoreError):  # the next chat tries again
             if count := len(self.store.facts(task, is_private=True)):

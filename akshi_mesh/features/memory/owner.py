@@ -58,6 +58,10 @@ class OwnerMemory:
     tasks: TaskStore
     schedule_creator: Callable[[bytes], bytes | None]
 
+    def is_direct(self, task: TaskRun) -> bool:
+        """Return whether the owner sent `task` themselves, and not through a schedule."""
+        return self.is_owner(task) and self.schedule_creator(task.id) is None
+
     def scope(self, task: TaskRun) -> MemoryScope:
         causes = self._causes(task)
         devices = self._devices()

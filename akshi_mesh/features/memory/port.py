@@ -115,14 +115,24 @@ class AssistantStore(HistoryStore):
 
     @refuse_without_storage()
     def remember_by_kind(self, task: TaskRun, fact: str, *, call_number: int | None) -> None:
-        # Each kind has its own duplicates and limits, so that neither reveals a private fact.
         is_private = call_number is None or self._is_private(task, fact, call_number)
+        self._remember_as(task, fact, is_private=is_private)
+
+    @refuse_without_storage()
+    def remember_as_ordinary(self, task: TaskRun, fact: str) -> None:
+        self._remember_as(task, fact, is_private=False, keeps_private=True)
+
+    def _remember_as(
+        self, task: TaskRun, fact: str, *, is_private: bool, keeps_private: bool = False
+    ) -> None:
+        # Each kind has its own duplicates and limits, so that neither reveals a private fact.
         facts = self.facts(task, is_private=is_private)
         if fact in facts and not is_private:
             return
         sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private = ?"
         total = self.database.value(sql, (task.agent, is_private))
         if fact in facts or (len(facts) < SENDER_FACTS_MAX and total < AGENT_FACTS_MAX):
+            is_private |= keeps_private and fact in self.facts(task, is_private=True)
             self._delete(task, fact)  # it may be stored as the other kind
             self._insert(task, fact, is_private=is_private)
         elif is_private:

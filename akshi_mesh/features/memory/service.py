@@ -61,6 +61,35 @@ CREATE TABLE IF NOT EXISTS conversation_notes (
 CREATE TRIGGER IF NOT EXISTS conversation_notes_purged AFTER DELETE ON conversation_messages
 BEGIN DELETE FROM conversation_notes WHERE task_id = old.task_id AND conversation = old.key; END
 """,
+    """
+CREATE TABLE IF NOT EXISTS own_words (
+    number INTEGER PRIMARY KEY,
+    task_id BLOB NOT NULL UNIQUE,
+    conversation BLOB NOT NULL, -- conversations.key
+    at_ms INTEGER NOT NULL,
+    typed TEXT NOT NULL,
+    spoken TEXT NOT NULL,
+    facts TEXT NOT NULL         -- JSON: digests; see `OfferPort.tie_to_fact`
+) STRICT
+""",
+    "CREATE INDEX IF NOT EXISTS own_words_in ON own_words (conversation)",
+    """
+CREATE TRIGGER IF NOT EXISTS own_words_purged AFTER DELETE ON conversations
+BEGIN DELETE FROM own_words WHERE conversation = old.key; END
+""",
+    """
+CREATE TABLE IF NOT EXISTS task_offers (
+    task_id BLOB NOT NULL,
+    purpose TEXT NOT NULL,
+    call INTEGER NOT NULL, -- the host call that sends the clean prompt
+    offers TEXT,           -- JSON: [text, is_private, the call that used it]; NULL until the reply
+    PRIMARY KEY (task_id, purpose)
+) STRICT, WITHOUT ROWID
+""",
+    """
+CREATE TRIGGER IF NOT EXISTS task_offers_ended AFTER UPDATE OF finished_ms ON tasks_received
+WHEN new.finished_ms NOT NULL BEGIN DELETE FROM task_offers WHERE task_id = new.id; END
+""",
 )
 
 
@@ -190,6 +219,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
 def build(node: "NodeContext") -> MemoryService:
     """Create the memory service, and register the store for assistants' facts with `node`."""
     from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
+    from akshi_mesh.features.memory.offers import OfferStore
     from akshi_mesh.features.memory.owner import OwnerMemory
     from akshi_mesh.features.memory.port import AssistantStore
     from akshi_mesh.features.memory.recall import RecallService
@@ -236,11 +266,12 @@ def build(node: "NodeContext") -> MemoryService:
     )
     node.ports.assistant = store
     node.tasks.conversations.has_agent_data.fill(store.has_data)
-    node.task_erased.append(store.erase)
+    offers = node.ports.offers = OfferStore(node.database, store, owner.is_direct)
+    node.task_erased += [store.erase, offers.erase]
     recall = node.ports.recall = RecallService(node)
     node.tasks.conversations.on_change.fill(recall.note_change)
     node.conversation_erased.append(conversation_erased)
-    node.erasure.steps += [service.copies.erase, recall.flush]
+    node.erasure.steps += [service.copies.erase, offers.erase_old, recall.flush]
     node.follow(recall.wake, after_agents=True)
     node.trust.listen(recall.wake)
     node.runs.append(recall.run)

@@ -20,10 +20,11 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.context.posts import NewPost, Posts, Reason
 from akshi_mesh.features.schedule.config import agent_of
 from identity.trust import Scope
-from sandbox.capabilities.assistant.schedules import UNTYPED, RunTerms
+from sandbox.capabilities.assistant.schedules import RunTerms
 from sandbox.capabilities.labels import LabelPort, LabelStep, TaskLabel
 from sandbox.formats.plain_text import replace_unprintable, truncate
 from sandbox.rules.labels import CLEAN, HISTORY, Label
+from sandbox.rules.origins import UNTYPED
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask

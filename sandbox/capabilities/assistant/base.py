@@ -70,6 +70,9 @@ class AssistantPort(Protocol):
         Without `call_number`, the fact is private.
         """
 
+    def remember_as_ordinary(self, task: "TaskRun", fact: str) -> None:
+        """Store an ordinary fact whatever the task has read, unless a private one has its text."""
+
     def forget_by_words(self, task: "TaskRun", query: str) -> bool:
         """Delete the one fact that matches `query`, and return whether it was an ordinary one.
 

@@ -13,7 +13,9 @@ from sandbox.builtin import PYTHON_ADDRESS, RESEARCH
 from sandbox.capabilities.a2a import SELF, pattern_of
 from sandbox.capabilities.assistant import documents, skills
 from sandbox.capabilities.assistant.base import AssistantCall, json_response
+from sandbox.capabilities.assistant.memory import may_remember
 from sandbox.capabilities.assistant.notes import writable_folders
+from sandbox.capabilities.assistant.offers import has_offers
 from sandbox.capabilities.assistant.schedule_changes import may_pause
 from sandbox.capabilities.assistant.schedules import may_schedule
 from sandbox.capabilities.base import CallContext, Effect, no_flow
@@ -46,7 +48,8 @@ class ReadGrants(AssistantCall):
             "skills": await skills.descriptions(context),
             "has_schedules": may_schedule(context),
             "is_watcher": may_pause(context),
-            "has_memory": _may_remember(context),
+            "has_memory": may_remember(context),
+            "has_offers": has_offers(context),
             "research": _research(context),
             "agents": agents,
             "documents": own_documents,
@@ -85,10 +88,6 @@ def _web_agent(context: CallContext, address: str) -> AgentSpec | None:
     labels = context.ports.labels
     spec = labels.spec_of(name) if labels is not None and node == SELF else None
     return spec if spec is not None and spec.world else None
-
-
-def _may_remember(context: CallContext) -> bool:
-    return context.agent.behaviors.memory and _may_use(context, Use(Capability.DATABASE))
 
 
 def _research(context: CallContext) -> str:

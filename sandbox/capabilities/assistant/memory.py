@@ -18,10 +18,18 @@ from sandbox.capabilities.base import (
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.labels import MEMORY, Egress, Flow, Label, Reach
+from sandbox.rules.offers import Offer, Purpose
+from sandbox.rules.permissions import Use
 
 FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
 # A conversation that has stored a private fact still contains it, so it is private from then on.
-_PRIVATE_FACT: Final = Label.of(MEMORY, is_outside=False, is_private=True)
+PRIVATE_FACT: Final = Label.of(MEMORY, is_outside=False, is_private=True)
+
+
+def may_remember(context: CallContext) -> bool:
+    """Return whether both the agent and the task's sender may use the memory."""
+    is_on = context.agent.behaviors.memory and Capability.DATABASE in context.agent.capabilities
+    return is_on and context.may_use(Use(Capability.DATABASE))
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,12 +96,26 @@ class _ChangeMemory(_MemoryCall):
     def shown_arguments(self) -> tuple[str, ...]:
         return (self.text,)
 
+    @property
+    def offer(self) -> Offer | None:
+        """The offer that would cover this call."""
+        return None
+
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         # The egress has no scopes, so that no allow rule can match it. Such a rule would let
         # injected text become a trusted fact.
         # Ordinary facts reach tasks without a label, so even deleting one can carry private data.
         reach = Reach.SENDS if agent.behaviors.hides_private_facts else Reach.CHANGES
-        return Flow(exit=Egress(reach, MEMORY))
+        return Flow(exit=Egress(reach, MEMORY, offer=self.offer))
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        if context.ports.offers is not None:
+            context.ports.offers.tie_to_fact(context.task.id, self.text)
+        return json_response(self.change(context))
+
+    def change(self, context: CallContext) -> object:
+        """Change the memory, and return the call's result."""
+        raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,19 +125,26 @@ class RememberFact(_ChangeMemory):
     name = "memory.remember"
     past_tense = "stored a fact"
 
+    @property
+    def offer(self) -> Offer:
+        return Offer(Purpose.REMEMBER, self.text)
+
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         flow = _ChangeMemory.flow(self, agent, context)
         port = context.ports.assistant
         if port and port.is_chosen_private(context.task, self.text, call_number=context.number):
-            return replace(flow, source=_PRIVATE_FACT)
+            return replace(flow, source=PRIVATE_FACT)
         return flow
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+    def change(self, context: CallContext) -> None:
         port = assistant_of(context)
-        is_by_kind = context.agent.behaviors.hides_private_facts
-        remember = port.remember_by_kind if is_by_kind else port.remember
-        remember(context.task, self.text, call_number=context.number)
-        return json_response(None)
+        offers = context.ports.offers
+        if offers is not None and offers.is_used_by(context.task.id, self.offer, context.number):
+            port.remember_as_ordinary(context.task, self.text)
+        elif context.agent.behaviors.hides_private_facts:
+            port.remember_by_kind(context.task, self.text, call_number=context.number)
+        else:
+            port.remember(context.task, self.text, call_number=context.number)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,12 +154,15 @@ class RememberPrivately(_ChangeMemory):
     name = "memory.remember-privately"
     past_tense = "stored a private fact"
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        return replace(_ChangeMemory.flow(self, agent, context), source=_PRIVATE_FACT)
+    @property
+    def offer(self) -> Offer:
+        return Offer(Purpose.REMEMBER, self.text, is_private=True)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        return replace(_ChangeMemory.flow(self, agent, context), source=PRIVATE_FACT)
+
+    def change(self, context: CallContext) -> None:
         assistant_of(context).remember_by_kind(context.task, self.text, call_number=None)
-        return json_response(None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,8 +172,8 @@ class ForgetFact(_ChangeMemory):
     name = "memory.forget"
     past_tense = "deleted a fact"
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+    def change(self, context: CallContext) -> bool | None:
         if context.agent.behaviors.hides_private_facts:
-            return json_response(assistant_of(context).forget_by_words(context.task, self.text))
+            return assistant_of(context).forget_by_words(context.task, self.text)
         assistant_of(context).forget(context.task, self.text)
-        return json_response(None)
+        return None

@@ -37,8 +37,6 @@ PLACE: Final = "schedules"
 TEXT_CHARS_MAX: Final = 2_000  # short enough to read in an approval request
 NAME_CHARS_MAX: Final = 200  # for a time, a time zone or an ID
 BODY_BYTES_MAX: Final = 32 << 10  # the longest text, with every character escaped
-# The metadata of a message part whose text the user did not type, though the owner's node sent it.
-UNTYPED: Final = {"akshi": {"typed": False}}
 
 
 class RunTerms(NamedTuple):

@@ -13,13 +13,13 @@ from sync.storage.database import MEMORY, Database
 # Erased with their task or conversation, by a trigger or through `node.task_erased`.
 ERASED = """
     approvals approvals_seen audit_receipts blob_pieces conversation_messages conversation_notes
-    conversations delegations delivered_reminders note_changes task_confirmations task_labels
-    task_questions task_steps task_traces tasks_received tasks_sent tool_history
+    conversations delegations delivered_reminders note_changes own_words task_confirmations
+    task_labels task_questions task_steps task_traces tasks_received tasks_sent tool_history
 """
 # The text is deleted when the work is done.
 IN_FLIGHT = """
     channel_inbox channel_messages journal_staged schedule_runs task_calls task_cancel_requests
-    tasks_movable tasks_orders tasks_outbox tasks_parked
+    task_offers tasks_movable tasks_orders tasks_outbox tasks_parked
 """
 # Listed under "What remains" in docs/reference/agents.md.
 LISTED = """

@@ -7,10 +7,10 @@ import pytest
 
 from sandbox.agents import labelling
 from sandbox.agents.labelling import LabelTracker
-from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelStep, TaskLabel
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.rules.labels import ATTACHMENT, CLEAN, Carrier, Egress, Flow, Label, LabelRules, Reach
+from sandbox.rules.origins import UNTYPED
 from sandbox.runtimes.base import ProcessLabel
 from tests.sandbox.fakes import task
 

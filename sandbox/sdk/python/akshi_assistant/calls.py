@@ -22,6 +22,7 @@ from akshi_assistant.tools.base import (
     UserReply,
 )
 from akshi_attachments import marked
+from akshi_schema import problem_in
 from akshi_values import Fault, GiveUp, Json, Reply, ToolCall
 
 CALLS_MAX = 16  # tool calls per turn
@@ -90,6 +91,7 @@ class ToolRunner:
         self._reporter = reporter
         self._record = record
         self._same: Counter[str] = Counter()
+        self._replies = 0
 
     @property
     def distinct_calls(self) -> int:
@@ -102,6 +104,7 @@ class ToolRunner:
         These are the model's own message, then one result per call, in order. If `is_last`, each
         result also tells the model to answer without further tool calls.
         """
+        self._replies += 1
         if self._record is not None:
             atomic = {name for name, tool in self._tools.items() if tool.is_atomic}
             self._record.begin(reply, atomic=atomic)
@@ -109,12 +112,12 @@ class ToolRunner:
         valid = [call for call in calls if call.pending]
         valid.sort(key=lambda call: not self._tools[call.request.name].starts_first)
         for may_overlap, group in groupby(valid, self._may_overlap):
-            jobs = [partial(self._advance, call) for call in group]
+            started = filter(self._starts, group)
             if may_overlap:
-                akshi._together(jobs)
+                akshi._together([partial(self._advance, call) for call in started])
             else:
-                for job in jobs:
-                    job()
+                for call in started:
+                    self._advance(call)
         messages = [reply.message]
         for call in calls:
             while call.pending:
@@ -145,8 +148,23 @@ class ToolRunner:
         if tool.title is not None:
             with suppress(Exception):  # the arguments have not been validated yet
                 call.title = str(tool.title(arguments))
-        call.step = self._reporter.step(call.title, "running")
+        if tool.intercept is None:
+            call.step = self._reporter.step(call.title, "running")
         return call
+
+    def _starts(self, call: _Call) -> bool:
+        """Let a call's tool intercept it. Return whether the call is to be made."""
+        tool = self._tools[call.request.name]
+        if tool.intercept is None:
+            return True
+        arguments = call.request.arguments
+        assert isinstance(arguments, dict), "`_problem_with` has checked this"
+        is_valid = problem_in(arguments, tool.schema, tool.name) is None
+        if is_valid and (text := tool.intercept(arguments, self._replies)):
+            self._end(call, Shown(text, []), "failed")
+            return False
+        call.step = self._reporter.step(call.title, "running")
+        return True
 
     def _problem_with(self, request: ToolCall, at: int) -> str:
         """Return why a call is not made, or "". This counts the call as a repetition."""

@@ -12,7 +12,7 @@ from akshi_mesh.features.channels.operations import MESSENGERS
 from akshi_mesh.features.channels.telegram import Telegram
 from akshi_mesh.features.task.operations import AgentStep
 from identity.blobs import BLOB_BYTES_MAX, BlobRef
-from sandbox.capabilities.assistant.schedules import UNTYPED
+from sandbox.rules.origins import UNTYPED
 from sync.tasks.messages import PARTS_MAX
 
 on_each_messenger = pytest.mark.parametrize("messenger", MESSENGERS)

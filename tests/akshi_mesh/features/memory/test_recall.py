@@ -11,10 +11,10 @@ import trio
 
 from akshi_mesh.features.memory import recall, recall_index, recall_search
 from akshi_mesh.features.memory.service import TABLES
-from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.errors import MalformedInput
 from sandbox.ports import TaskRun
 from sandbox.rules.labels import LabelRules
+from sandbox.rules.origins import UNTYPED
 from sync.clock import DAY_MS
 from sync.storage.database import Database
 from sync.tasks.conversations import (

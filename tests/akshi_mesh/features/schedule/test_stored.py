@@ -16,10 +16,10 @@ from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.times import Cron
 from akshi_mesh.features.task.posts.exchange import PostContent, PostExchange
 from identity.trust import CapRight, Scope
-from sandbox.capabilities.assistant.schedules import UNTYPED
 from sandbox.capabilities.labels import TaskLabel
 from sandbox.errors import ActFailed
 from sandbox.rules.labels import CLEAN, Label
+from sandbox.rules.origins import UNTYPED
 from sync.tasks import messages
 from sync.tasks.conversations import StoredMessage, sent_conversation
 from sync.tasks.device_context import DeviceContext

@@ -53,6 +53,8 @@ class Tool:
         starts_first: A call starts before the others of the same reply. Its arguments cannot
             depend on their results, so it should not have the label of what they read.
         is_result_kept: Whether the conversation's later turns see the result of a call.
+        intercept: Takes the arguments and the number of the model's reply, just before a call
+            starts. If it returns a text, the call is not made, and the model gets that text.
     """
 
     name: str
@@ -68,6 +70,7 @@ class Tool:
     is_listed: bool = True
     starts_first: bool = False
     is_result_kept: bool = True
+    intercept: Callable[[Json, int], str] | None = None
 
     @property
     def definition(self) -> Json:

@@ -40,6 +40,7 @@ class Grants:
         writable: The folders in which notes may be written.
         documents: The addresses of the owner's documents agents among `agents`.
         has_documents_rules: Whether each of those may be asked without approval after private data.
+        has_offers: Whether the node may offer a call that needs no approval; see `offers.py`.
         edition: The release whose tools the agent has asked for, or None for release 0.6.
     """
 
@@ -58,6 +59,7 @@ class Grants:
     documents: list[str] = field(default_factory=list)
     has_memory: bool = False
     has_documents_rules: bool = False
+    has_offers: bool = False
 
     @classmethod
     def of_task(cls, edition: str | None = None) -> "Grants":

@@ -5,10 +5,13 @@ functions are sent to the model.
 """
 
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 from akshi_assistant.node import call_node
 from akshi_assistant.tools.base import Tool, tool_of
+from akshi_assistant.tools.offers import Offers
+from akshi_values import Json
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
@@ -16,7 +19,18 @@ if TYPE_CHECKING:
 
 def tools(grants: "Grants") -> list[Tool]:
     """Return `remember` and `forget`, if the task may use the memory."""
-    return list(_TOOLS) if grants.profile.has_memory_tools and grants.has_memory else []
+    if not (grants.profile.has_memory_tools and grants.has_memory):
+        return []
+    if not grants.has_offers:
+        return list(_TOOLS)
+    remembering, forgetting = _TOOLS
+    return [replace(remembering, intercept=partial(_offer_fact, Offers("remember"))), forgetting]
+
+
+def _offer_fact(offers: Offers, arguments: Json, reply: int) -> str:
+    fact = " ".join(arguments["fact"].split())
+    whole = {"fact": fact, "private": arguments.get("private", False)}
+    return offers.instead_of({"fact": fact}, reply, whole)
 
 
 def remember(fact: str, private: Annotated[bool, "only if the user says so"] = False) -> str:

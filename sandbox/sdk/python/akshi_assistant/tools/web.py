@@ -18,6 +18,7 @@ from urllib.parse import urljoin, urlsplit
 import akshi
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, Tool, tool_of
+from akshi_assistant.tools.offers import Offers
 from akshi_assistant.tools.release_0_6 import (
     HOSTS_SHOWN_MAX,
     PART_CHARS,
@@ -52,9 +53,23 @@ def tools(grants: "Grants") -> list[Tool]:
     # With the whole web, the node follows all redirects but those to or from a private endpoint.
     reader = LinkedPageReader(() if grants.has_web else grants.hosts)
     offered = release_0_6.page_tools(grants, _READ_PAGE, reader)
-    if grants.research:
-        offered.append(replace(release_0_6.research_tool(grants, _RESEARCH), starts_first=True))
-    return offered
+    if not grants.research:
+        return offered
+    research = replace(release_0_6.research_tool(grants, _RESEARCH), starts_first=True)
+    if not grants.has_offers:
+        return [*offered, research]
+    offers = Offers("research")
+
+    def offer_for_page(arguments: Json, reply: int) -> str:
+        url = sendable(arguments["url"])
+        return "" if reader.has_read(url) else offers.instead_of({"url": url}, reply)
+
+    def offer_for_question(arguments: Json, reply: int) -> str:
+        whole = {"question": " ".join(arguments["question"].split())}
+        return offers.instead_of({"agent": grants.research} | whole, reply, whole)
+
+    pages = [replace(tool, intercept=offer_for_page) for tool in offered]
+    return [*pages, replace(research, intercept=offer_for_question)]
 
 
 class LinkedPageReader(PageReader):
@@ -81,6 +96,10 @@ class LinkedPageReader(PageReader):
             self._readers[url] = partial(_page_text, response.url)
             self.urls.append(response.url)
         return document_part(self._files[url], part, self._readers[url], _page_part)
+
+    def has_read(self, url: str) -> bool:
+        """Return whether the page at the sendable `url` is kept, and so needs no request."""
+        return url in self._files
 
     def _fetch(self, url: str) -> Response:
         for _ in range(REQUESTS_MAX):

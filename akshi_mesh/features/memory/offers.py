@@ -1,0 +1,152 @@
+"""The node's `OfferPort`: its own record of the owner's latest words, and each task's offers.
+
+A conversation's history cannot serve as that record. An agent decides whether a turn enters it, by
+failing or not, and how soon a turn leaves it, by the length of its answers.
+"""
+
+import hashlib
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from akshi_mesh.features.memory.port import AssistantStore
+from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.audit_log import refuse_without_storage
+from sandbox.capabilities.assistant.clean_prompt import OwnWords
+from sandbox.capabilities.assistant.offers import CleanInput
+from sandbox.errors import ActFailed, FaultCode
+from sandbox.ports import TaskRun
+from sandbox.rules.offers import Offer, Purpose
+from sandbox.rules.origins import spoken_in, typed_in
+from sync.clock import DAY_MS
+from sync.storage.database import Database
+
+TURNS_MAX: Final = 6  # per conversation: enough for "that" to be clear, and cheap to send
+KEPT_MS: Final = DAY_MS
+WORDS_CHARS_MAX: Final = 4_000  # per turn; a longer message is mostly pasted text
+TIES_MAX: Final = 64  # per turn; with more, it is left out of all later prompts
+
+
+@dataclass(eq=False, repr=False)
+class OfferStore:
+    """Implements `OfferPort`. `is_direct` returns whether the owner sent a task themselves."""
+
+    database: Database
+    memory: AssistantStore
+    is_direct: Callable[[TaskRun], bool]
+
+    @refuse_without_storage()
+    def begin_turn(self, task: TaskRun) -> None:
+        received = self.memory.received(task.id)
+        if received is None or not self.is_direct(task):
+            return
+        parts = json.loads(task.message_json)["parts"]
+        words = (typed_in(parts)[:WORDS_CHARS_MAX], spoken_in(parts)[:WORDS_CHARS_MAX])
+        key = received.conversation_key
+        with self.database.transaction():
+            self.database.execute(
+                "INSERT OR IGNORE INTO own_words VALUES (NULL, ?, ?, ?, ?, ?, '[]')",
+                (task.id, key, wall_ms(), *words),
+            )
+            self.database.execute(
+                "DELETE FROM own_words WHERE number IN (SELECT number FROM own_words"
+                " WHERE conversation = ? ORDER BY number DESC LIMIT -1 OFFSET ?)",
+                (key, TURNS_MAX),
+            )
+
+    @refuse_without_storage()
+    def has_turn(self, task_id: bytes) -> bool:
+        return bool(self.database.value("SELECT 1 FROM own_words WHERE task_id = ?", (task_id,)))
+
+    @refuse_without_storage()
+    def tie_to_fact(self, task_id: bytes, fact: str) -> None:
+        self.database.execute(
+            "UPDATE own_words SET facts = json_insert(facts, '$[#]', ?)"
+            " WHERE task_id = ? AND json_array_length(facts) <= ?",
+            (_digest(task_id, fact), task_id, TIES_MAX),
+        )
+
+    @refuse_without_storage()
+    def claim(self, task: TaskRun, purpose: Purpose, number: int) -> CleanInput | None:
+        with self.database.transaction():
+            sql = "INSERT OR IGNORE INTO task_offers VALUES (?, ?, ?, NULL)"
+            self.database.execute(sql, (task.id, purpose.value, number))
+        sql = "SELECT call FROM task_offers WHERE task_id = ? AND purpose = ? AND offers IS NULL"
+        claimant = self.database.value(sql, (task.id, purpose.value))
+        return self._input_of(task) if claimant == number else None
+
+    def _input_of(self, task: TaskRun) -> CleanInput | None:
+        rows = self.database.rows(
+            "SELECT turn.task_id, turn.at_ms, turn.typed, turn.spoken, turn.facts"
+            " FROM own_words AS this JOIN own_words AS turn USING (conversation)"
+            " WHERE this.task_id = ? AND turn.number <= this.number"
+            " AND turn.at_ms > this.at_ms - ? ORDER BY turn.number",
+            (task.id, KEPT_MS),
+        )
+        received = self.memory.received(task.id)
+        if not rows or received is None:
+            return None
+        began_ms = rows[-1][1]
+        facts = [text for text, at_ms in self.memory.ordinary_facts(task) if at_ms < began_ms]
+        turns = [
+            OwnWords(typed, spoken)
+            for task_id, _, typed, spoken, ties in rows
+            if task_id == task.id or _are_among(json.loads(ties), task_id, facts)
+        ]
+        return CleanInput(turns, facts, received.created_ms)
+
+    @refuse_without_storage()
+    def store(self, task_id: bytes, purpose: Purpose, offers: Sequence[Offer]) -> None:
+        with self.database.transaction():
+            self._write(task_id, purpose, dict.fromkeys(offers))
+            for offer in offers:
+                if offer.is_private:
+                    self.tie_to_fact(task_id, offer.text)
+
+    @refuse_without_storage()
+    def unused(self, task_id: bytes, purpose: Purpose) -> list[Offer]:
+        return [offer for offer, user in self._read(task_id, purpose).items() if user is None]
+
+    @refuse_without_storage()
+    def use(self, task_id: bytes, offer: Offer, number: int) -> None:
+        if offer not in self.unused(task_id, offer.purpose):
+            raise ActFailed(FaultCode.NOT_ALLOWED, "the offer for this call was already used")
+        self._write(task_id, offer.purpose, self._read(task_id, offer.purpose) | {offer: number})
+
+    @refuse_without_storage()
+    def is_used_by(self, task_id: bytes, offer: Offer, number: int) -> bool:
+        return self._read(task_id, offer.purpose).get(offer) == number
+
+    def _read(self, task_id: bytes, purpose: Purpose) -> dict[Offer, int | None]:
+        """Return a task's offers, each with the number of the call that has used it."""
+        sql = "SELECT offers FROM task_offers WHERE task_id = ? AND purpose = ?"
+        rows = json.loads(self.database.value(sql, (task_id, purpose.value)) or "[]")
+        return {Offer(purpose, text, is_private): user for text, is_private, user in rows}
+
+    def _write(self, task_id: bytes, purpose: Purpose, offers: dict[Offer, int | None]) -> None:
+        rows = [(offer.text, offer.is_private, user) for offer, user in offers.items()]
+        sql = "UPDATE task_offers SET offers = ? WHERE task_id = ? AND purpose = ?"
+        self.database.execute(sql, (json.dumps(rows), task_id, purpose.value))
+
+    async def erase(self, _peer: bytes, task_id: bytes) -> None:
+        """Delete the owner's words in an erased task."""
+        with self.database.joined():
+            self.database.execute("DELETE FROM own_words WHERE task_id = ?", (task_id,))
+
+    async def erase_old(self) -> None:
+        """Delete the words that are too old for any new turn's prompt."""
+        old = "FROM own_words WHERE at_ms <= ?"
+        before = (wall_ms() - KEPT_MS,)
+        if self.database.value(f"SELECT 1 {old}", before):
+            with self.database.transaction():
+                self.database.execute(f"DELETE {old}", before)
+
+
+def _are_among(ties: Sequence[str], task_id: bytes, facts: Sequence[str]) -> bool:
+    """Return whether every fact that a turn is tied to is one of the ordinary `facts`."""
+    return len(ties) <= TIES_MAX and set(ties) <= {_digest(task_id, fact) for fact in facts}
+
+
+def _digest(task_id: bytes, fact: str) -> str:
+    return hashlib.sha256(task_id + fact.encode()).hexdigest()[:32]

@@ -1,0 +1,82 @@
+"""Compose a clean prompt, from the agent's configuration and the owner's own words.
+
+Nothing here may depend on what a task has read or chosen; see `sandbox/rules/offers.py`. The texts
+are sent to the model.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.inference.prompt import Message, Prompt, ToolDefinition
+from sandbox.rules.offers import Purpose
+
+_ROLE: Final = (
+    "You are a personal assistant. The app adds the lines in [brackets] to the user's messages."
+)
+_HIDDEN_ANSWER: Final = "[This answer is hidden.]"
+_REQUEST: Final = (
+    "[Your earlier answers and all files are hidden. {} Otherwise, or if you would have to guess "
+    "what is hidden, answer NO.]"
+)
+_CONDITIONS: Final = {
+    Purpose.RESEARCH: (
+        "If the last message needs the web, call research with one question that stands on its own."
+    ),
+    Purpose.REMEMBER: (
+        "If the last message states something to remember, call remember for each such fact."
+    ),
+}
+_TOOLS: Final = {
+    Purpose.RESEARCH: ToolDefinition(
+        Purpose.RESEARCH.value,
+        "Search the web and read pages. Any website may see the question, so leave out private "
+        "details. Keep the URLs that the question is about.",
+        {
+            "type": "object",
+            "properties": {"question": {"type": "string"}},
+            "required": ["question"],
+        },
+    ),
+    Purpose.REMEMBER: ToolDefinition(
+        Purpose.REMEMBER.value,
+        "Store one short fact or lasting preference of the user for later conversations.",
+        {
+            "type": "object",
+            "properties": {
+                "fact": {"type": "string"},
+                "private": {"type": "boolean", "description": "only if the user says so"},
+            },
+            "required": ["fact"],
+        },
+    ),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class OwnWords:
+    """What the owner typed in one turn, and what they said in their own voice notes."""
+
+    typed: str
+    spoken: str = ""
+
+    def for_purpose(self, purpose: Purpose) -> str:
+        # Speech may be misheard, which is harmless in a question but not in a lasting fact.
+        return (self.typed if purpose is Purpose.REMEMBER else self.typed + self.spoken).strip()
+
+
+def clean_prompt(
+    agent: AgentSpec, purpose: Purpose, turns: Sequence[OwnWords], facts: Sequence[str], time: str
+) -> Prompt | None:
+    """Return the prompt for the last of `turns`, or None if that has none of the owner's words."""
+    *earlier, last = (turn.for_purpose(purpose) for turn in turns)
+    if not last:
+        return None
+    known = "".join(f"\n[You remember: {fact}]" for fact in facts)
+    messages = [Message("system", f"{agent.instructions}\n\n{_ROLE}{known}".lstrip())]
+    for words in filter(None, earlier):
+        messages += (Message("user", words), Message("assistant", _HIDDEN_ANSWER))
+    lines = (_REQUEST.format(_CONDITIONS[purpose]), time and f"[Current time: {time}]", last)
+    messages.append(Message("user", "\n".join(filter(None, lines))))
+    return Prompt(tuple(messages), agent.model or None, tools=(_TOOLS[purpose],))
