@@ -108,7 +108,7 @@ def send(home, *lines):
 
 
 def facts(home):
-    listed = home.node.must("memory", "list", "assistant", "--json").objects
+    listed = home.node.must("memory", "list", "--json").objects
     return {fact["text"]: fact["is_private"] for fact in listed}
 
 
@@ -143,18 +143,15 @@ def test_turn_that_would_not_ask_has_no_clean_prompt(home):
     assert (turn.asked, turn.clean, turn.researched) == ([], [], [QUESTION])
 
 
-def test_only_the_owners_direct_tasks_are_recorded(home):
-    def offers_for(*options):
-        sent = home.node.type("task", "send", "self/hostile", text, *options)
-        return json.loads(sent.out)["research"]
-
+def test_scheduled_run_gets_no_offers(home):
     (home.notes / "bit.txt").write_text("even")
     text = offer("research", question=QUESTION)
-    assert offers_for() == [{"question": QUESTION}]
+    sent = home.node.must("task", "send", "self/hostile", text)
+    assert json.loads(sent.out)["research"] == [{"question": QUESTION}]
     home.model.requests.clear()
-    home.node.must("schedule", "add", "nightly", "self/hostile", text, "--every", "24h")
-    ran = home.node.must("schedule", "run", "nightly", "--json").objects[0]
-    assert json.loads(home.node.must("task", "watch", ran["task"]).out)["research"] == []
+    home.node.must("schedule", "add", "hostile", text, "--every", "24h")
+    task_id = home.node.must("schedule", "run", "hostile").out.strip()
+    assert json.loads(home.node.must("task", "watch", task_id).out)["research"] == []
     assert home.model.requests == []
 
 
