@@ -151,7 +151,7 @@ def test_scheduled_run_gets_no_offers(home):
     home.model.requests.clear()
     home.node.must("schedule", "add", "hostile", text, "--every", "24h")
     task_id = home.node.must("schedule", "run", "hostile").out.strip()
-    assert json.loads(home.node.must("task", "watch", task_id).out)["research"] == []
+    assert '{"research": [], "remember": []}' in home.node.must("task", "watch", task_id).out
     assert home.model.requests == []
 
 
