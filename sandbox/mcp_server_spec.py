@@ -139,9 +139,11 @@ class McpServerSpec:
         self._check_list("env", self.env, ENV_MAX, _ENV_NAME)
         for name in self.env:
             if _ENV_NEVER.fullmatch(name):
-                raise self._malformed(
-                    "env", f"{name} is reserved and cannot be passed to a program"
-                )
+                why = f"{name} is reserved and cannot be passed to a program"
+                raise self._malformed("env", why)
+        for name, value in self.env_values:
+            if problem := variable_error(name, value):
+                raise self._malformed("env", problem)
         for key, paths in (("read", self.read), ("write", self.write)):
             self._check_paths(key, paths)
         # Negated, so that NaN also fails the check.

@@ -135,3 +135,9 @@ def test_server_accepts_and_validates_env_and_path_lists() -> None:
     for wrong in ({"env": ("HOME", "LD_AUDIT")}, {"read": ("/a", "b")}):
         with pytest.raises(MalformedInput):
             McpServerSpec("x", argv=PROGRAM, **wrong)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("variable", [("LD_PRELOAD", "/x.so"), ("A B", "x"), ("A", "\0")])
+def test_mcp_server_refuses_an_invalid_literal_variable(variable):
+    with pytest.raises(MalformedInput):
+        McpServerSpec("tools", argv=("server",), env_values=(variable,))
