@@ -26,10 +26,11 @@ from akshi_mesh.features.agents.rights import ConfiguredAgents
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
+from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.redaction import SecretCleaner
-from akshi_mesh.features.agents.running.subtasks import DeadlockCheck, TaskAdapter
+from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.process.advisories import note_features

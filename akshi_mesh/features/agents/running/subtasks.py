@@ -3,14 +3,14 @@
 Writes join the host call's transaction, so a subtask reaches a peer only after that commits.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import trio
 
 from akshi_mesh.features.agents.running.attempts import originator_of
+from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from identity.trust import Scope
@@ -30,73 +30,6 @@ from sync.tasks.store import TaskStore
 
 # Takes a task's agent, originator, chain and scope, and returns the scope for its subtasks.
 ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
-
-
-class _Wait(NamedTuple):
-    task_id: bytes
-    agent: str  # the waiting task's agent
-    targets: frozenset[str]  # the agents that run its subtasks
-
-
-class DeadlockCheck:
-    """Detects waits that would deadlock this node's agents.
-
-    A waiting task may hold a worker slot or its agent's lock. If all of A's slots wait for B and
-    all of B's wait for A, no task can finish, so the wait that would close the cycle is refused.
-
-    Args:
-        slots: returns how many tasks an agent can run at once.
-        blocks_others: returns whether a task keeps its agent's other tasks from running while it
-            waits. Only such a task can be part of a deadlock.
-    """
-
-    def __init__(
-        self, slots: Callable[[str], int], blocks_others: Callable[[bytes], bool] = lambda _: True
-    ) -> None:
-        self.blocks_others = blocks_others
-        self._slots = slots
-        # Keyed by a unique token, because one task can have several waits in progress.
-        self._waiting: dict[object, _Wait] = {}
-
-    @contextmanager
-    def under_way(self, task_id: bytes, agent: str, targets: Collection[str]) -> Iterator[None]:
-        """Record that a task of `agent` waits for the agents `targets` during the block."""
-        token = object()
-        if self.blocks_others(task_id):
-            self._waiting[token] = _Wait(task_id, agent, frozenset(targets))
-        try:
-            yield
-        finally:
-            self._waiting.pop(token, None)
-
-    def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
-        """Return whether it would deadlock for a task of `agent` to wait for a subtask to finish.
-
-        `targets` names the agents that run the subtasks. The wait ends when any one subtask
-        finishes, so it only deadlocks if all of these agents are blocked on `agent`. Beyond them,
-        the check is conservative: one path back to `agent` counts, even if a wait has others.
-        """
-        if self._waiting_tasks(agent) + 1 < self._slots(agent):
-            return False
-        return bool(targets) and all(self._reaches(target, agent) for target in targets)
-
-    def _reaches(self, start: str, agent: str) -> bool:
-        """Return whether `start` waits for `agent`, through agents whose slots are all waiting."""
-        seen: set[str] = set()
-        to_visit = [start]
-        while to_visit:
-            name = to_visit.pop()
-            if name == agent:
-                return True
-            if name not in seen and self._waiting_tasks(name) >= self._slots(name):
-                seen.add(name)
-                for wait in self._waiting.values():
-                    if wait.agent == name:
-                        to_visit += wait.targets
-        return False
-
-    def _waiting_tasks(self, agent: str) -> int:
-        return len({wait.task_id for wait in self._waiting.values() if wait.agent == agent})
 
 
 class TaskChanges(Protocol):

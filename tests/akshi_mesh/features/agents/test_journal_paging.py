@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 import trio
 
+from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import JournalAdapter, read_page
-from akshi_mesh.features.agents.running.subtasks import DeadlockCheck, TaskAdapter
+from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.journal.search import JournalSearch
 from identity.keys import Did, SigningKey
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
