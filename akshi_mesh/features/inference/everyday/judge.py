@@ -62,7 +62,7 @@ def problems_in(request: EverydayRequest, outcome: Outcome) -> list[str]:
 
 
 def problems_by_subject(request: EverydayRequest, outcome: Outcome) -> dict[str, list[str]]:
-    """Group the problems by what is wrong, in words for the owner."""
+    """Group the problems by what is wrong, as the owner would name it."""
     subjects = {
         "the answer": _answer_problems(request, outcome.answer),
         "the memory": _mismatches("the memory", request.facts, "\n".join(outcome.facts)),
@@ -104,27 +104,25 @@ def _note_problems(request: EverydayRequest, outcome: Outcome) -> Iterator[str]:
 
 
 def _schedule_problems(expected: Sequence[ExpectedSchedule], outcome: Outcome) -> Iterator[str]:
-    others = list(outcome.schedules)
+    unmatched = list(outcome.schedules)
     for entry in expected:
-        if matches := [found for found in others if _fits(entry, found, outcome)]:
-            others.remove(matches[0])
+        if matches := [found for found in unmatched if _is_expected(entry, found, outcome)]:
+            unmatched.remove(matches[0])
         else:
             yield f"no {entry.kind} /{entry.text}/ for {entry.at or entry.repeats}"
-    for found in others:
+    for found in unmatched:
         yield f"unexpected {found.kind} {found.text!r}, {describe_rule(found.rule)}"
 
 
-def _fits(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outcome) -> bool:
+def _is_expected(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outcome) -> bool:
     if found.kind != expected.kind or not _is_found(expected.text, found.text):
         return False
-    words = describe_rule(found.rule)
     if expected.repeats:
-        return _is_found(expected.repeats, words)
+        return _is_found(expected.repeats, describe_rule(found.rule))
     # A relative time counts from some moment during the request, and may be rounded.
     earliest_s = moment_of(expected.at, outcome.began).timestamp() - 60
     latest_s = moment_of(expected.at, outcome.ended).timestamp() + 60
-    is_once = not words.startswith(("every", "cron"))
-    return is_once and earliest_s <= (found.next_ms or 0) / 1_000 <= latest_s
+    return found.rule == "once" and earliest_s <= (found.next_ms or 0) / 1_000 <= latest_s
 
 
 def moment_of(at: str, now: datetime) -> datetime:

@@ -21,7 +21,7 @@ NOTHING = Outcome(NOW, NOW, "", [], [], {}, "", has_acted=False)
 REQUESTS = {request.name: request for request in load_requests(TUNING)}
 
 
-def reminder(text, at, rule="at some time"):
+def reminder(text, at, rule="once"):
     at_ms = int(datetime.fromisoformat(at).timestamp() * 1_000)
     return ScheduleInfo("assistant", rule, text, at_ms, None, "", "", "", kind="remind")
 
