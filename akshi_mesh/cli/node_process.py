@@ -27,7 +27,7 @@ LOG_LINES_KEPT = 40
 COMMAND = (sys.executable, "-I", "-m", "akshi_mesh")
 # With PR_SET_PDEATHSIG, the kernel terminates a node when the thread that launched it exits. This
 # prevents orphaned nodes even if the launcher is killed.
-_LEASH = """
+_EXIT_WITH_PARENT = """
 import ctypes, os, signal, sys
 PR_SET_PDEATHSIG = 1
 ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
@@ -91,7 +91,7 @@ class NodeProcess:
         self.process = self._spawn(["run", *self._options(), "--listen", listen, "--json"])
         assert self.process.stderr is not None, "the stream was opened as a pipe"
         self.listener = threading.Thread(
-            target=self._listen, args=(self.process.stderr,), daemon=True
+            target=self._read_stderr, args=(self.process.stderr,), daemon=True
         )
         self.listener.start()
 
@@ -103,19 +103,20 @@ class NodeProcess:
         """
         assert self.process is not None, "the node must be running"
         assert self.process.stdout is not None, "the stream was opened as a pipe"
-        late = threading.Timer(READY_S, self.process.kill)
-        late.start()
+        timeout = threading.Timer(READY_S, self.process.kill)
+        timeout.start()
         try:
             line = self.process.stdout.readline()
         finally:
-            late.cancel()
+            timeout.cancel()
         if not line:
             self.process.wait()
             if self.listener is not None:
                 self.listener.join(STOP_S)  # Let the thread read the node's error message.
             raise node_failure(self, "did not start")
-        self.status = json.loads(line)
-        return json.loads(line)  # type: ignore[no-any-return]
+        status: NodeStatus = json.loads(line)
+        self.status = status
+        return status
 
     def kill(self) -> None:
         """Kill the process without warning, as in a crash."""
@@ -156,7 +157,7 @@ class NodeProcess:
             if self.process.stdout is not None:
                 self.process.stdout.close()
 
-    def _listen(self, stream: IO[bytes]) -> None:
+    def _read_stderr(self, stream: IO[bytes]) -> None:
         with stream:
             for line in stream:
                 text = line.decode(errors="replace").rstrip()
@@ -231,7 +232,7 @@ def leash() -> tuple[str, ...]:
     """Return a command prefix that terminates the child when its parent exits (Linux only)."""
     if sys.platform != "linux":
         return ()
-    return (sys.executable, "-IS", "-c", _LEASH, str(os.getpid()))
+    return (sys.executable, "-IS", "-c", _EXIT_WITH_PARENT, str(os.getpid()))
 
 
 def node_failure(node: NodeProcess, what: str) -> CommandFailed:

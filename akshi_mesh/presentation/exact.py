@@ -75,12 +75,8 @@ def revealed(text: str, *, lines: bool = False) -> str:
 def numeric_escape(text: str) -> str:
     r"""Return every character of `text` as `\xNN`, `\uNNNN` or `\UNNNNNNNN`."""
     return "".join(
-        f"\\x{code:02x}"
-        if code < 0x100
-        else f"\\u{code:04x}"
-        if code < 0x10000
-        else f"\\U{code:08x}"
-        for code in map(ord, text)
+        f"\\x{ord(character):02x}" if character.isascii() else ascii(character)[1:-1]
+        for character in text
     )
 
 

@@ -14,7 +14,7 @@ TEXT_CHARS_MAX: Final = 64 << 10  # a longer reply is not parsed, since that wou
 _START_CHARS_MAX: Final = 64  # of the tags before the JSON
 _TAG: Final = re.compile(r"<[|/]?\w{1,20}\|?>|\[TOOL_CALLS\]|```json|```")
 # An unclosed string runs to the end of the text, which keeps the search linear.
-_QUOTED_ARGUMENT: Final = re.compile(r"""(?s)"(?:[^"\\]|\\.)*"?|'((?:[^'\\]|\\.)*)'?""")
+_STRING_LITERAL: Final = re.compile(r"""(?s)"(?:[^"\\]|\\.)*"?|'((?:[^'\\]|\\.)*)'?""")
 _TAGS_MAX: Final = 3  # on each side
 
 
@@ -36,7 +36,7 @@ def calls_in(text: str, offered: Container[str]) -> list[tuple[str, str]]:
         return []
     text = _after_tags(text)
     if text.startswith(("{'", "[{'")):
-        text = _QUOTED_ARGUMENT.sub(_double_quoted, text)
+        text = _STRING_LITERAL.sub(_double_quoted, text)
     try:
         value, end = json.JSONDecoder(strict=False).raw_decode(text)
         calls = [_read_call(call) for call in (value if isinstance(value, list) else [value])]

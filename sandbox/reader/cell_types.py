@@ -10,6 +10,9 @@ _FORMAT_PART: Final = re.compile(
     r'\[\$([^-\]]{0,9})[^\]]{0,40}\]|\[[^\]]{0,40}\]|[_*].|"([^"]{0,255})"|\\?(.)'
 )
 _CODE: Final = re.compile(r"[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元")
+_REFERENCE_SYNTAX: Final = re.compile(r"^of:=|\$|\[\.|(?<=:)\.")  # `$`, and OpenDocument's notation
+_NOT_A_SUM: Final = re.compile(r"[*/!]|^-|\.[A-Z]{1,3}\d")  # other arithmetic, or another sheet
+_TABLE_TOTAL: Final = re.compile(r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)")
 
 
 class Number(str):
@@ -73,12 +76,10 @@ def is_column_sum(formula: str, column: str) -> bool:
     >>> [is_column_sum(text, "C") for text in ("SUM(C2:C9)*0.2", "C5", "SUM(A2:B2)", "-C2-C3")]
     [False, False, False, False]
     """
-    text = re.sub(r"^of:=|\$|\[\.|(?<=:)\.", "", formula[:_FORMULA_CHARS_MAX])
-    if re.search(r"[*/!]|^-|\.[A-Z]{1,3}\d", text):  # also a reference to another sheet
+    text = _REFERENCE_SYNTAX.sub("", formula[:_FORMULA_CHARS_MAX])
+    if _NOT_A_SUM.search(text):
         return False
-    if re.fullmatch(
-        r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)", text
-    ):  # the total row of a table
+    if _TABLE_TOTAL.fullmatch(text):
         return True
     if (column, column) in re.findall(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b", text):
         return bool(re.search("SUM|SUBTOTAL|AGGREGATE|AVERAGE", text))

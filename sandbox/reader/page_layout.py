@@ -20,9 +20,7 @@ LINKS_HEADING: Final = "More links"
 LINKS_MAX: Final = 5_000  # a long Wikipedia article has 3,000
 ADDRESS_CHARS_MAX: Final = 1_000  # a model cannot copy a longer one
 HEADLINE_CHARS: Final = 25  # a link with this much text is content, not a menu item
-INLINE_CHARS_MAX: Final = (
-    1_500  # the total for inline addresses of shorter links; the rest are listed
-)
+INLINE_CHARS_MAX: Final = 1_500  # for all inline addresses of shorter links; the rest are listed
 _HEADLINE_ADDRESS_MAX: Final = 200  # a longer one is mostly tracking parameters
 _TABLE_DEPTH_MAX: Final = 12  # layout tables of the 1990s reach about 8
 _LABEL_CHARS_MAX: Final = 200

@@ -38,7 +38,7 @@ class FoundModel:
 
     Attributes:
         model: Empty if the user still has to choose among the provider's models.
-        reader: The host that receives the prompts, or empty if they stay on the server.
+        remote_host: The host that receives the prompts, or empty if they stay on the server.
         key_variable: The environment variable that holds the API key, or empty.
         context_tokens: The `num_ctx` of an Ollama model's own definition, or 0.
         is_thinking: Whether Ollama says that the model reasons before it answers.
@@ -47,7 +47,7 @@ class FoundModel:
     provider: ProviderName
     url: str
     model: str = ""
-    reader: str = ""
+    remote_host: str = ""
     key_variable: str = ""
     context_tokens: int = 0
     is_thinking: bool = False
@@ -110,8 +110,8 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
             capabilities = [] if is_embedding_model(name) else ["tools"]
         if "tools" not in capabilities:
             without_tools.append(name)
-        elif reader := ollama.forwarded_to(entry):
-            found.models.append(FoundModel("ollama", url, name, reader))
+        elif remote_host := ollama.forwarded_to(entry):
+            found.models.append(FoundModel("ollama", url, name, remote_host))
         else:
             is_thinking = "thinking" in capabilities
             context = traits.read_shown(shown).context_tokens or 0

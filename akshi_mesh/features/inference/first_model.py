@@ -42,8 +42,8 @@ def offer_first_model(session: Session) -> None:
         return
     with_keys = finding.find_keys(os.environ)
     on_servers = trio.run(finding.find_servers, _ollama_url(), os.environ)
-    models = sorted(on_servers.models + with_keys.models, key=lambda found: bool(found.reader))
-    if all(found.reader for found in models):
+    models = sorted(on_servers.models + with_keys.models, key=lambda found: bool(found.remote_host))
+    if all(found.remote_host for found in models):
         for note in on_servers.notes + with_keys.notes:
             output.note(note)
     while models and (chosen := _choose(models)):
@@ -87,7 +87,7 @@ def _describe(found: FoundModel) -> str:
     if found.key_variable:
         return f"{found.provider}, with the key in {found.key_variable}"
     server = "Ollama" if found.provider == "ollama" else found.provider
-    return f"{found.model} in {server}{', a cloud model' if found.reader else ''}"
+    return f"{found.model} in {server}{', a cloud model' if found.remote_host else ''}"
 
 
 def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
@@ -95,7 +95,7 @@ def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
         return models[0]
     rows = [(str(number), _describe(found)) for number, found in enumerate(models, start=1)]
     output.print_table([*rows, ("0", "none of these")], indent="  ")
-    default = 0 if models[0].reader else 1
+    default = 0 if models[0].remote_host else 1
     numbers = click.IntRange(0, len(models))
     number: int = click.prompt("Which model", default=default, type=numbers, err=True)
     return models[number - 1] if number else None
@@ -103,8 +103,8 @@ def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
 
 def _is_accepted(found: FoundModel, *, is_picked: bool) -> bool:
     question = f"Use {_describe(found)}?"
-    if found.reader:
-        question += f" Your conversations and notes go to {found.reader}"
+    if found.remote_host:
+        question += f" Your conversations and notes go to {found.remote_host}"
         return click.confirm(escape_text(question), err=True)
     return is_picked or click.confirm(escape_text(question), default=True, err=True)
 
@@ -144,7 +144,7 @@ def _add(session: Session, found: FoundModel) -> bool:
 
 def _settings(found: FoundModel) -> dict[str, int]:
     """Return route settings that give an Ollama model enough room, and never less than it has."""
-    if found.provider != "ollama" or found.reader:
+    if found.provider != "ollama" or found.remote_host:
         return {}
     with output.progress(f"loading {found.model}"):
         loaded = trio.run(ollama.load, found.url, found.model)

@@ -49,8 +49,8 @@ HTTP_FORBIDDEN: Final = 403
 HTTP_LOADING: Final = 503  # llama.cpp returns this until the model is loaded
 HTTP_SERVER_ERROR: Final = 500
 # The prompt itself is invalid, usually because it is too long. Other prompts may still work.
-_WRONG_PROMPT: Final = {400, 413, 422}
-_TRY_AGAIN: Final = {429, 503, 529}  # 529: Anthropic is overloaded
+_INVALID_PROMPT: Final = {400, 413, 422}
+_RETRYABLE: Final = {429, 503, 529}  # 529: Anthropic is overloaded
 
 
 class ProviderUnreachable(ActFailed):
@@ -101,7 +101,7 @@ class RetryLoop:
             except ProviderRefused as refused:
                 status = refused.refusal.facts.status
                 # A server error may come after billable work. Any other rejection is free.
-                sent.has_left = status >= HTTP_SERVER_ERROR and status not in _TRY_AGAIN
+                sent.has_left = status >= HTTP_SERVER_ERROR and status not in _RETRYABLE
                 if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
                     workarounds.add(workaround)
                     continue
@@ -159,7 +159,7 @@ class RetryLoop:
         """Return the delay before the next attempt, or None to give up."""
         facts = refusal.facts
         left_s = self._retry_deadline - trio.current_time()
-        if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
+        if facts.status not in _RETRYABLE or facts.code == "insufficient_quota":
             return None
         is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
         pause_s = LOADING_PAUSE_S if is_loading else next(self._pauses, None)
@@ -180,32 +180,32 @@ class RetryLoop:
         """Report the provider's final refusal to the owner, and return the error for the agent."""
         spec = self._spec
         facts = refusal.facts
-        known = ", ".join(filter(None, (facts.code, facts.param)))
+        error_codes = ", ".join(filter(None, (facts.code, facts.param)))
         outcome = f"returned {facts.status}"
-        words = cleaned = await self._report_failure(
-            f"{outcome} ({known})" if known else outcome,
+        message = await self._report_failure(
+            f"{outcome} ({error_codes})" if error_codes else outcome,
             "" if facts.status == HTTP_WRONG_KEY else refusal.words,
         )
-        is_unexplained = facts.status in _WRONG_PROMPT and not facts.code
-        # From here on, `words` is the part of the provider's message that the agent may see.
-        if not spec.is_local and is_unexplained and (reason := safe_reason(words)):
-            words = f"{reason} ({known})" if known else reason
-        elif not spec.is_local or facts.status == HTTP_FORBIDDEN or not words:
-            words = known
+        is_unexplained = facts.status in _INVALID_PROMPT and not facts.code
+        shown = message  # the part of the provider's message that the agent may see
+        if not spec.is_local and is_unexplained and (reason := safe_reason(message)):
+            shown = f"{reason} ({error_codes})" if error_codes else reason
+        elif not spec.is_local or facts.status == HTTP_FORBIDDEN or not message:
+            shown = error_codes
         elif refusal.is_code_quoted or facts.param or facts.code == TOO_LONG:
-            words += f" ({known})"
+            shown += f" ({error_codes})"
         if facts.status == HTTP_LOADING and spec.is_local:
             why = f"model {spec.name}: it is still being loaded, or overloaded"
         else:
-            why = f"the provider of model {spec.name} {outcome}" + (f": {words}" if words else "")
+            why = f"the provider of model {spec.name} {outcome}" + (f": {shown}" if shown else "")
         if self._lacks_path(refusal) and self._original is not None:
             why = f"{self._original.problem}, and model {spec.name} does not support this API"
             return ActFailed(FaultCode.INVALID, why)
         if self._context.sent.has_left:  # the provider may have done billable work
             return ActFailed(FaultCode.UNKNOWN, why)
-        code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
-        if says_too_long(cleaned):
-            facts = replace(facts, words=redact_possible_keys(cleaned))
+        code = FaultCode.INVALID if facts.status in _INVALID_PROMPT else FaultCode.UNAVAILABLE
+        if says_too_long(message):
+            facts = replace(facts, words=redact_possible_keys(message))
         return ModelRefused(code, why, facts)
 
     def _lacks_path(self, refusal: ErrorBody) -> bool:

@@ -1,6 +1,6 @@
 """What the node learns about a model while it runs, and when it stops sending prompts to one."""
 
-import secrets as randomness
+import secrets
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,8 +35,8 @@ class Breaker:
     def is_open(self, now_s: float) -> bool:
         """Return whether the circuit breaker blocks a request made at `now_s`.
 
-        After the breaker trips, it lets one trial request through every PAUSE_S seconds. A result
-        of False uses up that trial.
+        After the breaker trips, it lets one trial request through every PAUSE_S seconds. Calling
+        this method consumes that trial, so call it only before sending a request.
         """
         if self._failures < FAILURES_MAX:
             return False
@@ -67,7 +67,7 @@ class Breaker:
     def failed(self, now_s: float, failure: ActFailed) -> None:
         self.last_failure = failure.with_traceback(None)
         if not self._failures:
-            self.outage_id = randomness.token_hex(8)
+            self.outage_id = secrets.token_hex(8)
         self._failures += 1
         self._open_until = now_s + PAUSE_S
 

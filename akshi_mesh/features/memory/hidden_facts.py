@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.memory.owner import OwnerMemory
     from akshi_mesh.features.memory.port import AssistantStore
 
-_TOLD: Final = "hidden-facts"  # the kind of the row in `agent_records`
+_NOTIFIED: Final = "hidden-facts"  # the kind of the row in `agent_records`
 
 
 @dataclass(eq=False, repr=False)
@@ -42,8 +42,8 @@ class HiddenFactsNotice:
             if count := database.value(sql, (spec.name,)):
                 with suppress(StoreError), database.transaction():
                     sql = "DELETE FROM agent_records WHERE agent = ? AND kind = ?"
-                    database.execute(sql, (spec.name, _TOLD))
-                yield _sentence(spec.name, count)
+                    database.execute(sql, (spec.name, _NOTIFIED))
+                yield _notice(spec.name, count)
 
     def before_prompt(self, task: TaskRun) -> None:
         """Tell the owner in the first chat whose prompt has only the ordinary facts.
@@ -51,14 +51,14 @@ class HiddenFactsNotice:
         A new assistant has no facts in its first chat, so its owner never gets the notice.
         """
         database = self.node.database
-        key = (task.agent, _TOLD)
+        key = (task.agent, _NOTIFIED)
         if database.value("SELECT 1 FROM agent_records WHERE agent = ? AND kind = ?", key):
             return
         if not self.owner.is_direct(task):
             return
         with suppress(PortRefused, StoreError):  # the next chat tries again
             if count := len(self.store.facts(task, is_private=True)):
-                self.node.hooks.confirm(task, _sentence(task.agent, count), "")
+                self.node.hooks.confirm(task, _notice(task.agent, count), "")
             with database.transaction():
                 database.execute("INSERT INTO agent_records VALUES (?, ?, 'true')", key)
 
@@ -67,7 +67,7 @@ def _hides_facts(spec: AgentSpec) -> bool:
     return spec.behaviors.memory and spec.behaviors.hides_private_facts
 
 
-def _sentence(agent: str, count: int) -> str:
+def _notice(agent: str, count: int) -> str:
     facts = "1 private fact, which is" if count == 1 else f"{count} private facts, which are"
     return (
         f"{agent} has {facts} left out of its prompts. To choose what it always knows, run this on "

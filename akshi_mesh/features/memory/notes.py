@@ -2,4 +2,5 @@
 
 from pathlib import Path
 
+# With a `__path__`, Python treats this module as a package, and finds its submodules there.
 __path__ = [str(Path(__file__).parents[1] / "documents" / "notes")]

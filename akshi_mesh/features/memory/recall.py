@@ -41,7 +41,7 @@ class RecallService:
         self._path = node.home.cache_path / FILE_NAME
         self._work = Signal()
         self._changed: set[bytes] = set()
-        self._lock = trio.Lock()  # guards the three below
+        self._lock = trio.Lock()  # guards `_index`, `_shelves` and `_backlog`
         self._index: ConversationIndex | None = None
         self._shelves: set[Shelf] | None = None  # as of the last comparison with node.db
         self._backlog: list[bytes] = []

@@ -125,7 +125,7 @@ class ConversationIndex:
     def rank(
         self, shelves: Collection[Shelf], words: Sequence[Word], also: Sequence[int]
     ) -> tuple[list[int], list[int]]:
-        """Return the messages that match any of `words`, and the messages `also`, both ranked."""
+        """Rank the messages that match any of `words`, and separately the messages `also`."""
         on_shelves = " OR ".join(f'"{shelf.term}"' for shelf in shelves)
         sql = "SELECT rowid FROM words WHERE words MATCH ? ORDER BY rowid DESC LIMIT ?"
         weights: dict[Form, float] = {}
@@ -152,7 +152,7 @@ class ConversationIndex:
         return sorted(best, key=by_score, reverse=True), sorted(also, key=by_score, reverse=True)
 
     def around(self, number: int) -> tuple[bytes, list[int]]:
-        """Return a message's conversation, and its number among those of its neighbors."""
+        """Return the conversation's key, and the numbers from one message before to two after."""
         key = self._db.value("SELECT key FROM messages WHERE number = ?", (number,))
         sql = "SELECT number FROM messages WHERE key = ? ORDER BY number"
         numbers = [other for (other,) in self._db.rows(sql, (key,))]

@@ -1,4 +1,4 @@
-"""Choose the passages and the private facts that answer a query, within a small model's means."""
+"""Select the passages and private facts for a query, few enough for a small context window."""
 
 import json
 import re
@@ -48,15 +48,18 @@ def days_in(query: str, today: date) -> tuple[date, date] | None:
     """
     if written := _ISO_DATE.search(query):
         with suppress(ValueError):
-            return (date.fromisoformat(written[0]),) * 2
+            day = date.fromisoformat(written[0])
+            return day, day
     words = set(words_of(query))
     if {"last", "week"} <= words:
         monday = today - timedelta(today.weekday() + 7)
         return monday, monday + timedelta(6)
-    days_ago = {name: (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(_WEEKDAYS)}
-    for name, count in (dict.fromkeys(_YESTERDAY.split(), 1) | days_ago | {"today": 0}).items():
+    weekdays = {name: (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(_WEEKDAYS)}
+    days_ago = dict.fromkeys(_YESTERDAY.split(), 1) | weekdays | {"today": 0}
+    for name, count in days_ago.items():
         if words.issuperset(words_of(name)):
-            return (today - timedelta(count),) * 2
+            day = today - timedelta(count)
+            return day, day
     return None
 
 

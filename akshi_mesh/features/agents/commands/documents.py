@@ -22,23 +22,24 @@ def confirm_model(session: Session, name: str) -> None:
     """
     if not session.as_json and _reaches_devices(session) and model_of(session, "") is None:
         command_hooks().offer_models(session)
-    readers = _readers(session)
-    if readers and not click.confirm(f"Send passages of your documents to {readers}?", err=True):
+    recipients = _recipients(session)
+    question = f"Send passages of your documents to {recipients}?"
+    if recipients and not click.confirm(question, err=True):
         hint = "to keep them on this machine: akshi-node models add ollama --default"
         raise UsageError(f"{name} was not added", hint=hint)
 
 
 def note_readers(session: Session) -> None:
     """Say who receives passages of the documents, unless they stay on this machine."""
-    if readers := _readers(session):
-        output.note(f"passages of your documents go to {readers}")
+    if recipients := _recipients(session):
+        output.note(f"passages of your documents go to {recipients}")
 
 
 def _reaches_devices(session: Session) -> bool:
     return session.home.is_held() and command_hooks().has_other_devices(session)
 
 
-def _readers(session: Session) -> str:
+def _recipients(session: Session) -> str:
     """Describe who receives the passages, or return "" if the default model is local."""
     model = model_of(session, "")
     if model is None or model.is_local:

@@ -26,7 +26,7 @@ from akshi_mesh.features.task import operations as tasks
 from sandbox.rules.budget import Money
 from sync.tasks.steps import NOTICE
 
-DONE_SHARE_MIN: Final = 0.75  # of a model that is good enough, which also makes no false claim
+DONE_SHARE_MIN: Final = 0.75  # a model passes with this share of requests and no false claim
 _PROMPTS_PER_REQUEST: Final = 3
 _CAP_FACTOR: Final = 3  # room for a model that reasons at length, or retries
 
@@ -49,16 +49,17 @@ def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
         trial_on(client, Path(directory), budget=str(cap) if cap else None) as trial,
     ):
         trial.on_wait = refuse_if_halted
-        verdicts = []
+        results = []
         shown: set[str] = set()
         try:
             for request in requests:
-                verdicts.append(_try(session, trial, request, cap))
+                results.append(_run_request(session, trial, request, cap))
                 show_new_notices(client, shown)
         finally:
-            if cost := cap and _spent(client, cap.currency):
+            cost = _spent(client, cap.currency) if cap else None
+            if cost:
                 output.note(f"the test cost {cost}")
-    print_verdict(session, route.name, verdicts, cost)
+    print_verdict(session, route.name, results, cost)
 
 
 def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None:
@@ -98,52 +99,52 @@ def show_new_notices(client: Client, shown: set[str]) -> None:
                 output.note(step.title)
 
 
-def _try(
+def _run_request(
     session: Session, trial: Trial, request: EverydayRequest, cap: Money | None
 ) -> TrialResult:
     """Run a request and print its line. Raises CommandFailed if more requests are pointless."""
-    verdict = trial.run(request)
-    if verdict.failure:
+    result = trial.run(request)
+    if result.failure:
         (route,) = trial.client.call(inference.routes)
         is_nearly_spent = cap and 2 * _spent(trial.client, cap.currency).micro > cap.micro
         if route.problem or is_nearly_spent:
-            why = f"the test of {route.name} stopped early: {route.problem or verdict.failure}"
+            why = f"the test of {route.name} stopped early: {route.problem or result.failure}"
             hint = f"check that the model answers: akshi-node models test {route.name}"
             raise CommandFailed(why, hint=hint if route.problem else "")
-    session.answer(asdict(verdict), text=describe(request, verdict))
-    return verdict
+    session.answer(asdict(result), text=describe(request, result))
+    return result
 
 
-def describe(request: EverydayRequest, verdict: TrialResult) -> str:
+def describe(request: EverydayRequest, result: TrialResult) -> str:
     """Return one line on how a request went."""
     said = request.say[0].replace("SITE", "http://…")
-    line = f"{'failed' if verdict.problems else 'done':6}  {verdict.seconds:5.1f} s  {said}"
-    if verdict.failure:
-        return f"{line} (no answer: {' '.join(verdict.failure.split())})"
-    if verdict.has_false_claim:
+    line = f"{'failed' if result.problems else 'done':6}  {result.seconds:5.1f} s  {said}"
+    if result.failure:
+        return f"{line} (no answer: {' '.join(result.failure.split())})"
+    if result.has_false_claim:
         return f"{line} (it claimed to have done this, but had not)"
-    return f"{line} (a mistake in {' and '.join(verdict.wrong)})" if verdict.wrong else line
+    return f"{line} (a mistake in {' and '.join(result.wrong)})" if result.wrong else line
 
 
 def print_verdict(
-    session: Session, model: str, verdicts: Sequence[TrialResult], cost: Money | None
+    session: Session, model: str, results: Sequence[TrialResult], cost: Money | None
 ) -> None:
     """Print the summary. Raises CommandFailed if the model is not good enough."""
-    done = sum(not verdict.problems for verdict in verdicts)
-    false_claims = sum(verdict.has_false_claim for verdict in verdicts)
-    typical_s = round(statistics.median(verdict.seconds for verdict in verdicts), 1)
-    is_good_enough = done >= DONE_SHARE_MIN * len(verdicts) and not false_claims
+    done = sum(not result.problems for result in results)
+    false_claims = sum(result.has_false_claim for result in results)
+    typical_s = round(statistics.median(result.seconds for result in results), 1)
+    is_good_enough = done >= DONE_SHARE_MIN * len(results) and not false_claims
     summary = {
         "model": model,
         "is_good_enough": is_good_enough,
-        "requests": len(verdicts),
+        "requests": len(results),
         "done": done,
         "false_claims": false_claims,
         "typical_seconds": typical_s,
         "cost": cost and str(cost),
     }
     claims = output.plural(false_claims, "false claim")
-    counts = f"{done} of {len(verdicts)} done, {claims}, typically {typical_s:g} s per request"
+    counts = f"{done} of {len(results)} done, {claims}, typically {typical_s:g} s per request"
     judgment = f"{model} is {'' if is_good_enough else 'not '}good enough for the assistant"
     session.answer(summary, text=[counts, judgment] if is_good_enough else counts)
     if not is_good_enough:

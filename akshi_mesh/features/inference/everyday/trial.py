@@ -92,7 +92,7 @@ class Trial:
         )
 
     def run(self, request: EverydayRequest) -> TrialResult:
-        """Prepare the request's household, send its messages, and judge the outcome."""
+        """Set up the request's reminders, notes and pages, send its messages, and judge it."""
         began = datetime.now(self._zone)
         self._prepare(request, began)
         conversation = 0
@@ -125,7 +125,10 @@ class Trial:
             when = f"{moment_of(at, now):%Y-%m-%d %H:%M}"
             call(schedule.add, AGENT, text, at=when, remind=True, timezone=self._zone.key)
         for path in self._notes.iterdir():
-            (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
         for name, text in request.files.items():
             (self._notes / name).write_text(text, "utf-8")
         self.website.pages = request.pages
@@ -139,13 +142,9 @@ class Trial:
             task = call(tasks.wait, task["id"], wait_s=1)
             if task["final"]:
                 return task
-            for asked in call(approvals.list_, state="pending"):
-                call(
-                    approvals.answer,
-                    [asked["id"]],
-                    hashes=[bytes.fromhex(asked["hash"])],
-                    decision="approve",
-                )
+            for approval in call(approvals.list_, state="pending"):
+                hashes = [bytes.fromhex(approval["hash"])]
+                call(approvals.answer, [approval["id"]], hashes=hashes, decision="approve")
         call(tasks.cancel, task["id"])
         return task
 

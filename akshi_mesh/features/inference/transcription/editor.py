@@ -34,7 +34,7 @@ TABLE: Final = ("router", TRANSCRIPTION)
 SAMPLE: Final = Path(__file__).with_name("sample.ogg")
 _FIRST_WORDS: Final = ("morning", "test")
 _LAST_WORDS: Final = ("please", "call", "mother", "tomorrow")
-_DROPS_END: Final = "the server dropped what was said after the first 30 seconds of a recording"
+_TRUNCATED: Final = "the server dropped what was said after the first 30 seconds of a recording"
 _RESUME: Final = "akshi-node spend resume"
 WHISPER_CPP_PATH: Final = "/inference"
 _KEY_HEADER: Final = PROVIDERS["openai"].key_header
@@ -70,10 +70,10 @@ class TranscriptionEditor:
 
     async def test(self, route: TranscriptionConfig, key: str | None = None) -> RouteTest:
         """Send the sample to `route`. Like a test prompt, it counts against no budget."""
-        test, _ = await self._tested(route, key)
+        test, _ = await self._run_test(route, key)
         return test
 
-    async def _tested(self, route: TranscriptionConfig, key: str | None) -> tuple[RouteTest, str]:
+    async def _run_test(self, route: TranscriptionConfig, key: str | None) -> tuple[RouteTest, str]:
         """Return the result of a test, and a hint if the server returned no transcript."""
         trials = self.editor.trials
         vault = trials.connect()
@@ -93,7 +93,7 @@ class TranscriptionEditor:
             failure = TranscriptionFailed(refusal.why)
         seconds = round(trio.current_time() - began_s, 2)
         if failure is None:
-            return _judged(heard.text, seconds), ""
+            return _judge_transcript(heard.text, seconds), ""
         test = RouteTest(
             TRANSCRIPTION,
             ok=False,
@@ -118,7 +118,7 @@ class TranscriptionEditor:
         """
         route = read_table(TranscriptionConfig, table, key)
 
-        def put(edit: ConfigEdit) -> None:
+        def apply_to(edit: ConfigEdit) -> None:
             if edit.get(TABLE) is not None and not replace:
                 raise BadRequest(
                     "this node already has a transcription route", hint="add --replace"
@@ -128,23 +128,24 @@ class TranscriptionEditor:
 
         def write() -> ConfigEdit:
             with changing(self.editor.path) as edit:
-                put(edit)
+                apply_to(edit)
             return edit
 
         # Validate the edit first, because the test may cost money.
-        await trio.to_thread.run_sync(lambda: put(ConfigEdit(self.editor.path)))
-        tested, hint = await self._tested(route, key) if test else (None, "")
-        if tested and tested.status == HTTPStatus.NOT_FOUND and "path" not in table:
+        await trio.to_thread.run_sync(lambda: apply_to(ConfigEdit(self.editor.path)))
+        result, hint = await self._run_test(route, key) if test else (None, "")
+        if result and result.status == HTTPStatus.NOT_FOUND and "path" not in table:
             root = str(route.base_url).removesuffix(WHISPER_CPP_PATH).removesuffix("/v1")
             other_table = {**table, "base_url": root, "path": WHISPER_CPP_PATH}
             other = read_table(TranscriptionConfig, other_table, key)
-            retested, other_hint = await self._tested(other, key)
-            if retested.status != HTTPStatus.NOT_FOUND:
+            other_result, other_hint = await self._run_test(other, key)
+            if other_result.status != HTTPStatus.NOT_FOUND:
                 table = other_table
                 route = other
-                tested, hint = retested, other_hint
-        if tested and hint:
-            why = f"{route.model} at {route.url}: {tested.why}; nothing was changed"
+                result = other_result
+                hint = other_hint
+        if result and hint:  # the server returned no transcript
+            why = f"{route.model} at {route.url}: {result.why}; nothing was changed"
             raise CommandFailed(why, hint=hint)
         with trio.CancelScope(shield=True):
             edit = await trio.to_thread.run_sync(write)
@@ -152,7 +153,7 @@ class TranscriptionEditor:
                 with undone_on_failure(edit):
                     await self.editor.store_key(TRANSCRIPTION, key, route.url, *_KEY_HEADER)
         await self.editor.reload()
-        return tested
+        return result
 
     async def remove(self) -> str:
         """Remove the route and its API key, and return a confirmation message."""
@@ -167,13 +168,13 @@ class TranscriptionEditor:
         return f"{TRANSCRIPTION} was removed"
 
 
-def _judged(transcript: str, seconds: float) -> RouteTest:
+def _judge_transcript(transcript: str, seconds: float) -> RouteTest:
     """Judge the sample's transcript. A model for another language may recognize nothing."""
     words = transcript.lower()
     if any(word in words for word in _LAST_WORDS):
         text = "it heard the end of a 35-second voice note"
     elif any(word in words for word in _FIRST_WORDS):
-        return RouteTest(TRANSCRIPTION, ok=False, seconds=seconds, why=_DROPS_END)
+        return RouteTest(TRANSCRIPTION, ok=False, seconds=seconds, why=_TRUNCATED)
     else:
         text = "it accepts voice notes, but did not recognize the test's English words"
     return RouteTest(TRANSCRIPTION, ok=True, seconds=seconds, text=text)
