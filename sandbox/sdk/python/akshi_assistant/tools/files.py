@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import akshi
 from akshi_assistant.files import remote, search, tables
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
+from akshi_assistant.files.tables.report import Question
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
 from akshi_assistant.tools.release_0_6 import (
@@ -149,7 +150,7 @@ def _total_table(
 ) -> str:
     """Sum a CSV or Excel column exactly, over the rows with `match`. An empty column lists them."""
     found, file = _locate(grants, path)
-    return _listed([found, tables.total(file, tables.Question(column, match, period, group_by))])
+    return _listed([found, tables.total(file, Question(column, match, period, group_by))])
 
 
 def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
