@@ -19,11 +19,12 @@ def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entr
     """
     rows = [entry.cells for entry in entries]
     terms = re.split(r"(?i),| and ", match)
-    if terms[1:] and any(_searchable([match]) in _searchable(row) for row in rows):
-        terms = [match]
+    if len(terms) > 1 and any(_searchable([match]) in _searchable(row) for row in rows):
+        terms = [match]  # the separator is part of a name, as in "Smith and Sons"
     strict = set(range(len(rows)))
     loose = set(strict)
     for term in filter(str.strip, terms):
+        # A term is TEXT or COLUMN=TEXT, and TEXT may have alternatives joined by "or".
         name, *value = re.split(r"==?|:", term, maxsplit=1)
         column = column_in(table.header, name) if value else None
         if column is None and "=" in term:
@@ -56,7 +57,7 @@ def near_misses(
     for entry in matched if text else ():
         before, found, _ = _searchable(entry.cells).partition(_searchable([text]))
         if found:
-            columns[entry] = before.count("\t")
+            columns[entry] = before.count("\t")  # the column of the first equal cell
     counts = Counter(columns.values())
     usual = max(sorted(counts), key=counts.__getitem__, default=len(table.header))
     if usual >= len(table.header):

@@ -33,9 +33,8 @@ def apply_currency_column(table: Table) -> int | None:
     column = _currency_column(table)
     if column is not None:
         for entry in table.entries:
-            has_code = (
-                entry.currency.isalpha() and entry.currency in entry.cells[table.amount_column]
-            )
+            amount = entry.cells[table.amount_column]
+            has_code = entry.currency.isalpha() and entry.currency in amount
             if entry.cells[column] and not has_code:
                 entry.currency = cells.currency(entry.cells[column])
     return column
@@ -45,6 +44,7 @@ def _currency_column(table: Table) -> int | None:
     names = list(map(folded, table.header))
     amount = table.amount_column
     own_words = _stems(names[amount])
+    amount_tokens = re.findall(r"\w+|\W", names[amount])
     fitting = []
     for column, name in enumerate(names):
         if column == amount or bool(_FOREIGN.search(name)) != bool(_FOREIGN.search(names[amount])):
@@ -61,9 +61,7 @@ def _currency_column(table: Table) -> int | None:
             if 0 <= other < len(names)
         )
         # "Amount in EUR" has been converted from the currency in the column.
-        is_converted = not is_named and any(
-            map(cells.is_currency, re.findall(r"\w+|\W", names[amount]))
-        )
+        is_converted = not is_named and any(map(cells.is_currency, amount_tokens))
         if not (is_taken or is_converted):
             fitting.append(column)
 
@@ -74,13 +72,15 @@ def _currency_column(table: Table) -> int | None:
 
 
 def _are_currencies(texts: set[str]) -> bool:
-    """Allow for rare currencies, but not for one payee or airport that is spelled like a code."""
+    """Return whether a third of `texts` are known currencies, and the others look like codes."""
+    # This allows for rare currencies, but not for one payee or airport that is spelled like a code.
     known = sum(map(cells.is_currency, texts))
     short = sum(len(text) <= 4 for text in texts)
     return 3 * known >= len(texts) and known + short > len(texts)
 
 
 def _stems(name: str) -> set[str]:
+    """Return the first letters of each word, so that inflected forms compare equal."""
     return {word[:5] for word in re.findall(r"[^\W_]{3,}", name)}
 
 
@@ -91,9 +91,8 @@ def _has_amounts(table: Table, column: int) -> bool:
 
 def direction_column(table: Table, entries: list[Entry]) -> int | None:
     """Return the column that most likely says whether each amount came in or went out."""
-    return next(
-        (marks.column for marks in mark_columns(table, entries) if marks.is_direction), None
-    )
+    columns = (marks.column for marks in mark_columns(table, entries) if marks.is_direction)
+    return next(columns, None)
 
 
 def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
@@ -110,7 +109,7 @@ def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
         pair = sorted(marks - {""} if len(marks) > 2 else marks)
         if _DIRECTIONS.fullmatch("/".join(pair)) or {"debit", "credit"} <= marks:
             found.append(Marks(column, is_direction=True))
-        elif len(pair) == 2 < len(entries) and all(map(_is_mark, pair)):
+        elif len(pair) == 2 and len(entries) > 2 and all(map(_is_mark, pair)):
             found.append(Marks(column, is_direction=False))
     return sorted(
         found, key=lambda marks: (not marks.is_direction, abs(marks.column - table.amount_column))
@@ -118,6 +117,5 @@ def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
 
 
 def _is_mark(text: str) -> bool:
-    return 0 < len(text) <= _MARK_CHARS_MAX and not (
-        cells.is_value(text) or cells.is_currency(text)
-    )
+    is_short = 0 < len(text) <= _MARK_CHARS_MAX
+    return is_short and not (cells.is_value(text) or cells.is_currency(text))
