@@ -15,6 +15,7 @@ from sandbox.audit import (
     FOLD_MS,
     FOLDS_MAX,
     RECORDS_BURST,
+    WHOLE_CHARS_MAX,
     AuditCoalescer,
     AuditEvent,
     AuditRecord,
@@ -251,3 +252,41 @@ def test_coalescer_keeps_one_window_for_each_kind_of_event():
     for record in (RECORD, RECORD, replace(RECORD, function="journal.append")):
         coalescer.admit(record)
     assert len(coalescer) == 2
+
+
+def test_detail_is_bounded_before_it_is_redacted():
+    assert len(replace(RECORD, detail="a" * (WHOLE_CHARS_MAX + 1)).detail) == WHOLE_CHARS_MAX
+
+
+def test_record_of_a_change_has_no_call_number():
+    assert AuditRecord.of_change(at_ms=0, event=AuditEvent.AGENT, code="purged").number == -1
+
+
+@pytest.mark.parametrize("name", ["", "a" * (FACT_NAME_CHARS_MAX + 1)])
+def test_one_invalid_fact_name_among_valid_ones_is_refused(name):
+    with pytest.raises(MalformedInput):
+        replace(RECORD, facts=(("valid", "1"), (name, "2")))
+
+
+def test_facts_may_reach_their_limits():
+    facts = tuple((str(at).zfill(FACT_NAME_CHARS_MAX), "") for at in range(FACTS_MAX))
+    assert replace(RECORD, facts=facts).facts == facts
+
+
+def test_refusals_keep_their_details_until_each_has_used_one_token_of_the_budget():
+    node = FakeNode()
+    audit_writer = AuditWriter(node, now_s=0)
+    for _ in range(RECORDS_BURST - 2):
+        audit_writer.record(ALLOWED, now_s=0)
+    for code in "abc":
+        audit_writer.record(replace(RECORD, code=code), now_s=0)
+    details = [(record.detail, record.number) for record in node.state.audit[-3:]]
+    assert details == [(RECORD.detail, 3), (RECORD.detail, 3), ("", -1)]
+
+
+def test_merged_record_starts_at_the_first_repeat():
+    coalescer = AuditCoalescer()
+    for at_ms in (1_000, 1_100, 1_200):
+        coalescer.admit(replace(RECORD, at_ms=at_ms))
+    (merged,) = coalescer.drain()
+    assert (merged.at_ms, merged.until_ms, merged.count) == (1_100, 1_200, 2)

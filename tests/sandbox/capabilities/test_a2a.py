@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandbox.capabilities.a2a import AgentAddress, AgentPattern
+from sandbox.capabilities.a2a import TARGET_LENGTH_MAX, AgentAddress, AgentPattern, SendTask
 from sandbox.errors import MalformedInput
 from tests.sandbox.fakes import FRIEND, ME
 
@@ -60,3 +60,37 @@ def test_address_resolves_names_to_dids() -> None:
         assert kind.parse("friend/a").did(me=ME, resolve=resolve) == FRIEND
         assert kind.parse(f"{FRIEND}/a").did(me=ME, resolve=resolve) == FRIEND
         assert kind.parse("nobody/a").did(me=ME, resolve=resolve) is None
+
+
+@pytest.mark.parametrize(
+    ("pattern", "address", "is_covered"),
+    [
+        ("bob/read*", "bob/read", True),
+        ("bob/*e*", "bob/editor", True),
+        ("bob/read*", "bob/writer", False),
+        ("bob/read*", "eve/reader", False),
+    ],
+)
+def test_pattern_covers_an_address_only_if_node_and_agent_match(pattern, address, is_covered):
+    assert AgentPattern.parse(pattern).covers(address) is is_covered
+
+
+def test_tag_is_checked_from_its_first_character():
+    assert AgentAddress.parse("@g/reader").node == "@g"
+    with pytest.raises(MalformedInput):
+        AgentAddress.parse("@!gpu/reader")
+
+
+def test_continued_task_shows_its_parts_and_refuses_other_keys():
+    parts = [{"text": "hello"}]
+    assert SendTask.read("bob/a", parts).shown_arguments is None
+    continued = SendTask.read("bob/a", {"continue": parts})
+    assert continued.shown_arguments == ("bob/a", continued.parts_json)
+    with pytest.raises(MalformedInput):
+        SendTask.read("bob/a", {"continue": parts, "hidden": "text"})
+
+
+def test_overlong_address_is_not_parsed_for_a_listing():
+    assert SendTask.listed_in("a" * (TARGET_LENGTH_MAX + 1)) == ""
+    with pytest.raises(MalformedInput):
+        SendTask.listed_in("a" * TARGET_LENGTH_MAX)

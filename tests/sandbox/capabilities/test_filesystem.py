@@ -1,10 +1,21 @@
 """Guest paths are absolute, plain and canonical."""
 
+import json
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandbox.capabilities.filesystem import GuestPath, ListFiles, ReadFile
+from sandbox.capabilities.filesystem import (
+    PATH_BYTES_MAX,
+    GuestPath,
+    ListFiles,
+    ReadFile,
+    covers,
+    list_mounts,
+)
 from sandbox.errors import MalformedInput
 from sandbox.rules.labels import Flow, Label, LabelRules
 from tests.sandbox.fakes import spec
@@ -63,3 +74,47 @@ def test_listing_a_writable_folder_reads_only_its_names():
 
 def test_reading_in_a_read_only_folder_labels_the_whole_folder():
     assert flow_of(ReadFile, "/tax/a.md") == Flow(Label.unknown("files:/tax"))
+
+
+@pytest.mark.parametrize("code", [0xD800, 0xDFFF])
+def test_guest_path_refuses_the_first_and_last_surrogate(code):
+    with pytest.raises(MalformedInput, match="Unicode"):
+        GuestPath.parse(f"/a/{chr(code)}")
+
+
+@pytest.mark.parametrize(
+    ("path", "listed"), [("/my notes/a", "/my%20notes"), ("/", ""), ("/a" * PATH_BYTES_MAX, "")]
+)
+def test_listing_shows_only_the_encoded_mount_name(path, listed):
+    assert ReadFile.listed_in(path) == listed
+
+
+def test_root_cannot_be_read_as_a_file():
+    refusal = ReadFile.read("/").decide(spec(filesystem_allowed=("/srv/notes",)), None)
+    assert "it is not a file" in refusal.reason
+
+
+@pytest.mark.parametrize(
+    ("after", "names", "cursor"), [("", ["a", "b"], "b"), ("a", ["b", "c"], None)]
+)
+def test_mounts_are_listed_in_pages(after, names, cursor):
+    page = json.loads(list_mounts(["c", "a", "b"], after=after, limit=2))
+    assert ([file["name"] for file in page["files"]], page["next"]) == (names, cursor)
+
+
+async def test_root_lists_only_the_mounts_that_the_sender_may_read():
+    agent = spec(filesystem_allowed=("/srv/diary", "/srv/menu"))
+    context = SimpleNamespace(agent=agent, may_use=lambda use: use.target == "menu")
+    page = json.loads(await ListFiles.read("/", "", 9).perform(context, ""))
+    assert [file["name"] for file in page["files"]] == ["menu"]
+
+
+async def test_secret_that_is_masked_in_a_file_is_reported():
+    context = MagicMock(in_thread=AsyncMock())
+    await ReadFile.read("/notes/a").perform(context, "/srv/notes")
+    context.ports.secrets.redactor().mask().report.assert_called_once()
+
+
+def test_summary_of_permissions_marks_writable_folders():
+    agent = SimpleNamespace(filesystem_allowed=("/a", "/b"), filesystem_writable=("/b",))
+    assert covers(agent) == ("/a", "/b (writable)")

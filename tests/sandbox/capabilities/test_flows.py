@@ -12,6 +12,7 @@ from sandbox.capabilities.reserved_urls import ROUTES
 from sandbox.capabilities.steps import RecordStep
 from sandbox.errors import PortRefused
 from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.endpoint import WEB
 from sandbox.rules.labels import CLEAN, NO_FLOW, Carrier, Label, LabelRules, Reach, believed
 from tests.sandbox.capabilities.flow_helpers import (
     AGENT,
@@ -192,3 +193,50 @@ def test_reader_call_has_same_source_and_scope_as_read_file():
     text, whole = reader.ReadFileText.read(request), call("filesystem.read-file", "/notes/a")
     assert text.flow(AGENT, context()).source == READ
     assert (text.scope(""), text.risk_fields) == (whole.scope(""), whole.risk_fields)
+
+
+def test_subtask_for_an_unknown_node_is_egress_under_that_name():
+    assert flow("a2a.send", "eve/reader", PARTS).exit.place == "agent:eve/reader"
+
+
+@pytest.mark.parametrize(("chain", "start"), [((), BOB), (("eve/planner",), "eve/planner")])
+async def test_subtask_chain_keeps_the_origin_of_its_task(chain, start):
+    sent, at = {}, context()
+    at.task = SimpleNamespace(id=b"", agent="clerk", chain=chain, sender=BOB, expires_ms=0)
+    at.number = 0
+    at.ports.tasks = SimpleNamespace(send=sent.update)
+    await call("a2a.send", "bob/reader", PARTS).perform(at, f"{BOB}/reader")
+    assert sent["chain"] == (start, f"{ME}/clerk")
+
+
+def test_lookup_of_a_page_is_judged_by_its_whole_url():
+    url = "https://a.example/secret"
+    assert flow("http-fetch.fetch", {"url": url}).exit.values == (url,)
+
+
+def test_response_is_public_if_the_vault_has_no_secret_for_its_host():
+    vault = SimpleNamespace(has_secret_for=lambda _: False)
+    assert not flow("http-fetch.fetch", {"url": "https://a.example/"}, secrets=vault).source.private
+
+
+def test_host_is_unlisted_only_for_an_agent_with_the_web_rule():
+    fetch = call("http-fetch.fetch", {"url": "https://b.example/"})
+    assert not fetch.flow(AGENT, context()).exit.is_unlisted
+    assert fetch.flow(replace(AGENT, endpoints=(WEB,)), context()).exit.is_unlisted
+
+
+def test_tool_call_follows_the_settings_of_its_own_server():
+    other = replace(SERVER, name="other", network=False, ask="always")
+    agent = replace(AGENT, mcp_servers=(other, SERVER))
+    send, other_send = (mcp.UseTool.read(name, "send", {}) for name in ("mail", "other"))
+    assert send.asks(agent, SimpleNamespace(fields=(mcp.READS,))) is False
+    assert send.flow(agent, context()).exit.reach is Reach.SENDS
+    assert not other_send.is_waived_by_labels(agent)
+
+
+def test_tool_of_a_removed_server_is_assumed_to_send_private_untrusted_data():
+    at = context()
+    at.ports.tools = None
+    agent = replace(AGENT, mcp_servers=(), endpoints=(WEB,))
+    found = mcp.UseTool.read("mail", "send", {}).flow(agent, at)
+    assert (found.source, found.exit.reach) == (Label.unknown("mcp:mail"), Reach.SENDS)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from sandbox.capabilities.http_fetch import (
     INLINE_BYTES_MAX,
     TIMEOUT_MS_DEFAULT,
+    Fetch,
     FetchRequest,
     OutboundRequest,
     answer_of,
@@ -20,6 +21,7 @@ from sandbox.capabilities.http_fetch import (
     visible_headers,
 )
 from sandbox.errors import MalformedInput
+from sandbox.formats import json_cbor
 from sandbox.rules.endpoint import EndpointRule, Url
 from tests.sandbox.fakes import arrived
 
@@ -273,3 +275,30 @@ def test_request_that_no_rule_covers_has_no_rule(line, method):
         "a", url, method, (), b"", (EndpointRule.parse(line),), 1.0, lambda: None
     )
     assert request.rule_for(url, method) is None
+
+
+def test_request_with_two_inline_bodies_is_refused():
+    assert "not both" in why(fetch_json(method="POST", body="YQ==", body_base64="YQ=="))
+
+
+@pytest.mark.parametrize(
+    ("status", "headers"),
+    [
+        (206, []),
+        (200, [("Content-Range", "bytes 0-9/20")]),
+        (200, [("Content-Type", "multipart/byteranges")]),
+    ],
+)
+def test_partial_response_cannot_be_searched_for_secrets(status, headers):
+    assert not is_searchable(status, headers)
+
+
+@pytest.mark.parametrize("header", [("Range", "bytes=0-9"), ("Accept", "a/b; charset=utf-16")])
+def test_header_that_could_hide_a_secret_in_the_response_is_named(header):
+    assert partial_response_header([header]) == header[0]
+
+
+@pytest.mark.parametrize(("method", "listed"), [("PUT", "PUT https://api.example.com"), ("X", "")])
+def test_listing_shows_only_a_known_method(method, listed):
+    request = json_cbor.dumps({"url": URL, "method": method})
+    assert Fetch.listed_in(request) == listed

@@ -5,12 +5,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.task_context import TaskContext
-from sandbox.capabilities.base import CallPreview, HostCall
+from sandbox.capabilities import FUNCTIONS, a2a, mcp
+from sandbox.capabilities.base import THREAD_MS, CallPreview, HostCall
 from sandbox.capabilities.http_fetch import OutboundRequest
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.prompt import Prompt
@@ -19,6 +21,7 @@ from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.pacing.spans import continuing
 from sandbox.rules.budget import KILL_SWITCH, Money
 from sandbox.rules.endpoint import EndpointRule, Url
+from sandbox.rules.labels import LabelRules
 from tests.sandbox.fakes import FakeNode, asked, spec, task
 
 PRICE = Money.parse("0.50EUR")
@@ -259,3 +262,111 @@ async def test_in_flight_request_stops_when_its_permission_is_removed(
     assert outside.order.still_allowed() is None, "other changes do not touch it"
     here.agent_context.change(replace(agent, **change))
     assert why in (outside.order.still_allowed() or "")
+
+
+async def sent_request(outside, agent, request='{"url":"https://a.org/x"}'):
+    await context(outside, agent).open(asked(0, "http-fetch.fetch", (request,))).perform("")
+    return outside.order
+
+
+@pytest.mark.parametrize(
+    ("labels", "method", "is_sent"),
+    [(None, "GET", True), (LabelRules(), "POST", True), (LabelRules(), "GET", False)],
+)
+async def test_library_headers_are_dropped_only_from_a_labeled_lookup(
+    outside, labels, method, is_sent
+):
+    headers = '{"User-Agent":"python-requests/2.32.5"}'
+    request = f'{{"url":"https://a.org/x","method":"{method}","headers":{headers}}}'
+    here = MagicMock(agent=spec(labels=labels), waited=lambda work, **_: work)
+    here.ports.http = outside
+    await asked(0, "http-fetch.fetch", (request,)).call.perform(here, "")
+    assert bool(outside.order.headers) is is_sent
+
+
+@pytest.mark.parametrize(("setting", "is_allowed"), [(None, True), (True, True), (False, False)])
+async def test_large_responses_are_allowed_unless_turned_off(outside, setting, is_allowed):
+    request = await sent_request(outside, spec(large_responses=setting))
+    assert request.allows_large_response is is_allowed
+
+
+async def test_fetch_passes_its_timeout_in_seconds(outside):
+    request = await sent_request(outside, spec(), '{"url":"https://a.org/x","timeout_ms":1500}')
+    assert request.timeout_s == 1.5
+
+
+async def test_paid_request_stops_when_its_permission_is_removed(outside):
+    here = context(outside, spec(endpoints=(EndpointRule.parse("a.org"),)))
+    await here.open(asked(0, "http-fetch.fetch", CALLS["http-fetch.fetch"])).perform("")
+    here.agent_context.change(spec(endpoints=()))
+    assert "a.org" in outside.order.still_allowed()
+
+
+@pytest.mark.parametrize(
+    ("name", "is_irreversible"),
+    [("http-fetch.fetch", True), ("mcp.call-tool", True), ("database.execute", False)],
+)
+def test_call_is_irreversible_if_it_pays_or_acts_outside(name, is_irreversible):
+    assert asked(0, name, CALLS[name]).call.is_irreversible is is_irreversible
+
+
+@pytest.mark.parametrize(("is_reading", "fields"), [(True, (mcp.READS,)), (False, ())])
+def test_preview_says_whether_a_tool_only_reads(is_reading, fields):
+    tools = SimpleNamespace(pin_problem=lambda *_: None, is_reading=lambda *_: is_reading)
+    tool = asked(0, "mcp.call-tool", CALLS["mcp.call-tool"]).call
+    assert tool.preview("writer", SimpleNamespace(tools=tools)).fields == fields
+
+
+@pytest.mark.parametrize("name", ["http-fetch.fetch", "mcp.call-tool", "spend.charge"])
+async def test_call_with_an_outside_effect_is_marked_as_leaving_the_node(name):
+    async def waited(work, *, leaves=False):
+        work.close()
+        return leaves
+
+    here = MagicMock(waited=waited)
+    here.ports.spend.pay = AsyncMock()
+    assert await asked(0, name, CALLS[name]).call.perform(here, "") is True
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("database.query", "filesystem.read-file", "filesystem.list-files"),
+        *("journal.read", "journal.search", "journal.find"),
+    ],
+)
+async def test_call_that_uses_a_thread_is_charged_for_it(name):
+    here = MagicMock(waited=AsyncMock(return_value=""), in_thread=AsyncMock())
+    here.ports.journals.read = AsyncMock(return_value="")
+    function = FUNCTIONS[name]
+    arguments = ("/notes", "", 1) if name == "filesystem.list-files" else function.example
+    await function.read(*arguments).perform(here, "")
+    assert here.charge.call_args.args[0] >= THREAD_MS
+
+
+@pytest.mark.parametrize("is_at_work", [True, False])
+async def test_look_at_subtasks_reports_whether_one_is_at_work(is_at_work):
+    here = MagicMock(sent={"0" * 64: "bob/reader"})
+    here.ports.tasks.is_at_work.return_value = is_at_work
+    look = a2a.WaitForTasks.read({"at_work": ["0" * 64]}, 0)
+    assert await look.first_ended(here) == ("true" if is_at_work else "null")
+
+
+async def test_wait_for_no_subtask_returns_at_once():
+    here = MagicMock()
+    assert await a2a.WaitForTasks((), 1_000).first_ended(here) == "null"
+    here.ports.tasks.wait.assert_not_called()
+
+
+async def test_subtask_result_with_a_file_arrives_on_a_node_without_blobs():
+    here = MagicMock(sent={"0" * 64: "bob/reader"})
+    here.ports.blobs = None
+    here.ports.tasks.wait = AsyncMock(return_value=SimpleNamespace(task_json='"akshi-blob:x"'))
+    assert await a2a.WaitForTasks(("0" * 64,), 1).first_ended(here) == '"akshi-blob:x"'
+
+
+async def test_request_bodies_are_stored_for_the_task(outside):
+    here = MagicMock(agent=spec(), waited=lambda work, **_: work)
+    here.ports.http = outside
+    await asked(0, "http-fetch.fetch", ('{"url":"https://a.org/x"}',)).call.perform(here, "")
+    assert outside.order.bodies is here.ports.blobs.bodies.return_value

@@ -105,17 +105,51 @@ async def test_reader_call_fails_without_its_port(port, why):
 
 
 @pytest.mark.parametrize(
-    ("call", "why"),
+    ("start", "body", "why"),
     [
-        (request("part", raw="?"), "expected base64"),
-        (request("part", url="https://a.example/a.pdf"), "links are not followed"),
-        (request("part", **{"as": "text"}), 'expected "image", "rows"'),
-        (request("file", path="/notes/a", **{"as": "image"}), 'expected "rows"'),
-        (request("part", "PUT"), "expected POST"),
-        (request("part", path="/notes/a"), "an object with string values"),
-        (request("file", path="/notes/a", after="-1"), "an earlier result"),
+        (["part"], {"raw": "?"}, "expected base64"),
+        (["part"], {"raw": "YQ?=="}, "expected base64"),
+        (["part"], {"url": "https://a.example/a.pdf"}, "links are not followed"),
+        (["part"], {"as": "text"}, 'expected "image", "rows"'),
+        (["part"], {"page_url": "ftp://a.example/"}, "http"),
+        (["file"], {"path": "/notes/a", "as": "image"}, 'expected "rows"'),
+        (["part", "PUT"], {}, "expected POST"),
+        (["part"], {"path": "/notes/a"}, "an object with string values"),
+        (["part"], {"filename": 1}, "an object with string values"),
+        *(
+            (["file"], {"path": "/notes/a", "after": after}, "an earlier result")
+            for after in ("-1", "\N{ARABIC-INDIC DIGIT ONE}", "1" * 99)
+        ),
     ],
 )
-def test_malformed_reader_request_is_invalid(call, why):
-    assert isinstance(call.call, Unreadable)
-    assert why in call.call.why
+def test_malformed_reader_request_is_invalid(start, body, why):
+    call = request(*start, **body).call
+    assert isinstance(call, Unreadable)
+    assert why in call.why
+
+
+def test_reader_request_must_be_an_object():
+    fetch = {"url": reader.ORIGIN.decode() + "part", "method": "POST", "body": "[]"}
+    assert "an object" in asked(0, "http-fetch.fetch", (json.dumps(fetch),)).call.why
+
+
+def test_reader_request_may_have_every_key():
+    call = request("file", path="/notes/a", after="1", **{"as": "rows"}).call
+    assert (call.start, call.table_form) == (1, "rows")
+
+
+@pytest.mark.parametrize(("form", "read_as"), [("image", (True, "")), ("rows", (False, "rows"))])
+def test_inline_part_is_read_as_an_image_or_a_table(form, read_as):
+    call = request("part", raw=raw("a"), **{"as": form}).call
+    assert (call.as_image, call.table_form, call.target) == (*read_as, "")
+
+
+async def test_inline_part_needs_no_blob_store():
+    call = request("part", raw=raw("rent"))
+    assert await text(call, blobs=held_by(OURS), conversations=SimpleNamespace()) == "rent"
+
+
+def test_text_of_a_writable_note_has_the_label_of_that_file():
+    agent = SimpleNamespace(filesystem_writable=("/srv/notes",))
+    flow = request("file", path="/notes/a.md").call.flow(agent, None)
+    assert flow.source == Label.of_folder("/srv/notes", "/srv/notes/a.md")

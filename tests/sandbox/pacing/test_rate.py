@@ -10,7 +10,16 @@ import trio.testing
 
 from identity.trust import Capability
 from sandbox.errors import MalformedInput
-from sandbox.pacing.rate import IDLE_POLLS_MAX, TURN_MS, LoopShare, Rate, _meter, budgets, settle
+from sandbox.pacing.rate import (
+    IDLE_POLLS_MAX,
+    TURN_MS,
+    LoopShare,
+    Rate,
+    TokenBucket,
+    _meter,
+    budgets,
+    settle,
+)
 from tests.sandbox.pacing.loop_time import LoopTime
 
 
@@ -224,3 +233,48 @@ async def test_share_pauses_once_per_stretch_for_the_accumulated_debt(autojump_c
         await share.settle()
         pauses.append(round(1_000 * (trio.current_time() - began_s)))
     assert pauses == [0, 0, 0, 8, 0, 0, 0, 8]
+
+
+def test_available_token_needs_no_wait():
+    assert TokenBucket(burst=1.5, per_s=1, now_s=0).wait_s(0) == 0
+
+
+def recording_share(loop):
+    """Return a share on the clock `loop`, and the list of the milliseconds charged to it."""
+    charged = []
+
+    class RecordingShare(LoopShare):
+        def charge(self, used_ms):
+            charged.append(used_ms)
+
+    return RecordingShare(clock_s=loop), charged
+
+
+async def test_nested_blocks_charge_each_share_for_its_own_time():
+    loop = LoopTime()
+    (outer, outer_ms), (inner, inner_ms) = recording_share(loop), recording_share(loop)
+    loop.used_s = 100
+    with outer.charged():
+        loop.used_s += 1
+        with inner.charged():
+            loop.used_s += 2
+            await settle()
+            loop.used_s += 4
+    assert (sum(outer_ms), sum(inner_ms)) == (1_000, 6_000)
+
+
+async def test_share_yields_only_after_a_whole_turn():
+    share = LoopShare()
+    share.charge(TURN_MS / 2)
+    with trio.testing.assert_no_checkpoints():
+        await share.settle()
+    share.charge(TURN_MS / 2)
+    with trio.testing.assert_checkpoints():
+        await share.settle()
+
+
+@pytest.mark.parametrize("takes_idle_time", [False, True])
+async def test_overdrawn_share_yields_before_its_turn_is_over(autojump_clock, takes_idle_time):
+    share = LoopShare(burst_ms=0, takes_idle_time=lambda: takes_idle_time)
+    with trio.testing.assert_checkpoints():
+        await share.settle()

@@ -16,9 +16,11 @@ from sandbox.rules.approvals import (
     MEMORY_MS,
     PAUSE_MS,
     PAUSE_MS_MAX,
+    QUORUM_MAX,
     RECORD_BYTES_MAX,
     RULE_DEFAULT,
     TEXT_BYTES_MAX,
+    TIMEOUT_S_MAX,
     Approval,
     ApprovalDenied,
     ApprovalRule,
@@ -526,3 +528,38 @@ def test_expired_denials_do_not_extend_the_backoff() -> None:
     denied = [*range(START_MS - 5, START_MS), recent]
     assert question_limit(denied_ms=denied, now_ms=recent + PAUSE_MS - 1) is not None
     assert question_limit(denied_ms=denied, now_ms=recent + PAUSE_MS) is None
+
+
+@pytest.mark.parametrize(("timeout_s", "quorum"), [(1, 1), (TIMEOUT_S_MAX, QUORUM_MAX)])
+def test_rule_accepts_its_smallest_and_largest_settings(timeout_s, quorum):
+    rule = ApprovalRule("high", timeout_s, quorum)
+    assert (rule.timeout_s, rule.quorum) == (timeout_s, quorum)
+
+
+def test_rule_refuses_a_fractional_quorum():
+    with pytest.raises(MalformedApproval):
+        ApprovalRule(quorum=1.5)
+
+
+def test_text_at_the_limit_is_not_shortened():
+    assert bounded("a" * TEXT_BYTES_MAX) == "a" * TEXT_BYTES_MAX
+
+
+def test_votes_of_entitled_operators_still_count():
+    row = yes(asked(quorum=2))
+    assert row.counting(lambda _: True) == row
+
+
+def test_change_of_state_is_dated():
+    assert asked().withdrawn("gone", now_ms=START_MS + 7).changed_ms == START_MS + 7
+
+
+def test_approval_with_exactly_its_quorum_is_valid():
+    approved = yes(asked())
+    approved.check()
+    assert (approved.state, len(approved.votes)) == (ApprovalState.APPROVED, approved.quorum)
+
+
+def test_denial_is_forgotten_exactly_after_the_memory_period():
+    now_ms = START_MS + MEMORY_MS
+    assert question_limit(denied_ms=[START_MS, now_ms - PAUSE_MS], now_ms=now_ms) is None

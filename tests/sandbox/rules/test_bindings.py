@@ -10,6 +10,7 @@ from akshi_mesh.features.approvals.choices import PendingToolCall
 from sandbox.agent_spec import McpServerSpec
 from sandbox.capabilities.mcp import UseTool
 from sandbox.errors import MalformedInput
+from sandbox.rules.bindings import printable_json
 from sandbox.rules.labels import Label, LabelRules, objection
 from sandbox.rules.tool_lines import ToolLine, unbound_warnings
 
@@ -192,3 +193,8 @@ def test_only_rules_whose_values_can_be_swapped_get_a_warning():
     assert not unbound_warnings(allow)
     assert len(unbound_warnings([*allow, f"{TOOL} to b"])) == 1
     assert not unbound_warnings([*allow, f"{TOOL} to b", f"{TOOL} to *"])
+
+
+@pytest.mark.parametrize(("value", "text"), [("é", '"é"'), ("é\u202e", '"\\u00e9\\u202e"')])
+def test_json_is_escaped_only_if_a_character_is_unprintable(value, text):
+    assert printable_json(value) == text

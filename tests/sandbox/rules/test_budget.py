@@ -16,7 +16,9 @@ from sandbox.rules.budget import (
     MICRO_MAX,
     NO_BUDGET,
     PER_ACTION,
+    RAIL_CHARS_MAX,
     RAIL_NOT_ALLOWED,
+    RAILS_MAX,
     Account,
     Allowance,
     Cost,
@@ -25,6 +27,7 @@ from sandbox.rules.budget import (
     Reservation,
     ReservationState,
     SpendPolicy,
+    check_rail,
     currency_warning,
     day_of,
     refusal,
@@ -270,3 +273,21 @@ def test_currency_word_gets_a_warning_with_its_code(amount):
 @pytest.mark.parametrize("amount", ["2.00EUR/day", "2TOKENS", "2"])
 def test_other_currency_gets_no_warning(amount):
     assert currency_warning(amount) is None
+
+
+def test_rails_may_reach_their_limits():
+    rails = tuple(f"r{at}" for at in range(RAILS_MAX))
+    assert SpendPolicy(EURO, rails=rails).rails == rails
+    assert check_rail("a" * RAIL_CHARS_MAX) == "a" * RAIL_CHARS_MAX
+    with pytest.raises(MalformedInput):
+        check_rail("a" * (RAIL_CHARS_MAX + 1))
+
+
+def test_daily_budget_alone_limits_the_room():
+    assert room(SpendPolicy(EURO), Account(), "EUR") == Headroom(EURO.micro, EURO.micro)
+
+
+def test_overdrawn_budget_has_nothing_left():
+    account = Account(agent=(Money.parse("3.00EUR"),))
+    found = refusal(policy=POLICY, account=account, cost=Cost(EURO, LEDGER, "shop"), killed=False)
+    assert "and 0.00EUR is left" in str(found)

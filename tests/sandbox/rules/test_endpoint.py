@@ -9,7 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandbox.errors import MalformedInput
-from sandbox.rules.endpoint import METHODS, EndpointRule, Url, why_not_public
+from sandbox.rules.endpoint import (
+    HOST_CHARS_MAX,
+    METHODS,
+    URL_CHARS_MAX,
+    WEB,
+    EndpointRule,
+    Url,
+    why_not_public,
+)
 
 GOOD = {
     "https://api.example.com": "https://api.example.com/",
@@ -472,3 +480,26 @@ def test_public_addresses_agree_with_ipaddress(
     if why_not_public(address) is None:
         assert address.is_global
         assert not address.is_multicast
+
+
+@pytest.mark.parametrize("port", [1, 65_535])
+def test_url_accepts_the_first_and_last_port(port):
+    assert Url.parse(f"https://a.example:{port}/").port == port
+
+
+def test_url_and_host_may_reach_their_limits():
+    host = (("a" * 49 + ".") * 6)[:HOST_CHARS_MAX]
+    assert Url.parse(f"https://{host}/".ljust(URL_CHARS_MAX, "a")).host == host
+
+
+@pytest.mark.parametrize(
+    "change", [{"host": "a b"}, {"methods": ("POST",)}, {"follows": False}, {"is_private": True}]
+)
+def test_web_rule_cannot_be_altered(change):
+    with pytest.raises(MalformedInput):
+        replace(WEB, **change)
+
+
+@pytest.mark.parametrize(("host", "is_covered"), [("8.8.8.8", True), ("10.0.0.1", False)])
+def test_web_rule_covers_only_public_addresses(host, is_covered):
+    assert WEB.covers(Url.parse(f"https://{host}/"), "GET") is is_covered

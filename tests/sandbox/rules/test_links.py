@@ -108,3 +108,11 @@ def test_has_link_detects_every_link_that_markdown_it_renders():
             assert has_link(text), text
         has_link(text)
     assert seen > 300
+
+
+def test_typed_address_in_an_attribute_is_not_a_new_link():
+    assert not links.has_link(['<a href="https://b.org">'], is_typed=lambda _: True)
+
+
+def test_mail_address_is_not_a_link():
+    assert not has_link("ann@example.org")

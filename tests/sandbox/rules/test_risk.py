@@ -169,3 +169,31 @@ def test_invalid_table_is_refused(values: dict[str, object]) -> None:
 )
 def test_default_tiers_match_the_security_model(field: str, tier: Tier) -> None:
     assert RISKS.judge(field).tier is tier
+
+
+@pytest.mark.parametrize("weight", [0, SCORE_MAX])
+def test_table_entry_may_have_its_own_weight(weight):
+    table = RiskTable.read({"a": {"b": {"tier": "low", "weight": weight}}})
+    assert table.items() == [("a.b", Tier.LOW, weight)]
+
+
+def test_exact_key_does_not_rate_the_fields_below_it():
+    table = RiskTable.read({"a.b": "low"})
+    assert table.judge("a.c").tier is Tier.HIGH
+
+
+def test_wildcard_may_follow_a_name_of_one_letter():
+    assert RiskTable.read({"a.*": "low"}).judge("a.b").tier is Tier.LOW
+
+
+def test_table_and_call_may_reach_their_limits():
+    table = RiskTable.read({f"a.f{at}": "low" for at in range(LINES_MAX)})
+    assert table.assess([f"a.f{at}" for at in range(FIELDS_MAX)]).tier is Tier.LOW
+
+
+def test_call_with_too_many_fields_is_rated_under_its_capability():
+    table = RiskTable.read({"a.*": "low"})
+    assert table.assess([f"a.f{at}" for at in range(FIELDS_MAX + 1)]).tier is Tier.LOW
+    fields = ["a.x", *(f"b.f{at}" for at in range(FIELDS_MAX))]
+    table = RiskTable.read({"a.x": "low", "b.*": "low"})
+    assert table.assess(fields).tier is Tier.HIGH
