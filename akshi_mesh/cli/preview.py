@@ -42,8 +42,8 @@ def print_answer(text: str, *, is_alone: bool = True) -> None:
 
 
 def print_post(text: str, reason: str) -> None:
-    """Print a post. A reminder is plain text, and any other post is an answer."""
-    if reason != "reminder" or not _can_redraw():
+    """Print a post. Reminders and changes are plain text, and any other post is an answer."""
+    if reason not in {"reminder", "changes"} or not _can_redraw():
         print_answer(text, is_alone=False)
         return
     for line in text.split("\n"):

@@ -305,6 +305,8 @@ class NodeHooks:
         self.posts: Hook[[], Posts] = Hook()
         # Confirms a task's change to the owner; see `ConfirmationPort.confirm`.
         self.confirm: Hook[[TaskRun, str, str], None] = Hook()
+        # Takes the ID of an attended task and the number of its new confirmation.
+        self.expect_shown: Hook[[bytes, int], None] = Hook()
         # See `OwnerReach.will_tell`.
         self.will_tell_owner: Hook[[str | None, bytes | None], bool] = Hook()
         # Call this after a destination is turned on or off. It has a default because `channels`

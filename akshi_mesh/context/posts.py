@@ -11,7 +11,7 @@ from typing import Literal, Protocol
 from sandbox.rules.labels import Label
 from sync.tasks.device_context import DeviceContext
 
-Reason = Literal["reminder", "scheduled", "result", "failure"]
+Reason = Literal["reminder", "scheduled", "result", "failure", "changes"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

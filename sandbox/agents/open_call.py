@@ -23,6 +23,7 @@ from sandbox.capabilities.base import (
     NodeState,
     WaitTerms,
 )
+from sandbox.capabilities.confirmations import IS_CALL_APPROVED
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.gate import Request, decide, holds
 from sandbox.hostcall import answer_bytes_max
@@ -117,7 +118,11 @@ class OpenHostCall:
                 # as begun.
                 await self.wait_flushed()
                 self._is_performed = True
-                answer = await request.call.perform(self, target)
+                token = IS_CALL_APPROVED.set(self.is_approved)
+                try:
+                    answer = await request.call.perform(self, target)
+                finally:
+                    IS_CALL_APPROVED.reset(token)
         # JSON escaping can push a result past the limit that was checked earlier, and an oversized
         # frame must not reach the worker. A character takes at most 4 bytes, so short results need
         # no encoding.

@@ -1,5 +1,6 @@
 """The port through which the node tells the owner what a task did. No host call exposes it."""
 
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -13,6 +14,8 @@ FACT_DELETED: Final = "Fact deleted"
 FACT_MADE_ORDINARY: Final = "This fact is no longer private"
 FACT_NOT_STORED: Final = "This private fact was not stored"
 FACT_NOT_DELETED: Final = "Nothing was deleted"
+# Whether a user has approved the host call that is being performed.
+IS_CALL_APPROVED: Final = ContextVar("is_call_approved", default=False)
 
 
 @dataclass(frozen=True, slots=True)

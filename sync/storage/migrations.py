@@ -254,6 +254,7 @@ def _erasing(database: "Database") -> None:
     erased since: the recordings of deleted tasks, which no command can read; the histories of
     purged agents, which it only hid; and the results of the assistant's `recall` tool.
     Watchers gain `has_baseline`, which stays NULL for those that exist.
+    `unshown_confirmations` lists changes to post, which release 0.7 would never do either.
     """
     for table in ("stored_schedules", "delivered_reminders"):
         _add_columns(database, table, "has_baseline INTEGER")

@@ -4,7 +4,6 @@ The channel handles /new, /stop and /help itself. Other commands, such as /statu
 the node that runs the agent. Any other text that starts with "/" goes to the agent.
 """
 
-import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
@@ -12,6 +11,7 @@ from typing import Final
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.channels.confirmations import undoable_task
 from akshi_mesh.features.channels.messenger import ChatEvent
 from akshi_mesh.features.channels.rendering import with_hint
 from akshi_mesh.features.channels.store import ChannelRow, ChannelStore
@@ -21,29 +21,21 @@ from identity.errors import AkshiError
 from sandbox.errors import AuditUnavailable
 from sync.errors import StoreError, UnknownTask
 
-MENU: Final = {
-    "new": "start a new conversation",
-    "stop": "cancel what the agent is doing",
-    **{name: does for name, (_, does) in chat.NODE_COMMANDS.items()},
-    "help": "list the commands",
-}
-HELP: Final = (
-    "Write a message, or send a photo or file.\n"
-    "/new starts a new conversation. To continue an older one, reply to one of its messages.\n"
-    "/stop cancels what the agent is doing."
+MENU: Final = {name: does for name, (_, does) in chat.COMMANDS.items()}
+_INTRODUCTION: Final = (
+    "Write a message, or send a photo or file. To continue an older conversation, reply to one of "
+    "its messages."
 )
-# Telegram may append the bot's name to a command, as in /stop@my_bot.
-_COMMAND: Final = re.compile(r"(?is)/(new|stop|help|start)(?:@\w+)?(?:\s(.*))?")
-_NODE_COMMAND: Final = re.compile(r"(?is)/([a-z]+)(?:@\w+)?(?:\s(.*))?")
-# The task's ID prefix is part of the command, because tapping a command sends only its first word.
-# The prefix also keeps the command from colliding with an agent's own commands.
-_RESUME: Final = re.compile(r"(?i)/resume_([0-9a-f]{8})(?:@\w+)?")
 
 
 def help_for(row: ChannelRow) -> str:
     """Return the answer to /help."""
-    commands = chat.NODE_COMMANDS if row.is_conversational else {}
-    return "\n".join([HELP, *(f"/{name}: {does}" for name, (_, does) in commands.items())])
+    commands = {
+        name: usage
+        for name, usage in chat.COMMANDS.items()
+        if row.is_conversational or name not in chat.NODE_COMMANDS
+    }
+    return "\n".join([_INTRODUCTION, *map(": ".join, chat.help_rows(commands))])
 
 
 @dataclass(eq=False, repr=False)
@@ -55,46 +47,52 @@ class ChatCommands:
     before_stop: Callable[[ChatEvent], Awaitable[None]]
 
     async def answer(self, event: ChatEvent) -> str | None:
-        """If `event` is a command, run it and return the reply."""
-        if event.is_forwarded or event.files:
+        """If `event` is a command, or a button for one, run it and return the reply."""
+        command = chat.parse_command(event.button or event.text)
+        if command is None or event.is_forwarded or event.files:
             return None
-        command = _COMMAND.fullmatch(event.text.strip())
-        if command is None:
-            return await self._answer_typed(event.text.strip()) if event.is_typed else None
-        match command[1].lower():
+        row = self.store.row
+        match command.name:
             case "new":
-                active_ms = max(self.store.row.active_ms, event.at_ms)
-                self.store.update(context_id="", active_ms=active_ms)
-                ignored = " Send the text after /new as a separate message." if command[2] else ""
-                return f"Started a new conversation.{ignored}"
+                self.store.update(context_id="", active_ms=max(row.active_ms, event.at_ms))
+                ignored = " Send the text after /new as a separate message."
+                return f"Started a new conversation.{ignored if command.argument else ''}"
             case "stop":
                 await self.before_stop(event)
                 return await self._stop()
-        return help_for(self.store.row)
+            case "help" | "start":
+                return help_for(row)
+            case "resume" if command.task and event.is_typed:
+                return await self._resume(command.task)
+        is_offered = command.task or (row.is_conversational and command.name in chat.NODE_COMMANDS)
+        if not (is_offered and event.is_typed):
+            return None
+        quoted = self.store.by_message_id(event.reply_to)
+        argument = command.argument
+        if command.name == "undo" and quoted and not argument:
+            argument = undoable_task(quoted.key)
+        return await self._ask_node(command.name, argument, quoted.context_id if quoted else "")
 
-    async def _answer_typed(self, text: str) -> str | None:
-        """Answer a command that the agent's node implements, or return None for other text."""
-        if resume := _RESUME.fullmatch(text):
-            for task in self.store.tasks():
-                if task.id.startswith(resume[1].lower()):
-                    info = await self.node.call(tasks.get, task.id)
-                    return await self._ask_node("resume", task.id, remedy=info["hint"])
-            return "That task is not waiting to be resumed."
-        command = _NODE_COMMAND.fullmatch(text)
-        if (
-            command
-            and self.store.row.is_conversational
-            and command[1].lower() in chat.NODE_COMMANDS
-        ):
-            return await self._ask_node(command[1].lower(), (command[2] or "").strip())
-        return None
+    async def _resume(self, prefix: str) -> str:
+        for task in self.store.tasks():
+            if task.id.startswith(prefix):
+                info = await self.node.call(tasks.get, task.id)
+                return await self._ask_node("resume", task.id, task.context_id, remedy=info["hint"])
+        return "That task is not waiting to be resumed."
 
-    async def _ask_node(self, name: str, argument: str, *, remedy: str = "") -> str:
+    async def _ask_node(
+        self, name: str, argument: str, context_id: str, *, remedy: str = ""
+    ) -> str:
         """Return the answer to a command. After a failure, suggest `remedy` if there is one."""
         row = self.store.row
         try:
             reply = await self.node.call(
-                chat.command, row.agent, name, argument, is_trusted=bool(row.is_trusted)
+                chat.command,
+                row.agent,
+                name,
+                argument,
+                is_trusted=bool(row.is_trusted),
+                context_id=context_id or row.context_id,
             )
         except (StoreError, AuditUnavailable):
             raise

@@ -5,23 +5,31 @@ that a fallback model is answering. The outbox key of each message identifies th
 it, so that none is sent twice.
 """
 
+import math
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import Final
 
 import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.channels.messenger import ChatText, MessengerLimits
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.rendering import TextSpan, approval_messages, verbatim
 from akshi_mesh.features.channels.store import ChannelStore, ChatTask
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import Confirmation
 from sandbox.pacing.signal import Signal
 from sync.errors import UnknownTask
 
 ENDED_MAX: Final = 16  # finished tasks to keep checking for late confirmations
+CHECK_S: Final = 2.0  # between looks at a running task, which can change with every token
+# A running task may go unchecked for 5 s, both before its change is seen and before it is due.
+DUE_S: Final = chat.CONFIRM_S - 5.0
+_UNDOABLE: Final = " undoable"  # ends the key of a message whose turn can be undone
 
 
 class ChatConfirmations:
@@ -33,6 +41,8 @@ class ChatConfirmations:
         self._outbox = outbox
         self._ended: deque[ChatTask] = deque(maxlen=ENDED_MAX)
         self._changed = Signal()
+        self._checked_s: dict[str, float] = {}  # by the ID of an open task
+        self._due_s: dict[str, float] = {}
 
     async def fetch(self, task: ChatTask) -> list[Confirmation]:
         if not self._store.row.is_conversational:
@@ -44,20 +54,31 @@ class ChatConfirmations:
 
     def add(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
         """Add the confirmations that are not in the outbox yet, in the caller's transaction."""
-        changes: list[Confirmation] = []
-        for confirmation in confirmations:
-            if confirmation.condition:
-                self._add_message(f"condition {confirmation.condition}", task, [confirmation])
-            elif self._store.by_key(_key(task, confirmation)) is None:
-                changes.append(confirmation)
-            else:
-                # A message is keyed by its last change, so the earlier changes were sent as well.
-                changes.clear()
-        if changes:
-            self._add_message(_key(task, changes[-1]), task, changes)
+        self._checked_s.pop(task.id, None)
+        self._due_s.pop(task.id, None)
+        for notice in confirmations:
+            if notice.condition:
+                messages = confirmation_messages([notice.text], self._outbox.limits)
+                key = f"condition {notice.condition}"
+                self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True)
+        if changes := self._unsent(task, confirmations):
+            self._add_changes(task, changes)
 
     async def collect(self, task: ChatTask) -> None:
         self.add(task, await self.fetch(task))
+
+    async def collect_if_due(self, task: ChatTask) -> None:
+        """Add an unfinished task's changes once the first of them has waited for a minute."""
+        now_s = trio.current_time()
+        if now_s >= self._due_s.get(task.id, math.inf):
+            await self.collect(task)
+        elif (
+            task.id not in self._due_s
+            and now_s >= self._checked_s.get(task.id, -math.inf) + CHECK_S
+        ):
+            self._checked_s[task.id] = now_s
+            if self._unsent(task, await self.fetch(task)):
+                self._due_s[task.id] = now_s + DUE_S
 
     def keep_following(self, task: ChatTask) -> None:
         """Keep checking a finished task if it ran on another device.
@@ -87,18 +108,46 @@ class ChatConfirmations:
         await self._node.router.wait_changed(bytes.fromhex(task.id) for task in ended)
         self._changed.notify()
 
-    def _add_message(self, key: str, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
-        messages = approval_messages(_spans(confirmations), self._outbox.limits)
-        self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True)
+    def _unsent(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> list[Confirmation]:
+        changes: list[Confirmation] = []
+        for change in (item for item in confirmations if not item.condition):
+            changes.append(change)
+            key = _key(task, change)
+            # A message is keyed by its last change, so the earlier changes were sent as well.
+            if self._store.by_key(key) or self._store.by_key(key + _UNDOABLE):
+                changes.clear()
+        return changes
+
+    def _add_changes(self, task: ChatTask, changes: Sequence[Confirmation]) -> None:
+        limits = self._outbox.limits
+        key = _key(task, changes[-1])
+        lines = chat.confirmation_lines(changes)
+        last: dict[str, object] = {}
+        if any(change.can_undo for change in changes):
+            key += _UNDOABLE
+            if limits.has_buttons:
+                last["buttons"] = {"Undo": chat.undo_command(task.id)}
+            else:
+                lines.append("To undo, reply to this message with /undo")
+        if number := chat.last_to_report(changes):
+            last["shown"] = (task.id, number)
+        messages = confirmation_messages(lines, limits)
+        self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True, last=last)
+
+
+def undoable_task(key: str) -> str:
+    """Return the ID of the task whose undoable changes the message `key` confirms, or ""."""
+    return key.split()[1] if key.startswith("changes ") and _UNDOABLE in key else ""
+
+
+def confirmation_messages(lines: Iterable[str], limits: MessengerLimits) -> list[ChatText]:
+    """Render the result of `confirmation_lines`, so that no client reads markup in it."""
+    spans = []
+    for is_quoted, group in groupby(lines, key=lambda line: line.startswith("│")):
+        text = "\n".join(group)
+        spans += [TextSpan("\n"), verbatim(text) if is_quoted else TextSpan(text)]
+    return approval_messages(spans[1:], limits)
 
 
 def _key(task: ChatTask, confirmation: Confirmation) -> str:
     return f"changes {task.id} to-{confirmation.number}"
-
-
-def _spans(confirmations: Sequence[Confirmation]) -> Iterator[TextSpan]:
-    for index, confirmation in enumerate(confirmations):
-        yield TextSpan(f"\n{confirmation.text}" if index else confirmation.text)
-        if confirmation.quote:
-            yield TextSpan("\n")
-            yield verbatim(f"│ {confirmation.quote}")

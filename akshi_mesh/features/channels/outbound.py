@@ -7,8 +7,7 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import StoredPost
-from akshi_mesh.features.channels.approvals import ChatApprovals
-from akshi_mesh.features.channels.confirmations import ChatConfirmations
+from akshi_mesh.features.channels.confirmations import ChatConfirmations, confirmation_messages
 from akshi_mesh.features.channels.messenger import ChatText
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.parts import content_of, parts_in
@@ -43,9 +42,7 @@ class AnswerCollector:
         working: the tasks that are running, as of the last check.
     """
 
-    def __init__(
-        self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox, approvals: ChatApprovals
-    ) -> None:
+    def __init__(self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox) -> None:
         self.changed = Signal()
         self.working: list[ChatTask] = []
         self.started_working = Signal()
@@ -53,7 +50,6 @@ class AnswerCollector:
         self._node = node
         self._store = store
         self._outbox = outbox
-        self._approvals = approvals
 
     async def collect(self) -> None:
         """Check each open task once, then wait until one may have changed."""
@@ -93,9 +89,10 @@ class AnswerCollector:
     async def _check(self, task: ChatTask) -> bool:
         """Put a task's news into the outbox, and return whether it is working."""
         info = await self.look_up(task)
-        if info is not None and self._waits_for_owner(info):  # it may not end for hours
-            await self.confirmations.collect(task)
+        if info is not None and not info["final"]:
+            await self.confirmations.collect_if_due(task)
         if info is None:
+            self.confirmations.add(task, ())
             self._store.close_task(task.id)
         elif info["final"]:
             await self._add_output(task, info, f"answer {task.id}")
@@ -119,10 +116,6 @@ class AnswerCollector:
             return info.get("wait_reason") != "approval"
         return False
 
-    def _waits_for_owner(self, info: TaskInfo) -> bool:
-        needs_approval = self._approvals.is_awaited_by(info)
-        return not info["final"] and bool(needs_approval or info["question"] or info.get("is_held"))
-
     async def _add_output(self, task: ChatTask, info: TaskInfo, key: str) -> None:
         messages, files = await self._render(info)
         confirmations = await self.confirmations.fetch(task)
@@ -138,8 +131,8 @@ class AnswerCollector:
             elif not messages and not files:
                 what = "finished without an answer" if info["final"] else "waits for your reply"
                 self._outbox.say(key, f"The agent {what}.", context_id=task.context_id)
+            self.confirmations.add(task, confirmations)
             if info["final"]:
-                self.confirmations.add(task, confirmations)
                 self.confirmations.keep_following(task)
                 self._store.close_task(task.id)
             if task.context_id == self._store.row.context_id:
@@ -189,7 +182,9 @@ class PostCollector:
         is_from_agent = f"{Did(post.peer)}/{post.agent}" == self._store.row.agent
         is_own = post.peer == self._node.me or self._node.trust.is_own_device(post.peer)
         messages = []
-        if is_from_agent:
+        if is_from_agent and is_own and post.reason == "changes":
+            messages = confirmation_messages(post.text.split("\n"), self._outbox.limits)
+        elif is_from_agent:
             messages = await self._outbox.render(post.text, is_literal=post.reason == "reminder")
         with self._store.database.transaction():
             self._store.update(post_number=post.number)

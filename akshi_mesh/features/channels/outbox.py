@@ -1,6 +1,6 @@
 """Put messages into a channel's outbox, and deliver them."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -22,6 +22,7 @@ from akshi_mesh.features.channels.messenger import (
 from akshi_mesh.features.channels.parts import content_of
 from akshi_mesh.features.channels.rendering import TextSpan, agent_messages, node_messages
 from akshi_mesh.features.channels.store import ChannelStore
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.http.fetcher import without_secrets
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.blobs import kind_of
@@ -66,16 +67,19 @@ class ChatOutbox:
     def add_texts(
         self,
         key: str,
-        messages: Iterable[ChatText],
+        messages: Sequence[ChatText],
         *,
         context_id: str = "",
         is_silent: bool = False,
+        last: Mapping[str, object] | None = None,
     ) -> None:
-        """Add messages. The first one gets `key`."""
+        """Add messages. The first one gets `key`, and the last one also the content `last`."""
         with self._store.database.transaction():
             for number, message in enumerate(messages):
                 numbered = f"{key} {number}" if number else key
                 content = message._asdict() | {"is_silent": is_silent}
+                if last and number == len(messages) - 1:
+                    content |= last
                 self._store.enqueue(numbered, content, context_id=context_id)
         self.added.notify()
 
@@ -146,6 +150,8 @@ class ChatOutbox:
                 self._store.mark_sent(key, message_id)
                 if "post" in content:
                     self._finish_post(bytes.fromhex(content["post"]))
+            if "shown" in content:
+                await self._node.call(chat.mark_shown, self._store.row.agent, *content["shown"])
         finally:
             sent.set()
 

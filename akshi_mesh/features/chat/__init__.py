@@ -5,8 +5,9 @@ Start with `commands.py`.
     commands.py       the commands, and agent selection
     first_run.py      offers a node, a model and the assistant if they are missing
     conversation.py   handles user input: messages, and commands such as /new
-    service.py        passes a command such as /status to the agent's node; messengers use it too
+    service.py        passes a command such as /status to the agent's node, for every kind of chat
     node_commands.py  answers those commands
+    unshown.py        posts the changes that no chat has shown
     turn.py           follows one task's output, questions, approvals and wait reasons
     approval_requests.py
                       finds and answers a task's approval requests

@@ -65,7 +65,7 @@ def chat(
     if sys.stdin.isatty() and (sys.stdout.isatty() or sys.stderr.isatty()):
         from akshi_mesh.features.chat.keyboard import Keyboard
 
-        keyboard = Keyboard(list(COMMANDS))
+        keyboard = Keyboard([f"/{name}" for name in COMMANDS])
     if resume:
         target = _complete(session, target, keyboard) if target else ""
         target, conversation = _latest(session, target)

@@ -1,7 +1,6 @@
 """Run a terminal chat. Each input is a new task, a reply to a question, or a slash command."""
 
 import os
-import re
 import secrets
 import shlex
 import sys
@@ -9,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from akshi_mesh.api.errors import OLDER_NODE, BadRequest, ControlError
 from akshi_mesh.cli import answers, output
@@ -42,15 +41,13 @@ if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
 
 COMMANDS: Final = {
-    "/new": ("", "start a new conversation"),
-    "/list": ("", "list your conversations with this agent, including those on your other devices"),
-    "/resume": ("NUMBER", "resume a conversation by number or name"),
-    "/file": ("PATH", "attach a file to the next message; omit the path to clear attachments"),
-    "/save": ("[DIR]", "save the most recently received files"),
-    "/copy": ("[NUMBER]", "copy the last answer, or one of its code blocks, to the clipboard"),
-    **{f"/{name}": usage for name, usage in operations.NODE_COMMANDS.items()},
-    "/help": ("", "show this help"),
-    "/quit": ("", "exit (same as Ctrl-D)"),
+    **operations.COMMANDS,
+    "list": ("", "list your conversations with this agent, including those on your other devices"),
+    "resume": ("NUMBER", "resume a conversation by number or name"),
+    "file": ("PATH", "attach a file to the next message; omit the path to clear attachments"),
+    "save": ("[DIR]", "save the most recently received files"),
+    "copy": ("[NUMBER]", "copy the last answer, or one of its code blocks, to the clipboard"),
+    "quit": ("", "exit (same as Ctrl-D)"),
 }
 KEYS: Final = (
     ("Alt-Enter", "insert a new line (or type \\ and Enter)"),
@@ -62,7 +59,7 @@ LISTED_MAX: Final = 20  # conversations per listing
 REMEMBERED_MAX: Final = 5  # conversations loaded into the input history
 REPEATED_MAX: Final = 10  # messages shown when resuming a conversation
 DIFF_LINES_MAX: Final = 200  # patch lines shown
-_COMMAND: Final = re.compile(r"(/[a-z]+)(?:[ \t](.*))?")  # does not match "/etc/hosts"
+ResultT = TypeVar("ResultT")
 
 
 class TerminalChat:
@@ -79,7 +76,9 @@ class TerminalChat:
         self._keyboard = keyboard
         self._save = save
         self._posts = PostPrinter(session, target)
-        self._confirmations = ConfirmationPrinter(session, is_interactive=keyboard is not None)
+        self._confirmations = ConfirmationPrinter(
+            session, target, is_interactive=keyboard is not None
+        )
         self._name = ""  # the conversation's name, generated with the first message
         self._patch: dict[str, Any] = {}  # the patch that was shown last
         self._files: list[Path] = []  # attachments for the next message
@@ -152,43 +151,48 @@ class TerminalChat:
         return partial(self._posts.show, posts, self._name) if posts else None
 
     def _take(self, text: str) -> None:
-        found = _COMMAND.fullmatch(text.strip())
-        if found is None:
+        command = operations.parse_command(text)
+        # Unlike a phone, a terminal does not capitalize, and a pasted text can start with a path.
+        if command is None or not _is_exact(text.strip(), command):
             self._send(text.removeprefix("/") if text.startswith("//") else text)
             return
-        argument = (found[2] or "").strip()
-        match found[1]:
-            case "/new":
+        argument = command.argument
+        match command.name:
+            case "stop" if self._turn is not None:
+                self._cancel()
+            case "stop":
+                output.note("nothing is running")
+            case "new":
                 self._name = ""
                 self._turn = None
                 output.note("started a new conversation")
-            case "/list":
+            case "list":
                 self._list()
-            case "/resume":
+            case "resume":
                 self._resume(argument)
-            case "/file":
+            case "file":
                 self._attach_or_clear(argument)
-            case "/save" if self._with_files is not None:
+            case "save" if self._with_files is not None:
                 answers.save_files(self._session, self._with_files, _path(argument or "."))
-            case "/save":
+            case "save":
                 raise UsageError("no files have been received yet from the agent")
-            case "/copy":
+            case "copy":
                 turns = self._turns(self._name) if self._name else []
                 texts = [turn["text"] for turn in turns if not _is_own(turn)]
                 copy_from_answer(texts[-1] if texts else "", argument)
-            case "/help":
-                rows = [(f"{name} {word}", does) for name, (word, does) in COMMANDS.items()]
-                output.print_table([*rows, *KEYS])
-            case "/quit" | "/exit":
+            case "help":
+                output.print_table([*operations.help_rows(COMMANDS), *KEYS])
+            case "quit" | "exit":
                 raise EOFError
-            case name if name[1:] in operations.NODE_COMMANDS:
-                reply = self._session.call(operations.command, self._target, name[1:], argument)
+            case name if name in operations.NODE_COMMANDS:
+                ask = partial(self._session.call, operations.command, self._target, name, argument)
+                reply = _call_if_known(ask, context_id=self._name)
                 self._session.answer(reply, text=reply.text.split("\n"))
                 if reply.hint:
                     output.hint(reply.hint)
             case unknown:
                 raise UsageError(
-                    f"unknown command {unknown}: see /help, or type /{unknown} to send it as text"
+                    f"unknown command /{unknown}: see /help, or type //{unknown} to send it as text"
                 )
 
     # --- messages ---------------------------------------------------------------------------------
@@ -222,13 +226,8 @@ class TerminalChat:
         def send() -> ChatTurn:
             call = partial(session.call, tasks.send, self._target, parts=parts, context_id=name)
             call = partial(call, message_id=message_id, is_lasting=True)
-            try:
-                task = call(is_attended=self._confirmations.is_attended)
-            except BadRequest as refusal:
-                if not str(refusal).startswith(OLDER_NODE):
-                    raise
-                task = call()
-            self._turn = ChatTurn(session, self._keyboard, task)
+            task = _call_if_known(call, is_attended=self._confirmations.is_attended)
+            self._turn = ChatTurn(session, self._keyboard, task, self._confirmations)
             return self._turn
 
         try:
@@ -328,7 +327,7 @@ class TerminalChat:
         last = next((turn for turn in reversed(turns) if turn["kind"] != "post"), None)
         if last and last["state"] and not TaskState(last["state"]).is_final:
             task = self._session.call(tasks.get, last["task_id"])
-            self._turn = ChatTurn(self._session, self._keyboard, task)
+            self._turn = ChatTurn(self._session, self._keyboard, task, self._confirmations)
         if self._keyboard is not None and not self._session.as_json:
             has_posts = any(turn["kind"] == "post" for turn in turns)
             unread = self._posts.open(name) if has_posts else 0
@@ -342,6 +341,22 @@ class TerminalChat:
 
     def _turns(self, name: str) -> list[Turn]:
         return self._session.call(tasks.turns, self._target, name)
+
+
+def _call_if_known(call: Callable[..., ResultT], **new_arguments: object) -> ResultT:
+    """Call an operation, without `new_arguments` if the node still runs an older release."""
+    try:
+        return call(**new_arguments)
+    except BadRequest as refusal:
+        if not str(refusal).startswith(OLDER_NODE):
+            raise
+    return call()
+
+
+def _is_exact(text: str, command: operations.TypedCommand) -> bool:
+    """Return whether `text` is one line, which starts with exactly the command's word."""
+    word = f"/undo_{command.task}" if command.task else f"/{command.name}"
+    return text.split(maxsplit=1)[0] == word and "\n" not in text
 
 
 def _is_own(turn: Turn) -> bool:

@@ -151,7 +151,7 @@ class EditorAgent:
         is_new = is_open and chat.turn is None and chat.busy.acquire(blocking=False)
         for turn in turns[:-1] if is_new and turns[-1]["kind"] == "question" else turns:
             is_own = turn["kind"] in {"task", "reply"}
-            if turn.get("reason") == "reminder":  # it is not Markdown
+            if turn.get("reason") in {"reminder", "changes"}:  # not Markdown
                 chat.view.write_code(turn["text"], "text")
             else:
                 (chat.view.replay_user_message if is_own else chat.view.write)(turn["text"])

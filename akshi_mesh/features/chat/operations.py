@@ -1,12 +1,15 @@
-"""Operations behind the commands that the node answers in a terminal chat or a messenger."""
+"""What the terminal chat, the messengers and the dashboard share: commands and confirmations."""
 
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.api.operation import Operations
 
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.service import ChatService
+    from akshi_mesh.features.task.operations import Confirmation
 
 COMMAND_S: Final = 120.0  # switching the model reloads the configuration, which may start agents
 # The arguments and the description of each command.
@@ -16,8 +19,69 @@ NODE_COMMANDS: Final = {
     "model": ("[NAME]", "show or switch the model"),
     "reminders": ("[cancel ID]", "list or cancel reminders"),
     "memory": ("[forget|private ID]", "list facts, forget one or make it private"),
-    "undo": ("[older]", "undo the last change to a note"),
+    "undo": ("[older]", "undo the last change"),
 }
+# The commands of every chat. A chat runs those outside `NODE_COMMANDS` on its own state.
+COMMANDS: Final = {
+    "new": ("", "start a new conversation"),
+    "stop": ("", "cancel what the agent is doing"),
+    **NODE_COMMANDS,
+    "help": ("", "list the commands"),
+}
+CONFIRM_S: Final = 60.0  # the longest that a change waits for its turn to end
+# The task's ID prefix is part of the word, because tapping a command sends only its first word.
+# Telegram may append the bot's name, as in /stop@my_bot. "/etc/hosts" does not match.
+_COMMAND: Final = re.compile(r"(?is)/([a-z]+)(?:_([0-9a-f]{8,32}))?(?:@\w+)?(?:\s(.*))?")
+
+
+class TypedCommand(NamedTuple):
+    """A message of the form /NAME ARGUMENT, or /NAME_TASK with the start of a task's ID."""
+
+    name: str
+    argument: str = ""
+    task: str = ""
+
+
+def parse_command(text: str) -> TypedCommand | None:
+    """Parse a message that has the form of a command, whether or not that command exists.
+
+    >>> parse_command("/Model@my_bot  large "), parse_command("/etc/hosts")
+    (TypedCommand(name='model', argument='large', task=''), None)
+    """
+    found = _COMMAND.fullmatch(text.strip())
+    if found is None:
+        return None
+    name, task, argument = found.groups("")
+    if task and name.lower() not in {"resume", "undo"}:
+        return None
+    return TypedCommand(name.lower(), task.lower() or argument.strip(), task.lower())
+
+
+def undo_command(task_id: str) -> str:
+    """Return the command that undoes the turn `task_id`. It fits into a Telegram button."""
+    return f"/undo_{task_id[:12]}"
+
+
+def help_rows(commands: Mapping[str, tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return the usage and the description of each command."""
+    return [(f"/{name} {usage}".rstrip(), does) for name, (usage, does) in commands.items()]
+
+
+def confirmation_lines(changes: Iterable["Confirmation"]) -> list[str]:
+    """Return the text of confirmations. Exactly the lines with an agent's words start with "│"."""
+    lines = []
+    for change in changes:
+        if change.is_approved and change.quote and not change.lines:
+            lines.append(f"{change.text.removesuffix(':')}.")
+        else:
+            lines.append(change.text)
+            lines += (f"│ {line}" for line in change.lines or filter(None, [change.quote]))
+    return lines
+
+
+def last_to_report(confirmations: Sequence["Confirmation"]) -> int:
+    """Return the number to pass to `mark_shown` after showing `confirmations`, or 0 for no call."""
+    return confirmations[-1].number if any(item.lines for item in confirmations) else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +114,12 @@ async def command(
     `argument`, or else the latest turn with changes in the conversation `context_id`.
     """
     return await chat.command(target, name, argument, is_trusted=is_trusted, context_id=context_id)
+
+
+@operations.changes()
+async def mark_shown(chat: "ChatService", target: str, task_id: str, number: int) -> None:
+    """Report that a chat has shown a task's confirmations up to `number`, so they need no post."""
+    chat.mark_shown(target, task_id, number)
 
 
 @operations.reads(timeout_s=COMMAND_S + 10)

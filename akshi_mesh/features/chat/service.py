@@ -1,14 +1,20 @@
 """Answer a chat command on the node that hosts the agent. Spec: docs/spec/streams.md §6."""
 
 import json
+import re
+from collections import deque
+from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.chat import unshown
 from akshi_mesh.features.chat.operations import COMMAND_S, CommandReply
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import AkshiError
@@ -19,11 +25,14 @@ from sync.support import Feature
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
-TABLES: Final = ()
+TABLES: Final = (unshown.SCHEMA,)
 SERVICE: Final = "chat-command"
 ARGUMENT_CHARS_MAX: Final = 200  # fits into the request that opens a stream, however it is escaped
 REPLY_BYTES_MAX: Final = 128 << 10  # the longest list, with every character escaped
 READ_S: Final = 10.0  # for a command that changes nothing; a chat waits meanwhile
+REPORTS_MAX: Final = 256  # calls of `mark_shown` that are queued, or remembered to skip repeats
+_ID_PREFIX: Final = re.compile(r"[0-9a-f]{8,63}")
+_SHOWN: Final = re.compile(r"([0-9a-f]{64}) ([0-9]{1,10})")
 
 
 @dataclass(eq=False, repr=False)
@@ -31,6 +40,31 @@ class ChatService:
     """Answers the commands of this node's chats, and those of the owner's other devices."""
 
     node: "NodeContext"
+
+    def __post_init__(self) -> None:
+        self.unshown = unshown.UnshownChanges(self.node)
+        self._reported: deque[tuple[str, str]] = deque(maxlen=REPORTS_MAX)
+        self._report, self._reports = trio.open_memory_channel[tuple[str, str]](REPORTS_MAX)
+
+    def mark_shown(self, target: str, task_id: str, number: int) -> None:
+        """Queue a report for the agent's node, so that a chat need not wait for that node."""
+        report = (target, f"{task_id} {number}")
+        if not _SHOWN.fullmatch(report[1]):
+            raise BadRequest("expected a task's full id, and the number of a confirmation")
+        if report not in self._reported:
+            with suppress(trio.WouldBlock):  # the owner then gets a second copy
+                self._report.send_nowait(report)
+                self._reported.append(report)
+
+    async def send_reports(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Send the reports of `mark_shown`, until cancelled."""
+        task_status.started()
+        while True:
+            target, argument = await self._reports.receive()
+            with contained("confirmation.not_reported"):
+                await self.command(target, "shown", argument, is_trusted=True)
 
     async def command(
         self, target: str, name: str, argument: str, *, is_trusted: bool, context_id: str = ""
@@ -64,6 +98,11 @@ class ChatService:
 
         if agent not in self.node.agents:
             raise NotFound(f"there is no agent {agent[:64]!r}", hint="akshi-node agents list")
+        if name == "shown" and is_trusted and (shown := _SHOWN.fullmatch(argument)):
+            self.unshown.remove(bytes.fromhex(shown[1]), int(shown[2]))
+            return CommandReply("")
+        if name == "undo" and is_trusted and _ID_PREFIX.fullmatch(argument):
+            argument = (await self.node.call(tasks.get, argument))["id"]
         commands = NodeCommands(self.node, self.node.agents[agent], asker, is_trusted, context_id)
         reply = await commands.answer(name, argument)
         return CommandReply(self.node.cleaned(reply.text), reply.hint)
@@ -140,4 +179,6 @@ def build(node: "NodeContext") -> ChatService:
     """Create the chat service, and accept the commands of the owner's other devices."""
     service = ChatService(node)
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)
+    node.hooks.expect_shown.fill(service.unshown.add)
+    node.runs += (service.unshown.run, service.send_reports)
     return service

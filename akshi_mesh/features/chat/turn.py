@@ -15,6 +15,7 @@ from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.client import PATIENCE_S, NoNode
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.approval_requests import Attendance, ShownRequest, requests_of
+from akshi_mesh.features.chat.confirmations import ConfirmationPrinter
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 
@@ -35,8 +36,15 @@ class ChatTurn:
     from what was streamed.
     """
 
-    def __init__(self, session: Session, keyboard: "Keyboard | None", task: TaskInfo) -> None:
+    def __init__(
+        self,
+        session: Session,
+        keyboard: "Keyboard | None",
+        task: TaskInfo,
+        confirmations: ConfirmationPrinter,
+    ) -> None:
         self.task = task
+        self._confirmations = confirmations
         self._session = session
         self._keyboard = keyboard
         self._has_preview = sys.stdout.isatty() and not session.as_json
@@ -89,8 +97,14 @@ class ChatTurn:
         if self.task["final"] or self.task["question"]:
             return True
         if not has_written:
+            self._confirm_if_due(will_block=False)
             self._explain(time.monotonic() - began_s)
         return False
+
+    def _confirm_if_due(self, *, will_block: bool) -> None:
+        if self._confirmations.is_due(self.task["id"], will_block=will_block):
+            self._clear_line()
+            self._confirmations.show(self.task["id"])
 
     def _show_written(self, wait_s: float) -> bool:
         """Poll the task and print newly streamed text. Return whether there was any."""
@@ -174,6 +188,7 @@ class ChatTurn:
             hint = f"akshi-node approvals show {request.id}"
             self._show_reason(f"waiting: approval request {info['id']} needs an answer", hint=hint)
             return
+        self._confirm_if_due(will_block=True)
         self._clear_line()
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         command_hooks().print_approval(info)

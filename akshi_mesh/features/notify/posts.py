@@ -18,6 +18,7 @@ _WHAT: Final[dict[Reason, str]] = {
     "scheduled": "has a message for you",
     "result": "has a result for you",
     "failure": "could not finish a scheduled task",
+    "changes": "made changes that you have not seen",
 }
 
 

@@ -23,6 +23,7 @@ from sandbox.capabilities.confirmations import (
     FACT_NOT_DELETED,
     FACT_NOT_STORED,
     FACT_STORED,
+    IS_CALL_APPROVED,
     ModelTakeover,
 )
 from sandbox.errors import FaultCode, PortRefused
@@ -35,6 +36,7 @@ from sync.tasks.steps import NOTICE, WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
 CHANGE: Final = "edit"  # the step kind for a change; the step's output quotes the agent
+APPROVED: Final = 0  # the exit code of a change whose text an approval request has shown
 RECENT_READ_MAX: Final = 100  # steps read per device, before those without a change are dropped
 log = structlog.get_logger()
 
@@ -49,6 +51,7 @@ class TaskConfirmations:
         own_devices: Returns those devices.
         cleaned: Redacts secrets.
         require_flush: Holds back messages to peers until the open transaction is on disk.
+        expect_shown: Takes the task ID and the number of a confirmation that a chat should show.
     """
 
     mesh: SyncEngine
@@ -60,6 +63,7 @@ class TaskConfirmations:
     cleaned: Callable[[str], str]
     require_flush: Callable[[], None]
     clock: Callable[[], Moment]
+    expect_shown: Callable[[bytes, int], None]
 
     def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
         # Redact first, because shortening could cut a secret in half.
@@ -85,11 +89,16 @@ class TaskConfirmations:
     def _record(self, task: TaskRun, step: WorkStep) -> None:
         if not self.is_owner(task):
             return
+        # A request to forget shows the words to search for, and not the fact that they match.
+        if step.kind == CHANGE and IS_CALL_APPROVED.get() and FACT_DELETED not in step.title:
+            step = replace(step, exit_code=APPROVED)
         try:
             with self.mesh.transaction():
                 self.mesh.after_commit(
                     self.mesh.tasks.record_confirmation(task.id, step, self.clock())
                 )
+                if task.is_attended:
+                    self.expect_shown(task.id, self.mesh.tasks.views.confirmations.count(task.id))
                 self.require_flush()
         except MalformedTask as ended:
             raise PortRefused(FaultCode.CANCELLED, "the task has ended") from ended
@@ -141,4 +150,5 @@ def _as_shown(step: WorkStep) -> Confirmation:
     if step.kind == NOTICE:
         return Confirmation(step.number, text, condition=step.output)
     lines = truncate(step.output, QUOTE_CHARS_MAX).split("\n")
-    return Confirmation(step.number, text, quote="↵".join(map(exact, lines)))
+    quote = "↵".join(map(exact, lines))
+    return Confirmation(step.number, text, quote, is_approved=step.exit_code == APPROVED)

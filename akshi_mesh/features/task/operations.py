@@ -95,6 +95,7 @@ class Confirmation:
             then show all of these lines, unshortened, in place of `quote`.
         can_undo: the chat command undo, with the task's ID, reverts this change and all others of
             the task.
+        is_approved: a user has seen the change in an approval request, so a chat need not quote it.
     """
 
     number: int
@@ -103,6 +104,7 @@ class Confirmation:
     condition: str = ""
     lines: tuple[str, ...] = ()
     can_undo: bool = False
+    is_approved: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,7 +312,7 @@ class Turn(TypedDict):
 
     `state` and `why` describe the message's task, and are empty if that task has been purged.
     A post answers no question, and has no task. Only a post has a `reason`: reminder, scheduled,
-    result or failure. A reminder is plain text rather than Markdown.
+    result, failure or changes. A reminder and changes are plain text rather than Markdown.
     """
 
     task_id: str

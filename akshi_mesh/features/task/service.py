@@ -776,6 +776,7 @@ def _confirmations(node: NodeContext) -> TaskConfirmations:
         cleaned=node.cleaned,
         require_flush=node.database.require_flush,
         clock=now,
+        expect_shown=node.hooks.expect_shown,
     )
     node.ports.confirmations = confirmations
     node.hooks.confirm.fill(confirmations.confirm)

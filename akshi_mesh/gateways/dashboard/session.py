@@ -38,6 +38,8 @@ class BrowserSession:
     used_s: float
     requests: TokenBucket
     flash: str = ""  # the result of the last form, for the next page
+    # The address of a conversation, and the answer to its last command until the next message.
+    command_reply: tuple[str, str] = ("", "")
     # API keys from an unfinished form, by placeholder. They must never appear on a page.
     keys: dict[str, str] = field(default_factory=dict, repr=False)
     has_ended: bool = False  # the user logged out

@@ -21,6 +21,7 @@ from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.blob import operations as blob_operations
+from akshi_mesh.features.chat import operations as chat_operations
 from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
@@ -141,6 +142,11 @@ async def conversation(view: View) -> Response:
     of_tasks = [turn for turn in turns if turn["kind"] != "post"]
     tools = await tools_of(view, of_tasks)
     turns, tools = _without_repeated_refusals(view, turns, tools, offers)
+    confirmations = await confirmations_of(view, of_tasks)
+    for task_id, listed in confirmations.items():  # a hidden tab does not ask for its page
+        if number := chat_operations.last_to_report(listed):
+            await view.call(chat_operations.mark_shown, target, task_id, number)
+    reply_path, reply = view.session.command_reply
     page = partial(
         view.page,
         "chat.j2",
@@ -152,7 +158,9 @@ async def conversation(view: View) -> Response:
         conversations=earlier,
         kept=kept[0] if kept else None,
         tools=tools,
-        confirmations=await confirmations_of(view, of_tasks),
+        confirmations=confirmations,
+        undo_command=chat_operations.undo_command,
+        reply=reply if reply_path == path_of(target, name) else "",
         task=task,
         asked=_last_asked(turns),
         diff_key=diff_key,
@@ -307,11 +315,16 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
 
 
 async def send(view: View) -> Response:
-    """Send the message in the chat form as a new task, or as the reply to the agent's question."""
+    """Run the chat form's command, or send its message as a new task or as a reply."""
     form = view.form
     target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")
     parts = [_uploaded(field) for field in form.getlist("part")]
+    view.session.command_reply = ("", "")
+    if not parts and (command := _command_in(form.get("command") or text)):
+        return await _run_command(view, command)
+    if text.startswith("//") and _command_in(text[1:]):
+        text = text[1:]
     if text.strip() or not any(kind_of(part) == "text" for part in parts):
         if not text.strip() and not parts:
             raise BadRequest("write a message first")
@@ -339,6 +352,37 @@ async def send(view: View) -> Response:
             is_attended=True,
             interrupt=bool(form.get("interrupt")),
         )
+    return view.go(path_of(target, name))
+
+
+def _command_in(text: str) -> chat_operations.TypedCommand | None:
+    command = chat_operations.parse_command(text)
+    return command if command and command.name in chat_operations.COMMANDS else None
+
+
+async def _run_command(view: View, command: chat_operations.TypedCommand) -> Response:
+    """Run a command, and go to the page that shows its answer."""
+    target = _target(view)
+    name = view.form.get("c", "")
+    match command.name:
+        case "new" | "stop" | "help" if command.argument:
+            raise BadRequest(f"/{command.name} takes no text; send that as a separate message")
+        case "new":
+            name = ""
+            text = "Started a new conversation."
+        case "stop" if view.form.get("task"):
+            return await cancel(view)
+        case "stop":
+            text = "Nothing is running."
+        case "help":
+            rows = chat_operations.help_rows(chat_operations.COMMANDS)
+            text = "\n".join([*map(": ".join, rows), "//new: send /new to the agent"])
+        case _:
+            reply = await view.call(
+                chat_operations.command, target, command.name, command.argument, context_id=name
+            )
+            text = f"{reply.text}\n{reply.hint}".rstrip()
+    view.session.command_reply = (path_of(target, name), text)
     return view.go(path_of(target, name))
 
 
@@ -433,7 +477,7 @@ ROUTES = (
     Get("/chat", chats),
     Post("/chat/upload", upload),
     Get("/chat/{node}/{agent}", conversation),
-    Post("/chat/{node}/{agent}", send),
+    Post("/chat/{node}/{agent}", send, is_slow=True),
     Post("/chat/{node}/{agent}/cancel", cancel),
     Post("/chat/{node}/{agent}/again", again),
     Get("/chat/{node}/{agent}/edit", edit),

@@ -60,6 +60,7 @@ class RecordingNode:
         self.requests = {}
         self.blobs = []
         self.confirmations = {}  # by task ID
+        self.shown = []  # the task ID and number of each report that confirmations were shown
         self.did = ALICE.did
         self.me = ALICE.public_key
         self.agents = {"clerk"}
@@ -133,12 +134,11 @@ class RecordingNode:
         post = StoredPost(1, b"p" * 32, self.me, "clerk", "c", text, "reminder", 0, False, False)
         self._new_posts.send_nowait([replace(post, **changes)])
 
-    def confirm(self, text, quote="", condition="", **info):
-        """Give the latest task a confirmation, and update its `info`."""
+    def confirm(self, text, quote="", **fields):
+        """Give the latest task a confirmation."""
         *_, task = self._tasks.values()
         listed = self.confirmations.setdefault(task["id"], [])
-        listed.append(Confirmation(len(listed) + 1, text, quote, condition))
-        task |= info
+        listed.append(Confirmation(len(listed) + 1, text, quote, **fields))
         self._changed.notify()
 
     def finish(self, *parts, **info):
@@ -184,6 +184,9 @@ class RecordingNode:
 
     def _task_confirmations(self, task_id):
         return list(self.confirmations.get(task_id, ()))
+
+    def _chat_mark_shown(self, _agent, task_id, number):
+        self.shown.append((task_id, number))
 
     def _task_get(self, task_id):
         return self._tasks[task_id]

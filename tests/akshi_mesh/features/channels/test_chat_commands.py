@@ -18,7 +18,7 @@ def record_commands(chat, reply=None):
     """Return the list of the commands that reach the node."""
     commands = []
 
-    def command(_agent, name, argument, *, is_trusted):
+    def command(_agent, name, argument, *, is_trusted, context_id):
         commands.append((name, argument, is_trusted))
         if isinstance(reply, Exception):
             raise reply

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.chat.confirmations import ConfirmationPrinter
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.cli.screen import Screen
@@ -27,5 +28,7 @@ def test_agent_text_is_shown_before_following_approval_request(monkeypatch):
         task = info() if is_over else info("TASK_STATE_WORKING", final=False)
         return {**task, "question": None, "piece": "".join(written)[shown:]}
 
-    ChatTurn(SimpleNamespace(call=call, as_json=False), None, info()).follow()
+    session = SimpleNamespace(call=call, as_json=False)
+    confirmations = ConfirmationPrinter(session, "self/clerk", is_interactive=False)
+    ChatTurn(session, None, info(), confirmations).follow()
     assert screen.getvalue().index("I save it") < screen.getvalue().index(REQUEST["id"])

@@ -2,6 +2,8 @@
 
 import json
 from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +11,7 @@ import pytest
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.confirmations import QUOTE_CHARS_MAX, TaskConfirmations
 from akshi_mesh.features.task.operations import Confirmation
-from sandbox.capabilities.confirmations import ModelTakeover
+from sandbox.capabilities.confirmations import IS_CALL_APPROVED, ModelTakeover
 from sandbox.errors import PortRefused
 from sync.messages import LinkRoom
 from sync.tasks import steps
@@ -34,6 +36,7 @@ def port_of(node, *, is_owner=True, is_own_device=True, own_devices=()):
         cleaned=lambda text: text.replace("open sesame", "[redacted]"),
         require_flush=node.db.require_flush,
         clock=lambda: node.clock.now,
+        expect_shown=lambda *_: None,
     )
 
 
@@ -42,7 +45,7 @@ class Pair:
 
     def __init__(self, features="steps confirmations"):
         self.laptop, self.server, self.id = working(features)
-        self.task = SimpleNamespace(id=self.id)
+        self.task = SimpleNamespace(id=self.id, is_attended=False)
 
     def confirm(self, quote="likes tea", **options):
         port_of(self.server, **options).confirm(self.task, "Fact stored:", quote)
@@ -58,6 +61,16 @@ def test_confirmation_reaches_the_sender_and_is_not_a_step():
     pair.confirm()
     assert pair.shown() == [STORED]
     assert pair.laptop.store.steps.count(pair.id) == pair.server.store.steps.count(pair.id) == 0
+
+
+def test_approved_change_is_marked_unless_the_request_did_not_show_its_text():
+    pair = Pair()
+    context = copy_context()
+    context.run(IS_CALL_APPROVED.set, True)
+    context.run(pair.confirm)
+    context.run(port_of(pair.server).confirm, pair.task, "Fact deleted:", "likes tea")
+    assert pair.shown()[0] == replace(STORED, is_approved=True)
+    assert not pair.shown()[1].is_approved
 
 
 def test_agents_steps_neither_imitate_nor_evict_a_confirmation(monkeypatch):

@@ -1,0 +1,91 @@
+"""Post the changes that were made in place of an approval, if no chat has shown them.
+
+The agent's node keeps the list, because the device that sent the message may be off by now. A lost
+report from a chat only causes a second copy. Spec: docs/spec/tasks.md, "Confirmations".
+"""
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import trio
+
+from akshi_mesh.context.posts import NewPost
+from akshi_mesh.features.chat.operations import CONFIRM_S, confirmation_lines, undo_command
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.process.containment import contained
+from sandbox.pacing.signal import Signal
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+
+SCHEMA: Final = """CREATE TABLE IF NOT EXISTS unshown_confirmations (
+    task_id BLOB NOT NULL,
+    number INTEGER NOT NULL,
+    PRIMARY KEY (task_id, number)
+) STRICT, WITHOUT ROWID"""
+WAIT_S: Final = CONFIRM_S + 30.0  # leaves a chat time to deliver the confirmation and report that
+
+
+@dataclass(eq=False, repr=False)
+class UnshownChanges:
+    """The confirmations of this node's attended tasks that no chat has reported as shown."""
+
+    node: "NodeContext"
+    _added: Signal = field(default_factory=Signal)
+    # By task ID and number. After a restart, the chats get the whole time again.
+    _due_s: dict[tuple[bytes, int], float] = field(default_factory=dict)
+
+    def add(self, task_id: bytes, number: int) -> None:
+        """List a confirmation, in the transaction that stores it."""
+        sql = "INSERT OR IGNORE INTO unshown_confirmations VALUES (?, ?)"
+        self.node.database.execute(sql, (task_id, number))
+        self._added.notify()
+
+    def remove(self, task_id: bytes, number: int) -> None:
+        """Unlist a task's confirmations up to `number`."""
+        with self.node.database.joined():
+            sql = "DELETE FROM unshown_confirmations WHERE task_id = ? AND number <= ?"
+            self.node.database.execute(sql, (task_id, number))
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Post the confirmations that stay listed for `WAIT_S`, until cancelled."""
+        task_status.started()
+        while True:
+            rows = self.node.database.rows("SELECT * FROM unshown_confirmations ORDER BY number")
+            new_due_s = trio.current_time() + WAIT_S
+            self._due_s = {row: self._due_s.get(row, new_due_s) for row in rows}
+            if not rows:
+                await self._added.wait()
+                continue
+            oldest = min(self._due_s, key=self._due_s.__getitem__)
+            if self._due_s[oldest] > trio.current_time():
+                with trio.move_on_at(self._due_s[oldest]):
+                    await self._added.wait()
+                continue
+            self._due_s[oldest] = new_due_s  # in case this fails
+            with contained("confirmation.not_posted", task=oldest[0].hex()):
+                await self._post(*oldest)
+
+    async def _post(self, task_id: bytes, first: int) -> None:
+        """Post a task's confirmations from the number `first` on, if one of them must be seen."""
+        task = self.node.tasks.received.get(task_id)  # None if its conversation was deleted
+        listed = await self.node.call(tasks.confirmations, task_id.hex()) if task else []
+        changes = [item for item in listed if item.number >= first and not item.condition]
+        with self.node.database.transaction():
+            self.remove(task_id, max((item.number for item in listed), default=first))
+            if task is None or not any(item.lines for item in changes):
+                return
+            lines = ["No chat has shown you these changes:", *confirmation_lines(changes)]
+            if any(item.can_undo for item in changes):
+                lines.append(f"To undo them: {undo_command(task_id.hex())}")
+            post = NewPost(
+                key=b"changes %b %d" % (task_id, first),
+                agent=task.agent,
+                context=task.context,
+                text="\n".join(lines),
+                label=None,  # a confirmation can show data that its task has never read
+                reason="changes",
+            )
+            self.node.hooks.posts().add(post)
