@@ -10,6 +10,7 @@ from typing import Any, Final
 
 OWNER: Final = "owner"
 VOICE: Final = "voice"  # the transcript of the owner's own voice note
+VOICE_NOTE: Final = "voice-note.txt"  # the file name of that transcript
 UNTYPED: Final = {"akshi": {"typed": False}}  # the metadata of text that the user did not type
 _FILE_KEYS: Final = frozenset({"raw", "url", "filename"})
 
@@ -39,5 +40,11 @@ def typed_in(parts: Iterable[Mapping[str, Any]]) -> str:
 
 
 def spoken_in(parts: Iterable[Mapping[str, Any]]) -> str:
-    """Like `typed_in`, for the transcripts of the sender's own voice notes."""
-    return "".join(f"{part.get('text', '')}\n" for part in parts if origin_of(part) == VOICE)
+    """Like `typed_in`, for the transcripts of the sender's own voice notes.
+
+    A quote of earlier speech and the note about open requests have that origin too, but are not
+    what the sender said in this message.
+    """
+    spoken = (part for part in parts if origin_of(part) == VOICE)
+    notes = (part for part in spoken if part.get("filename") == VOICE_NOTE)
+    return "".join(f"{part.get('text', '')}\n" for part in notes)

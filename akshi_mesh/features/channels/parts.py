@@ -24,7 +24,7 @@ from akshi_mesh.features.channels.messenger import (
 from akshi_mesh.features.channels.store import ChannelStore
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline
 from sandbox.rules.labels import LOCATION
-from sandbox.rules.origins import OWNER, UNTYPED, VOICE, with_origin
+from sandbox.rules.origins import OWNER, UNTYPED, VOICE, VOICE_NOTE, with_origin
 
 
 async def file_part(node: NodeContext, data: bytes) -> dict[str, Any]:
@@ -69,7 +69,7 @@ async def _transcript_part(
         stored = await file_part(node, event.transcript.encode())
         return stored | {"filename": "transcript.txt", "mediaType": "text/plain"}
     # The file name makes the text an attachment on a node that does not know this origin.
-    part = await _text_part(node, event.transcript) | {"filename": "voice-note.txt"}
+    part = await _text_part(node, event.transcript) | {"filename": VOICE_NOTE}
     return with_origin(part, VOICE if is_trusted else "")
 
 

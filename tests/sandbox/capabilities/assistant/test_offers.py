@@ -170,6 +170,8 @@ async def test_prompt_has_only_the_owners_words_and_earlier_ordinary_facts(new_w
     guest = world.turn(
         with_origin({"text": "HIDDEN quote", "filename": "quote.txt"}, OWNER),
         {"text": "HIDDEN link", "metadata": UNTYPED},
+        with_origin({"text": "HIDDEN earlier speech", "filename": "quote.txt"}, VOICE),
+        with_origin({"text": "HIDDEN state of a task", "filename": "open-requests.txt"}, VOICE),
         "what do they cost?",
         with_origin({"text": "in quartz", "filename": "voice-note.txt"}, VOICE),
     )
