@@ -13,8 +13,8 @@ from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
 
 # These match the names of host calls. A false match only costs a recording.
-_ANY_MEMORY_CALL: Final = b"memory."
-_SEARCH: Final = b"memory.search"
+_CALLS_WITH_FACTS: Final = (b"memory.", b"inference.clean-prompt")
+_SEARCH: Final = (b"memory.search",)
 
 
 @dataclass(eq=False, repr=False)
@@ -22,10 +22,10 @@ class RecordedCopies:
     """Collects the agents whose recordings may hold erased text, and deletes those recordings."""
 
     database: Database
-    _calls: dict[str, bytes] = field(default_factory=dict, init=False)  # by agent
+    _calls: dict[str, tuple[bytes, ...]] = field(default_factory=dict, init=False)  # by agent
 
     def fact_erased(self, agent: str) -> None:
-        self._calls[agent] = _ANY_MEMORY_CALL
+        self._calls[agent] = _CALLS_WITH_FACTS
 
     def conversation_erased(self, agent: str) -> None:
         self._calls.setdefault(agent, _SEARCH)
@@ -36,10 +36,11 @@ class RecordedCopies:
             return
         running = RunningTasks(self.database)
         while self._calls:
-            agent, call = self._calls.popitem()
+            agent, calls = self._calls.popitem()
             with self.database.transaction():
                 running.prevent_recordings(agent)
             for task_id in running.recorded_tasks(agent):
                 with self.database.transaction():
-                    running.drop_recording(task_id, containing=call)
+                    for call in calls:
+                        running.drop_recording(task_id, containing=call)
                 await trio.lowlevel.checkpoint()

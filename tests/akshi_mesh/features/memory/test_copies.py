@@ -3,15 +3,21 @@
 import pytest
 
 from akshi_mesh.features.memory.copies import RecordedCopies
+from sandbox.capabilities.assistant.offers import RequestOffers
 from sync.tasks.running import Recordings
 from tests.sync.task_nodes import linked, pair, pass_time
 
-TRACES = (b"inference.prompt", b"memory.ordinary-facts", b"memory.search")
+TRACES = (
+    b"inference.prompt",
+    RequestOffers.name.encode(),
+    b"memory.ordinary-facts",
+    b"memory.search",
+)
 
 
 @pytest.mark.parametrize(
     ("erased", "agent", "kept"),
-    [("fact_erased", "echo", 1), ("conversation_erased", "echo", 2), ("fact_erased", "other", 3)],
+    [("fact_erased", "echo", 1), ("conversation_erased", "echo", 3), ("fact_erased", "other", 4)],
 )
 async def test_only_recordings_that_may_hold_the_text_are_deleted(erased, agent, kept):
     ann, bob = pair()
