@@ -112,7 +112,7 @@ class ToolRunner:
         valid = [call for call in calls if call.pending]
         valid.sort(key=lambda call: not self._tools[call.request.name].starts_first)
         for may_overlap, group in groupby(valid, self._may_overlap):
-            started = filter(self._starts, group)
+            started = (call for call in group if self._starts(call, is_last=is_last))
             if may_overlap:
                 akshi._together([partial(self._advance, call) for call in started])
             else:
@@ -152,15 +152,19 @@ class ToolRunner:
             call.step = self._reporter.step(call.title, "running")
         return call
 
-    def _starts(self, call: _Call) -> bool:
+    def _starts(self, call: _Call, *, is_last: bool) -> bool:
         """Let a call's tool intercept it. Return whether the call is to be made."""
         tool = self._tools[call.request.name]
         if tool.intercept is None:
             return True
         arguments = call.request.arguments
         assert isinstance(arguments, dict), "`_problem_with` has checked this"
-        is_valid = problem_in(arguments, tool.schema, tool.name) is None
-        if is_valid and (text := tool.intercept(arguments, self._replies)):
+        text = ""
+        # After the last calls, the model could not make another one in this call's place.
+        if not is_last and problem_in(arguments, tool.schema, tool.name) is None:
+            with suppress(ValueError):  # the call itself reports a bad argument
+                text = tool.intercept(arguments, self._replies)
+        if text:
             self._end(call, Shown(text, []), "failed")
             return False
         call.step = self._reporter.step(call.title, "running")

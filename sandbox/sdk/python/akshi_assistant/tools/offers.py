@@ -13,6 +13,7 @@ _HELD = (
     "Make {}, with exactly that text, if it does the job. Otherwise repeat your call, and the user "
     "is asked."
 )
+_MADE = "Not called: you have just made this very call. Use its result."
 
 
 class Offers:
@@ -21,6 +22,7 @@ class Offers:
     def __init__(self, name: str) -> None:
         self._name = name
         self._shown_in: int | None = None  # the reply whose results showed the offers
+        self._made: list[Json] = []  # the offers that the model wrote without having seen them
 
     def instead_of(self, call: Json, reply: int, arguments: Json | None = None) -> str:
         """Return a result that shows the offers in place of a call, or "" if it should be made.
@@ -30,10 +32,20 @@ class Offers:
             reply: The number of the model's reply that made the call.
             arguments: The call's arguments, if it is a call to this tool.
         """
-        if self._shown_in not in (None, reply) or not ask_node("would-ask", json.dumps(call)):
+        if self._shown_in is not None and self._shown_in != reply:
+            # An offer may have been shown for one call just before another call used it.
+            return _MADE if reply == self._shown_in + 1 and arguments in self._made else ""
+        if not ask_node("would-ask", json.dumps(call)):
             return ""
-        offers = ask_node("offers", self._name, purpose="get offers")
-        if not offers or arguments in offers:
+        # The node still lists an offer whose call is about to start beside this one.
+        unused = ask_node("offers", self._name, purpose="get offers") or ()
+        offers = [offer for offer in unused if offer not in self._made]
+        if arguments is not None and arguments in offers:
+            self._made.append(arguments)
+            return ""
+        if arguments is not None and arguments.get("private"):
+            offers = [offer for offer in offers if offer.get("private")]
+        if not offers:
             return ""
         self._shown_in = reply
         lines = "\n".join(f"{self._name} {json.dumps(it, ensure_ascii=False)}" for it in offers)
