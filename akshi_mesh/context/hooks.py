@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.trusted_nodes import TrustedNodes
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
+    from akshi_mesh.storage.turn_changes import TurnLog
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
     from sandbox.agent_spec import AgentSpec
@@ -294,6 +295,12 @@ class NodeHooks:
         # Reverses an agent's latest change to a folder; see `NoteService.undo`.
         self.undo_note: Hook[[str], Awaitable[tuple[str, str] | None]] = Hook()
         self.older_note_change: Hook[[str], str] = Hook()  # see `NoteService.older_change`
+        # The changes of each turn of an agent with `ask_less`, and the two halves of undoing them.
+        self.turn_log: Hook[[], TurnLog] = Hook()
+        self.undo_notes_of: Hook[[bytes, Callable[[], None]], Awaitable[None]] = Hook()
+        self.undo_schedule: Hook[[str], None] = Hook()  # see `ScheduleUndo.revert`
+        # Whether any API client may send tasks to `did:key:…/AGENT`.
+        self.is_open_to_clients: Hook[[str], bool] = Hook()
         # Whether a peer is a full device of the group, and has all the rights of that role here.
         self.is_unrestricted_device: Hook[[bytes], bool] = Hook()
         # Whether the owner removed a device, and said that it was not lost.

@@ -132,6 +132,9 @@ class TrustedNodes(Protocol):
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
+    def is_open_to_others(self, agent: str) -> bool:
+        """Return whether any node but the owner's devices may send tasks to `agent`."""
+
     def sponsor_of(self, public_key: bytes) -> bytes:
         """Return the key whose resource quota the node `public_key` is charged to.
 

@@ -51,6 +51,18 @@ def exact(text: str, *, lines: bool = False) -> str:
     return _LOOSE_SPACE.sub(SPACE_SIGN, text)
 
 
+def exact_change(text: str) -> list[str]:
+    r"""Return the lines of a change as `exact` shows them. A leading `+ ` or `- ` is only a sign.
+
+    >>> exact_change("list.md\n-  tea\n+ ")
+    ['list.md', '- ␣tea', '+']
+    """
+    return [
+        f"{line[:2]}{exact(line[2:])}".rstrip() if line.startswith(("+ ", "- ")) else exact(line)
+        for line in text.split("\n")
+    ]
+
+
 def mark_outer_newlines(text: str) -> str:
     """Replace a first or last newline with a sign, for a display that does not mark each line."""
     return _OUTER_NEWLINE.sub(NEWLINE_SIGN, text)

@@ -1,8 +1,9 @@
 """The port through which the node tells the owner what a task did. No host call exposes it."""
 
+from collections.abc import Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, Self
 
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
@@ -33,6 +34,27 @@ class ModelTakeover:
     why: str
 
 
+@dataclass(frozen=True, slots=True)
+class UndoableChange:
+    """The confirmation of a change that is undone together with the rest of its turn.
+
+    Attributes:
+        sentence, quote: As for `ConfirmationPort.confirm`.
+        whole: The lines to show in place of `quote`, if any. `- ` and `+ ` start the changed ones.
+        is_attended: As in `TaskRun`.
+    """
+
+    sentence: str
+    quote: str
+    whole: str = ""
+    is_attended: bool = True
+
+    @classmethod
+    def shown_whole(cls, action: str, quote: str, lines: Iterable[str]) -> Self:
+        sentence = f"{action}, after reading untrusted text (/undo reverts it):"
+        return cls(sentence, quote, "\n".join(lines))
+
+
 class ConfirmationPort(Protocol):
     """Records the node's own reports on a task. It ignores a task that is not the owner's."""
 
@@ -41,6 +63,9 @@ class ConfirmationPort(Protocol):
 
         Text that an agent chose freely belongs in `quote`, and never in `sentence`.
         """
+
+    def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
+        """Like `confirm`, for a task of the owner. It may have ended while the change was made."""
 
     def note_takeover(self, task: "TaskRun", takeover: ModelTakeover) -> None:
         """Record that a fallback model has answered, once per task and outage. Never raises."""

@@ -253,6 +253,7 @@ def _erasing(database: "Database") -> None:
     This also deletes three kinds of copies that release 0.7 kept of text that the owner may have
     erased since: the recordings of deleted tasks, which no command can read; the histories of
     purged agents, which it only hid; and the results of the assistant's `recall` tool.
+    `turn_changes` quotes notes and schedules, which release 0.7 would not erase.
     Watchers gain `has_baseline`, which stays NULL for those that exist.
     `unshown_confirmations` lists changes to post, which release 0.7 would never do either.
     """

@@ -344,13 +344,15 @@ class TaskEngine:
     def is_linked(self, peer: bytes) -> bool:
         return self._outbox.delivery.is_up(peer)
 
-    def record_confirmation(self, task_id: bytes, step: WorkStep, now: Moment) -> list[Effect]:
+    def record_confirmation(
+        self, task_id: bytes, step: WorkStep, now: Moment, *, may_have_ended: bool = False
+    ) -> list[Effect]:
         """Store the node's own report about a task, and send it to the task's sender.
 
         Raises:
-            MalformedTask: The task has finished.
+            MalformedTask: The task is unknown, or has finished and `may_have_ended` is false.
         """
-        _, effects = self._confirmations.record(task_id, step, now)
+        _, effects = self._confirmations.record(task_id, step, now, may_have_ended=may_have_ended)
         return effects
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:

@@ -40,7 +40,9 @@ class StepDelivery:
         """The time at which `wake` must next be called to send pending reports."""
         return min(self._due.values(), default=math.inf)
 
-    def record(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
+    def record(
+        self, task_id: bytes, step: WorkStep, now: Moment, *, may_have_ended: bool = False
+    ) -> tuple[int, list[Effect]]:
         """Store or update a coding agent's action (step), and report it to the task's sender.
 
         Return the step's number and the side effects to perform.
@@ -50,7 +52,7 @@ class StepDelivery:
         """
         task = self._store.received.get(task_id)
         count = self._table.count(task_id)
-        if task is None or task.finished_ms is not None or step.number > count:
+        if task is None or not (task.finished_ms is None or may_have_ended) or step.number > count:
             raise MalformedTask(
                 "cannot record the progress step: the task has ended, or has no step with "
                 "this number"

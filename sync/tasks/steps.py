@@ -69,9 +69,11 @@ SCHEMA: Final = tuple(
 )
 RESUME: Final = "resume"  # the kind of the step that the node adds after an interruption
 NOTICE: Final = "notice"  # the step kind for a model outage; the output is the outage ID
+UNDOABLE: Final = "undoable"  # precedes the confirmation of a change, with a piece of its text
 KINDS: Final = (
     *("read", "edit", "delete", "move", "search", "execute", "think", "fetch", RESUME),
     *("tool", "notice"),  # an assistant's steps, whose title needs no verb
+    UNDOABLE,
 )
 STATUSES: Final = ("running", "completed", "failed")
 TEXT_BYTES_MAX: Final = 1_000  # titles keep their start, and outputs keep their end

@@ -1,5 +1,6 @@
 """Answer /status, /cost, /model, /reminders, /memory and /undo, briefly enough for a phone."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -11,6 +12,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.operations import NODE_COMMANDS, CommandReply
+from akshi_mesh.features.chat.undoing import TurnUndo
 from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedule
@@ -27,6 +29,8 @@ from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.budget import MICRO, Money
 from sandbox.rules.time_zone import LOCAL, zone_named
+from sync.tasks.conversations import received_key
+from sync.tasks.device_context import DeviceContext
 
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
@@ -68,6 +72,9 @@ class NodeCommands:
                 return self._list_facts(argument)
             case "undo", [] | ["older"]:
                 return await self._undo(is_confirmed=bool(argument))
+            case "undo", [task_id] if re.fullmatch(r"[0-9a-f]{64}", task_id):
+                self._require_trust("undo a change")
+                return await self._undo_turn(bytes.fromhex(task_id))
             case "resume", [task_id]:
                 return await self._resume(task_id)
         if name not in NODE_COMMANDS:
@@ -280,10 +287,14 @@ class NodeCommands:
             lines.append(memory.STILL_IN_CONVERSATIONS)
         return CommandReply("\n".join(lines))
 
-    # --- notes ------------------------------------------------------------------------------------
+    # --- undo -------------------------------------------------------------------------------------
 
     async def _undo(self, *, is_confirmed: bool) -> CommandReply:
         self._require_trust("undo a change")
+        labels = self.spec.labels
+        # Until a turn is recorded, there can only be changes from before `ask_less` was set.
+        if labels and labels.ask_less and self.node.hooks.turn_log().has_any(self.spec.name):
+            return await self._undo_latest_turn(None if is_confirmed else self._conversation())
         try:
             # Ask before undoing an older change: the owner may have meant, say, the last reminder.
             if not is_confirmed and (older := self.node.hooks.older_note_change(self.spec.name)):
@@ -302,6 +313,39 @@ class NodeCommands:
             following = "The next /undo concerns the change before it."
             return CommandReply(f"Could not undo {self._quoted(change)}: {why_not}. {following}")
         return CommandReply(f"Undone: {self._quoted(change)}")
+
+    def _conversation(self) -> bytes | None:
+        """Return the key of the chat's conversation at this node, if the chat has named it."""
+        if not self.context_id:
+            return None
+        context = DeviceContext.parse(self.context_id) or DeviceContext(self.asker, self.context_id)
+        return received_key(context.device, self.spec.name, context.name)
+
+    async def _undo_latest_turn(self, conversation: bytes | None) -> CommandReply:
+        turns = self.node.hooks.turn_log()
+        if task_id := turns.latest(self.spec.name, conversation):
+            return await self._undo_turn(task_id)
+        if turns.latest(self.spec.name, None):
+            return CommandReply(
+                "This conversation has no change to undo. To undo the last turn with changes in "
+                "another one, send: /undo older"
+            )
+        return CommandReply("There is no change to undo.")
+
+    async def _undo_turn(self, task_id: bytes) -> CommandReply:
+        changes = self.node.hooks.turn_log().of_task(self.spec.name, task_id)
+        quotes = [change.confirmation.quote for change in changes if change.state != "undone"]
+        if not quotes:
+            return CommandReply("That turn has no change left to undo.")
+        self._record(f"asked to undo the changes of task {task_id.hex()}")
+        try:
+            why_not = await TurnUndo(self.node).undo(self.spec.name, task_id)
+        except PortRefused as refused:
+            raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
+        if why_not:
+            return CommandReply(f"{self._line(why_not)} The next /undo concerns an earlier turn.")
+        more = [f"… and {len(quotes) - LISTED_MAX} more"] if len(quotes) > LISTED_MAX else []
+        return CommandReply("\n".join(["Undone:", *map(self._quoted, quotes[:LISTED_MAX]), *more]))
 
     # --- wording ----------------------------------------------------------------------------------
 

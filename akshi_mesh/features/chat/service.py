@@ -13,6 +13,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.chat import unshown
 from akshi_mesh.features.chat.operations import COMMAND_S, CommandReply
+from akshi_mesh.features.chat.undoing import TurnUndo
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
@@ -181,4 +182,5 @@ def build(node: "NodeContext") -> ChatService:
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)
     node.hooks.expect_shown.fill(service.unshown.add)
     node.runs += (service.unshown.run, service.send_reports)
+    node.runs.append(TurnUndo(node).finish_interrupted)
     return service

@@ -150,7 +150,7 @@ class MemoryService:
         Raises:
             NotFound: the agent is unknown and has no facts.
         """
-        for table in ("tool_history", "conversation_notes", "note_changes"):
+        for table in ("tool_history", "conversation_notes", "note_changes", "turn_changes"):
             if agent not in self.agents() and self.database.has_table(table):
                 with self.database.transaction():
                     sql = f"DELETE FROM {table} WHERE agent = ?"  # noqa: S608 - a constant name

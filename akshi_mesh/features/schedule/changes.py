@@ -75,6 +75,20 @@ class ScheduleChanges:
                 return ScheduleSearch(_target(found[0], is_snooze=is_snooze), label, is_snooze)
         return ScheduleSearch("", label)
 
+    @refuse_without_storage()
+    def can_undo(self, task: TaskRun, words: str, when: str | None) -> bool:
+        found, _ = self._find(task.agent, words, when)
+        if not self._is_decided(found):
+            return False
+        if when is None:
+            return self.schedules.can_undo_removal(task, found[0])
+        try:
+            moved = self._moved(found[0], when)
+        except MalformedInput:
+            return False
+        moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
+        return self.schedules.undo.covers(task, confirmation(moved, "moved"), found[0], moved)
+
     def _is_decided(self, found: list[StoredSchedule]) -> bool:
         """Return whether the first of the matches is the one to change."""
         return len(found) == 1 or (self.is_conversational and moving.are_duplicates(found))
@@ -132,8 +146,7 @@ class ScheduleChanges:
                 return ScheduleReport(others + self._move(task, schedule, moved, label))
         except MalformedInput as malformed:
             raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
-        self._stored.remove(schedule)
-        self.schedules.confirm(task, confirmation(schedule, "canceled"), schedule.text)
+        self.schedules.remove(task, schedule)
         return ScheduleReport(f"{others}{NOUNS[schedule.kind]} canceled:", _lines(found)[0])
 
     def _moved(self, schedule: StoredSchedule, when: str) -> StoredSchedule:
@@ -175,7 +188,9 @@ class ScheduleChanges:
             moved = replace(moved, label=combined)
         verb = "moved"
         repetition = ""
-        if self._is_in_place(schedule, moved):
+        old = schedule if self._is_in_place(schedule, moved) else None
+        saved = self.schedules.undo.save(old) if old else {}
+        if old:
             moved = self._stored.move(moved)
         else:
             verb = "snoozed"
@@ -185,7 +200,7 @@ class ScheduleChanges:
         with self._stored.runs.database.transaction():
             self._stored.delivered.forget("number", schedule.number)
         self.schedules.count_added(task.agent)
-        self.schedules.confirm(task, confirmation(moved, verb), moved.text)
+        self.schedules.undo.record(task, confirmation(moved, verb), old, moved, saved)
         return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{repetition}"
 
     @refuse_without_storage()

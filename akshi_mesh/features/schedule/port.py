@@ -19,6 +19,7 @@ from akshi_mesh.features.schedule.repeats import parse_rule
 from akshi_mesh.features.schedule.rows import Rule, StoredSchedule
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.features.schedule.times import EndingRule, Interval
+from akshi_mesh.features.schedule.undoing import ScheduleUndo
 from akshi_mesh.process.machine_clock import local_zone_name
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
@@ -60,6 +61,7 @@ class AgentSchedules:
         will_tell_owner: Returns whether an agent's post into a device's chat is announced.
         zone_of: Returns an agent's current `timezone`, which a running task may have changed.
         confirm: Tells the owner of a change, given a sentence and the schedule's text.
+        undo: Confirms the changes to schedules, and records how to undo them.
     """
 
     stored: StoredSchedules
@@ -70,6 +72,7 @@ class AgentSchedules:
     will_tell_owner: Callable[[str, bytes], bool]
     zone_of: Callable[[str], str]
     confirm: Callable[[TaskRun, str, str], None]
+    undo: ScheduleUndo
     _added_ms: defaultdict[str, deque[int]] = field(
         default_factory=lambda: defaultdict(partial(deque, maxlen=ADDED_PER_HOUR_MAX)), init=False
     )
@@ -104,7 +107,7 @@ class AgentSchedules:
             schedule = self.stored.add(planned)
         except MalformedInput as full:
             raise ActFailed(FaultCode.INVALID, full.why) from full
-        self.confirm(task, confirmation(schedule, "set"), schedule.text)
+        self.undo.record(task, confirmation(schedule, "set"), None, schedule, {})
         self.count_added(task.agent)
         is_told = self.will_tell_owner(task.agent, schedule.creator)
         is_utc = datetime.now().astimezone().utcoffset() == timedelta(0)
@@ -156,9 +159,21 @@ class AgentSchedules:
                 schedule_id = f"{task.agent}/{name}"
                 why = f"only the user can remove it: akshi-node schedule remove {schedule_id}"
             raise ActFailed(FaultCode.INVALID, why)
-        self.stored.remove(schedule)
-        self.confirm(task, confirmation(schedule, "canceled"), schedule.text)
+        self.remove(task, schedule)
         return f"Canceled {schedule.name}."
+
+    @refuse_without_storage()
+    def can_undo_cancel(self, task: TaskRun, name: str) -> bool:
+        schedule = self.stored.find(f"{task.agent}/{name.removeprefix(f'{task.agent}/')}")
+        return schedule is not None and self.can_undo_removal(task, schedule)
+
+    def can_undo_removal(self, task: TaskRun, schedule: StoredSchedule) -> bool:
+        return self.undo.covers(task, confirmation(schedule, "canceled"), schedule, None)
+
+    def remove(self, task: TaskRun, schedule: StoredSchedule) -> None:
+        saved = self.undo.save(schedule)
+        self.stored.remove(schedule)
+        self.undo.record(task, confirmation(schedule, "canceled"), schedule, None, saved)
 
     def _plan(self, task: TaskRun, request: ScheduleRequest) -> StoredSchedule:
         """Validate a request against the clock and the limits."""

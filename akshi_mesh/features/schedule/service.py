@@ -32,6 +32,7 @@ from akshi_mesh.features.schedule.rows import SCHEMA as STORED_SCHEMA
 from akshi_mesh.features.schedule.runs import SCHEMA as RUNS_SCHEMA
 from akshi_mesh.features.schedule.runs import RunTracker
 from akshi_mesh.features.schedule.stored import StoredSchedules
+from akshi_mesh.features.schedule.undoing import ScheduleUndo
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, now_with_sleep
 from sandbox.builtin import ASSISTANT
@@ -374,12 +375,15 @@ def _fill_ports(node: NodeContext, service: ScheduleService, editor: ScheduleEdi
     labels = node.ports.labels
     assert labels is not None, "a running node has labels"
     assert node.ports.permissions is not None, "a running node has permissions"
+    undo = ScheduleUndo(service.stored, node.hooks.turn_log, node.hooks.confirm)
+    node.hooks.undo_schedule.fill(undo.revert)
     agent_schedules = AgentSchedules(
         service.stored,
         node.ports.permissions,
         received=node.tasks.received.get,
         configured=service.configured,
         confirm=node.hooks.confirm,
+        undo=undo,
         will_tell_owner=node.hooks.will_tell_owner,
         zone_of=lambda name: (spec.timezone if (spec := labels.spec_of(name)) else "") or LOCAL,
     )

@@ -8,14 +8,15 @@ transaction that makes it. The gate stores the call's result in that transaction
 repeats neither the change nor its confirmation. Spec: docs/spec/tasks.md, "Confirmations".
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 import structlog
 
 from akshi_mesh.features.task.operations import Confirmation, ConfirmedChange
-from akshi_mesh.presentation.exact import exact, revealed
+from akshi_mesh.presentation.exact import exact, exact_change, revealed
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.confirmations import (
     FACT_DELETED,
@@ -25,6 +26,7 @@ from sandbox.capabilities.confirmations import (
     FACT_STORED,
     IS_CALL_APPROVED,
     ModelTakeover,
+    UndoableChange,
 )
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.formats.plain_text import truncate
@@ -32,11 +34,12 @@ from sandbox.ports import TaskRun
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask
-from sync.tasks.steps import NOTICE, WorkStep
+from sync.tasks.steps import NOTICE, TEXT_BYTES_MAX, UNDOABLE, WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
 CHANGE: Final = "edit"  # the step kind for a change; the step's output quotes the agent
 APPROVED: Final = 0  # the exit code of a change whose text an approval request has shown
+PIECE_CHARS: Final = TEXT_BYTES_MAX // 4  # so that storing a step never cuts it
 RECENT_READ_MAX: Final = 100  # steps read per device, before those without a change are dropped
 log = structlog.get_logger()
 
@@ -66,9 +69,34 @@ class TaskConfirmations:
     expect_shown: Callable[[bytes, int], None]
 
     def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
+        self._record(task, self._step_of(sentence, quote))
+
+    def _step_of(self, sentence: str, quote: str) -> WorkStep:
         # Redact first, because shortening could cut a secret in half.
         quote = truncate(self.cleaned(quote), QUOTE_CHARS_MAX)
-        self._record(task, WorkStep(0, CHANGE, self.cleaned(sentence), "completed", output=quote))
+        # A request to forget shows the words to search for, and not the fact that they match.
+        code = APPROVED if IS_CALL_APPROVED.get() and FACT_DELETED not in sentence else None
+        return WorkStep(0, CHANGE, self.cleaned(sentence), "completed", code, quote)
+
+    @refuse_without_storage()
+    def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
+        whole = self.cleaned(change.whole)
+        # The pieces come first, so that no chat shows the confirmation before it has all of them.
+        steps = [
+            WorkStep(0, UNDOABLE, "", "completed", output=whole[start : start + PIECE_CHARS])
+            for start in range(0, len(whole) or 1, PIECE_CHARS)
+        ]
+        steps.append(self._step_of(change.sentence, change.quote))
+        tasks = self.mesh.tasks
+        with suppress(MalformedTask), self.mesh.transaction():  # the owner has deleted the task
+            for step in steps:
+                effects = tasks.record_confirmation(
+                    task_id, step, self.clock(), may_have_ended=True
+                )
+                self.mesh.after_commit(effects)
+            if change.is_attended:
+                self.expect_shown(task_id, tasks.views.confirmations.count(task_id))
+            self.require_flush()
 
     def note_takeover(self, task: TaskRun, takeover: ModelTakeover) -> None:
         sentence = (
@@ -89,9 +117,6 @@ class TaskConfirmations:
     def _record(self, task: TaskRun, step: WorkStep) -> None:
         if not self.is_owner(task):
             return
-        # A request to forget shows the words to search for, and not the fact that they match.
-        if step.kind == CHANGE and IS_CALL_APPROVED.get() and FACT_DELETED not in step.title:
-            step = replace(step, exit_code=APPROVED)
         try:
             with self.mesh.transaction():
                 self.mesh.after_commit(
@@ -106,7 +131,7 @@ class TaskConfirmations:
     def of(self, task_id: bytes, peer: bytes) -> list[Confirmation]:
         """Return the confirmations of a task that was exchanged with `peer`, ready for display."""
         steps = self.mesh.tasks.views.confirmations.of(task_id)
-        shown = list(map(_as_shown, steps))
+        shown = list(_joined(steps))
         # Numbers start at 1, and only the latest confirmations are kept.
         lost = steps[0].number - 1 if steps else 0
         if lost:
@@ -143,6 +168,18 @@ class TaskConfirmations:
                 ConfirmedChange(task_id.hex(), task.agent, at_ms, shown.text, shown.quote)
             )
         return changes
+
+
+def _joined(steps: Iterable[WorkStep]) -> Iterator[Confirmation]:
+    """Yield the confirmations, each with the pieces of text that precede it."""
+    pieces: list[str] = []
+    for step in steps:
+        if step.kind == UNDOABLE:
+            pieces.append(step.output)
+            continue
+        lines = tuple(exact_change("".join(pieces))) if any(pieces) else ()
+        yield replace(_as_shown(step), lines=lines, can_undo=bool(pieces))
+        pieces = []
 
 
 def _as_shown(step: WorkStep) -> Confirmation:

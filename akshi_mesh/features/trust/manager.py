@@ -5,7 +5,7 @@ and from the rules for its tags if it is a fleet member.
 """
 
 import shlex
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, reduce
 from pathlib import Path
@@ -347,9 +347,18 @@ class TrustManager:
 
     def named_rights(self) -> Iterator[Right]:
         """Yield every explicitly given permission, even if its holder has not connected yet."""
+        return self._rights_with(self._store)
+
+    def is_open_to_others(self, agent: str) -> bool:
+        """Return whether any node but the owner's devices may send tasks to `agent`."""
+        others = (entry for entry in self._store if not entry.approves)
+        return any(right.covers("a2a", agent) for right in self._rights_with(others))
+
+    def _rights_with(self, entries: Iterable[Trusted]) -> Iterator[Right]:
+        """Yield the permissions of `entries`, and those of all fleet tags and valid grants."""
         lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
         grants = self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
-        for source in (*self._store, *lines, *(grant.links[0] for grant in grants)):
+        for source in (*entries, *lines, *(grant.links[0] for grant in grants)):
             yield from source.rights
 
     def listen(self, listener: Listener) -> None:

@@ -23,12 +23,13 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.filesystem import GuestPath, secrets_mask
 from sandbox.capabilities.labels import labels_of
-from sandbox.errors import Fault, FaultCode, MalformedInput
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
-from sandbox.rules.labels import CLEAN, SPEECH, Egress, Flow, Label, Reach
+from sandbox.rules.labels import CLEAN, Egress, Flow, Label, Reach, objection
 from sandbox.rules.note_exceptions import Exemption, NoteExceptions
 from sandbox.rules.permissions import Use
 from sandbox.rules.secrets import Mask
+from sandbox.rules.undoable import has_read_untrusted
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, TaskRun
@@ -78,6 +79,7 @@ class NoteChange:
         exemption: The exception that the change qualifies for, if any.
         changes_urls: Whether it may change the URLs that a viewer loads for the note.
         is_trusted, is_public: Whether any agent lists the file's folder as `trusted`, or `public`.
+        is_undoable: Whether the owner can be shown all of it and undo it, in place of approving it.
     """
 
     below: str
@@ -89,6 +91,7 @@ class NoteChange:
     changes_urls: bool = False
     is_trusted: bool = False
     is_public: bool = False
+    is_undoable: bool = False
 
 
 class NotePort(Protocol):
@@ -102,7 +105,8 @@ class NotePort(Protocol):
     ) -> None:
         """Make exactly `change` for the host call `number`, and confirm it to the owner.
 
-        If `change` has an exemption, it must still qualify, and counts against the task's limit.
+        If `change` has an exemption or is undoable, it must still qualify, and counts against the
+        task's limit.
         """
 
     async def resume(self, task: "TaskRun", number: int) -> bool:
@@ -262,10 +266,13 @@ class _WriteCall(HostCall):
             if await port.resume(context.task, context.number):
                 return json_response(None)
             self.prepared.plan = await self._plan(context)
+            _require_still_free(context, self.prepared.plan)
         plan = self.prepared.plan
         # Only a change that would otherwise have needed approval counts against the task's limit.
-        uses_exemption = _has_read_untrusted(context) and _is_exempt(context, plan)
-        change = plan.change if uses_exemption else replace(plan.change, exemption=None)
+        is_steered = _has_read_untrusted(context)
+        change = replace(plan.change, is_undoable=is_steered and plan.change.is_undoable)
+        if change.is_undoable or not (is_steered and _is_exempt(context, plan)):
+            change = replace(change, exemption=None)
         await port.write(context.task, context.number, plan.request, change)
         return json_response(None)
 
@@ -282,13 +289,24 @@ def _names(body: Mapping[str, object], key: str) -> tuple[str, ...]:
 def _reach(context: CallContext, plan: _Plan) -> Reach:
     """Return how far a write reaches, which decides when it needs approval.
 
-    After untrusted text, it needs approval unless it is exempt. After private data, it needs
-    approval if others may see it: in a public folder, or in a URL that a viewer loads.
+    After untrusted text, it needs approval unless it is exempt or undoable. After private data, it
+    needs approval if others may see it: in a public folder, or in a URL that a viewer loads.
     """
     may_leak = plan.change.is_public or plan.change.changes_urls
-    if _is_exempt(context, plan):
+    if plan.change.is_undoable or _is_exempt(context, plan):
         return Reach.LOOKS if may_leak else Reach.STAYS
     return Reach.SENDS if may_leak else Reach.CHANGES
+
+
+def _require_still_free(context: CallContext, plan: _Plan) -> None:
+    """Refuse a write that was planned anew after a crash, if it would now need approval.
+
+    It may have been allowed as undoable, and the note or the turn's other changes may differ now.
+    """
+    rules = context.agent.labels
+    exit = Egress(_reach(context, plan), PLACE)
+    if rules and rules.ask_less and objection(rules, _label(context), exit):
+        raise ActFailed(FaultCode.INVALID, "the write was interrupted; make the same call again")
 
 
 def _is_exempt(context: CallContext, plan: _Plan) -> bool:
@@ -304,7 +322,7 @@ def _label(context: CallContext) -> Label:
 
 
 def _has_read_untrusted(context: CallContext) -> bool:
-    return bool(_label(context).outside - {SPEECH})
+    return has_read_untrusted(_label(context))
 
 
 def _port(context: CallContext) -> NotePort:

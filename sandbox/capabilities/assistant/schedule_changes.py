@@ -29,6 +29,7 @@ from sandbox.capabilities.base import (
     require_port,
 )
 from sandbox.errors import Fault, FaultCode, PortRefused
+from sandbox.rules import undoable
 from sandbox.rules.labels import CLEAN, Egress, Flow, Label, Reach
 from sandbox.rules.time_zone import zone_of_place
 
@@ -71,6 +72,9 @@ class ScheduleChangePort(Protocol):
 
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         """Return what `change` would affect, without changing it."""
+
+    def can_undo(self, task: "TaskRun", words: str, when: str | None) -> bool:
+        """Return whether `change` needs no approval, because the owner can see and undo it."""
 
     def change(
         self, task: "TaskRun", words: str, when: str | None, *, target: str, label: Label | None
@@ -118,7 +122,7 @@ class ShowSchedules(ListSchedules):
 
 @dataclass(frozen=True, slots=True)
 class CancelMatch(ScheduleCall):
-    """Remove the only schedule that has `words`. After untrusted text, this needs approval."""
+    """Remove the only schedule that has `words`. After untrusted text, this may need approval."""
 
     name = "schedule.cancel-match"
     past_tense = "canceled a schedule"
@@ -166,6 +170,8 @@ class CancelMatch(ScheduleCall):
             source |= label
         # Snoozing is like setting a reminder: the owner loses nothing by it.
         is_harmless = found.is_snooze or not found.target
+        if not is_harmless and undoable.applies(agent.labels, is_attended=context.task.is_attended):
+            is_harmless = self._changes(context.ports).can_undo(context.task, self.words, self.when)
         return Flow(source) if is_harmless else Flow(source, exit=Egress(Reach.CHANGES, PLACE))
 
     async def perform(self, context: CallContext, target: str) -> str:

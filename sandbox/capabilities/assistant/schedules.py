@@ -25,6 +25,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import Fault, FaultCode, MalformedInput, PortRefused
+from sandbox.rules import undoable
 from sandbox.rules.destinations import urls_in
 from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
@@ -98,6 +99,9 @@ class SchedulePort(Protocol):
 
     def cancel(self, task: "TaskRun", name: str) -> str:
         """Remove one of the agent's schedules, and return a confirmation."""
+
+    def can_undo_cancel(self, task: "TaskRun", name: str) -> bool:
+        """Return whether `cancel` needs no approval, because the owner can see and undo it."""
 
 
 def _port(ports: "Ports") -> SchedulePort:
@@ -282,12 +286,15 @@ class ListSchedules(NamingCall):
 
 @dataclass(frozen=True, slots=True)
 class CancelSchedule(NamingCall):
-    """Remove one of the agent's schedules. After untrusted text, this needs approval."""
+    """Remove one of the agent's schedules. After untrusted text, this may need approval."""
 
     name = "schedule.cancel-schedule"
     past_tense = "canceled a schedule"
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        may_skip = undoable.applies(agent.labels, is_attended=context.task.is_attended)
+        if may_skip and _port(context.ports).can_undo_cancel(context.task, self.text):
+            return Flow()
         return Flow(exit=Egress(Reach.CHANGES, PLACE))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override

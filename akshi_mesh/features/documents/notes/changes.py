@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap
 from akshi_mesh.features.documents.notes.undoing import Reversal
+from akshi_mesh.storage import turn_changes
 from sync.storage.database import Database
 
 CHANGES_MAX: Final = 100  # per agent, that can be undone
@@ -40,6 +41,7 @@ CREATE TRIGGER IF NOT EXISTS note_changes_purged AFTER DELETE ON conversation_me
 BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending'; END
 """,
     "CREATE INDEX IF NOT EXISTS note_changes_by ON note_changes (task_id)",
+    *turn_changes.TABLES,
 )
 State = Literal["pending", "made", "confirmed", "closed"]
 
@@ -69,6 +71,7 @@ class RecordedChange:
     """A change to the file `below` in the directory `root`."""
 
     id: int
+    agent: str
     kind: str
     quote: str
     state: State
@@ -122,9 +125,11 @@ class ChangeLog:
         if is_made and kind != "undo":
             self.set_state(change_id, "made")
             # The running task keeps all of its rows, because its replay and its limits need them.
+            # So does a turn that can be undone as a whole.
             self.database.execute(
                 "DELETE FROM note_changes WHERE task_id != ? AND id IN (SELECT id FROM"
-                " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)",
+                " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)"
+                " AND task_id NOT IN (SELECT task_id FROM turn_changes)",
                 (task_id, agent, CHANGES_MAX),
             )
             return
@@ -145,6 +150,14 @@ class ChangeLog:
 
     def of_call(self, task_id: bytes, call_number: int) -> RecordedChange | None:
         return next(iter(self._where("task_id = ? AND number = ?", task_id, call_number)), None)
+
+    def to_undo(self, task_id: bytes) -> list[RecordedChange]:
+        """Return a task's changes that are not closed, newest first."""
+        return self._where("task_id = ? AND state != 'closed' ORDER BY id DESC", task_id)
+
+    def count(self, task_id: bytes) -> int:
+        sql = "SELECT count(*) FROM note_changes WHERE task_id = ?"
+        return int(self.database.value(sql, (task_id,)))
 
     def latest_to_undo(self, agent: str) -> RecordedChange | None:
         condition = "agent = ? AND state IN ('made', 'confirmed') ORDER BY id DESC LIMIT 1"
@@ -174,11 +187,12 @@ class ChangeLog:
         return bool(self.database.value(sql, (agent, digest)))
 
     def _where(self, condition: str, *values: str | bytes | int) -> list[RecordedChange]:
-        columns = "id, kind, quote, state, root, below, before, after, reversal"
+        columns = "id, agent, kind, quote, state, root, below, before, after, reversal"
         rows = self.database.rows(f"SELECT {columns} FROM note_changes WHERE {condition}", values)  # noqa: S608 - constants
         return [
             RecordedChange(
                 change_id,
+                agent,
                 kind,
                 quote,
                 state,
@@ -187,7 +201,7 @@ class ChangeLog:
                 Swap(before, after),
                 _reversals(reversal),
             )
-            for change_id, kind, quote, state, root, below, before, after, reversal in rows
+            for change_id, agent, kind, quote, state, root, below, before, after, reversal in rows
         ]
 
 

@@ -10,6 +10,7 @@ from akshi_mesh.config.labels import folders_of
 from akshi_mesh.features.documents.notes.attachments import Attachment
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
 from akshi_mesh.features.documents.notes.names import note_path, stem_of
+from akshi_mesh.features.documents.notes.readers import readers_of
 from akshi_mesh.features.documents.notes.undoing import Reversal, restored, reversals_of, reverted
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
@@ -17,6 +18,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats.note_edits import Outline
 from sandbox.formats.note_outline import TooComplex
 from sandbox.formats.note_text import NoteText, Splice, bare
+from sandbox.rules import undoable
 from sandbox.rules.note_exceptions import Exemption, ExemptionReason
 from sandbox.rules.notes import changes_loaded_urls
 
@@ -31,14 +33,20 @@ class Draft:
     before: bytes
     data: bytes | None
     reversals: Sequence[Reversal] = ()
+    whole: str = ""  # as in `UndoableChange`
 
 
 @dataclass(frozen=True, slots=True)
 class Planner:
-    """Plans writes, and keeps them out of the node's `home` and the workspaces of its `agents`."""
+    """Plans writes, and keeps them out of the node's `home` and the workspaces of its `agents`.
+
+    `open_to_others` names the agents that other people may call. It is None unless the task may
+    make undoable changes without approval.
+    """
 
     agents: Collection[AgentSpec]
     home: str
+    open_to_others: Collection[str] | None = None
 
     def file(self, root: str, below: str) -> FolderFile:
         closed = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
@@ -73,7 +81,29 @@ class Planner:
             changes_urls=changes_loaded_urls(note.text, after.text),
         )
         draft = Draft(file, digest_of(data), after.encode(), list(reversals_of(note, splices)))
-        return self._with_listings(change, file), draft
+        change = self._with_listings(change, file)
+        if self.open_to_others is None:
+            return change, draft
+        readers = readers_of(_real_path(file), self.agents, self.open_to_others)
+        is_undoable = (
+            undoable.covers_folder(
+                readers, is_trusted=change.is_trusted, is_public=change.is_public
+            )
+            and undoable.covers_text(
+                bare(note.lines),
+                bare(after.lines),
+                [below, *removed, *added],
+                changes_urls=change.changes_urls,
+            )
+            and _is_reversible(draft, data)
+        )
+        whole = [f"{below} (new note)" if change.is_new else below]
+        if change.heading:
+            whole[0] += f", under {change.heading}"
+        for splice in splices:
+            whole += (f"- {line}" for line in bare(splice.removed))
+            whole += (f"+ {line}" for line in bare(splice.added))
+        return replace(change, is_undoable=is_undoable), replace(draft, whole=_shown(whole))
 
     def kept(self, root: str, attachment: Attachment, data: bytes) -> tuple[NoteChange, Draft]:
         """Plan to store an attachment under a name that is free, such as "bill (2).pdf"."""
@@ -90,7 +120,7 @@ class Planner:
 
     def _with_listings(self, change: NoteChange, file: FolderFile) -> NoteChange:
         """Add whether any agent lists a folder that contains `file` as trusted or public."""
-        path = Path(os.path.realpath(file.root), file.below)
+        path = _real_path(file)
         for spec in self.agents:
             for source, folder in folders_of(spec).items():
                 if spec.labels is not None and path.is_relative_to(os.path.realpath(folder)):
@@ -98,6 +128,19 @@ class Planner:
                     is_public = change.is_public or source in spec.labels.public
                     change = replace(change, is_trusted=is_trusted, is_public=is_public)
         return change
+
+
+def _real_path(file: FolderFile) -> Path:
+    return Path(os.path.realpath(file.root), file.below)
+
+
+def _is_reversible(draft: Draft, before: bytes | None) -> bool:
+    """Return whether undoing `draft` would restore every byte of the file."""
+    try:
+        swap = Swap(draft.before, digest_of(draft.data))
+        return undone(draft.data, swap, draft.reversals) == before
+    except MalformedInput:
+        return False
 
 
 def _appending(
@@ -157,14 +200,19 @@ def _shown(lines: Sequence[str]) -> str:
 
 
 def undoing(file: FolderFile, swap: Swap, reversals: Sequence[Reversal]) -> Draft:
-    """Return the draft that reverses a change. A file that it created is removed if unchanged."""
+    """Return the draft that reverses a change. Raises MalformedInput."""
     data = file.read()
+    return Draft(file, digest_of(data), undone(data, swap, reversals))
+
+
+def undone(data: bytes | None, swap: Swap, reversals: Sequence[Reversal]) -> bytes | None:
+    """Return a file's content without a change. A file that it created is removed if unchanged."""
     if data is None:
         raise MalformedInput("the file has been moved or deleted since")
     digest = digest_of(data)
     if digest == swap.after and not swap.before:
-        return Draft(file, digest, None)
+        return None
     if not reversals:
         raise MalformedInput("the file has changed since")
     reverse = restored if digest == swap.after else reverted
-    return Draft(file, digest, reverse(NoteText.decode(data), reversals).encode())
+    return reverse(NoteText.decode(data), reversals).encode()

@@ -7,9 +7,10 @@ repeats a change.
 import base64
 import errno
 import json
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -17,6 +18,7 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_in, fitting
 from akshi_mesh.features.documents.notes.changes import (
+    CHANGES_MAX,
     TABLES,
     ChangeLog,
     RecordedChange,
@@ -25,16 +27,19 @@ from akshi_mesh.features.documents.notes.changes import (
 )
 from akshi_mesh.features.documents.notes.folder import FILE_BYTES_MAX, FolderFile, Swap, digest_of
 from akshi_mesh.features.documents.notes.names import NOTE_SUFFIXES
-from akshi_mesh.features.documents.notes.planning import Draft, Planner, undoing
+from akshi_mesh.features.documents.notes.planning import Draft, Planner, undoing, undone
 from akshi_mesh.storage.audit_log import refuse_without_storage
+from akshi_mesh.storage.turn_changes import TurnLog
 from identity.blobs import PIECE_BYTES, blob_at
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.capabilities.base import require_port
+from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats.note_edits import same_start, summary_of_ticks
 from sandbox.formats.plain_text import truncate
 from sandbox.ports import Ports, TaskRun
+from sandbox.rules import undoable
 from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
@@ -42,9 +47,10 @@ RETRY_S: Final = 0.05
 _CONTEXT_CHARS: Final = 12  # that a confirmation shows before a change
 _HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must leave room for the change
 _BUSY: Final = "another program keeps writing to it"
+_CHANGED: Final = "the folder changed meanwhile; make the same call again"
+_ACTIONS: Final = {"append": "Added to a note", "edit": "Changed a note"}
 _SENTENCES: Final = {
-    "append": "Added to a note (/undo reverts it):",
-    "edit": "Changed a note (/undo reverts it):",
+    **{kind: f"{action} (/undo reverts it):" for kind, action in _ACTIONS.items()},
     "keep": "Kept a file (/undo removes it):",
 }
 
@@ -61,6 +67,7 @@ class NoteService:
     Attributes:
         home: The node's home, to which nothing is written.
         conversation_of: Returns the key of a task's conversation.
+        is_open_to_others: Returns whether another person's node or a client may call an agent.
     """
 
     database: Database
@@ -68,11 +75,16 @@ class NoteService:
     home: str
     agents: Callable[[], Collection[AgentSpec]]
     conversation_of: Callable[[TaskRun], bytes | None]
+    is_open_to_others: Callable[[str], bool]
     _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     @property
     def _log(self) -> ChangeLog:
         return ChangeLog(self.database)
+
+    @property
+    def turns(self) -> TurnLog:
+        return TurnLog(self.database, self.ports, self.agents, self.conversation_of)
 
     @property
     def _planner(self) -> Planner:
@@ -90,7 +102,7 @@ class NoteService:
             for _ in range(TRIES_MAX):
                 current, draft = await self._plan(task, request, reads_attachment=True)
                 if not _is_same_change(request, current, judged=change):
-                    raise MalformedInput("the folder changed meanwhile; make the same call again")
+                    raise MalformedInput(_CHANGED)
                 cause = WriteCause(
                     agent=task.agent,
                     task_id=task.id,
@@ -99,10 +111,31 @@ class NoteService:
                     exempt_lines=change.exemption.lines if change.exemption else 0,
                     quote=_quote(current),
                 )
-                if await self._apply(draft, cause):
+                shown = UndoableChange(
+                    _SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
+                )
+                if change.is_undoable:
+                    shown = _whole(request, current, draft)
+                if await self._apply(draft, cause, partial(self._add_to_turn, task, shown)):
                     self._confirm(task, number)
                     return
             raise OSError(errno.EBUSY, _BUSY)
+
+    def _add_to_turn(self, task: TaskRun, shown: UndoableChange, change_id: int) -> None:
+        # A change to a schedule does not take the lock, and may have used up the turn's limit.
+        if shown.whole and not self.turns.may_show(task, shown, is_schedule=False):
+            raise ActFailed(FaultCode.INVALID, _CHANGED)
+        if self.turns.is_kept_for(task):
+            self.turns.add(task, shown, note_change=change_id)
+
+    async def settle_interrupted(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Confirm the changes that a crash interrupted, since their tasks may not run again."""
+        task_status.started()
+        with suppress(PortRefused):  # the next operation tries again
+            async with self._exclusive():
+                pass
 
     async def resume(self, task: TaskRun, number: int) -> bool:
         async with self._exclusive():
@@ -119,19 +152,42 @@ class NoteService:
             change = self._log.latest_to_undo(agent)
             if change is None:
                 return None
-            file = self._planner.file(change.root, change.below)
-            for _ in range(TRIES_MAX):
-                try:
-                    draft = await trio.to_thread.run_sync(
-                        undoing, file, change.swap, change.reversals
-                    )
-                except MalformedInput as impossible:
-                    with self.ports.memory.transaction():
-                        self._log.set_state(change.id, "closed")
-                    return UndoOutcome(change.quote, why_skipped=impossible.why)
-                if await self._apply(draft, UndoCause(agent=agent, change_id=change.id)):
-                    return UndoOutcome(change.quote, why_skipped="")
-            raise OSError(errno.EBUSY, _BUSY)
+            return UndoOutcome(change.quote, why_skipped=await self._revert(change))
+
+    async def undo_task(self, task_id: bytes, begin: Callable[[], None]) -> None:
+        """Reverse a task's changes. `begin` is called once all of them are known to be reversible.
+
+        Raises:
+            MalformedInput: A change cannot be reversed, or `begin` raised it.
+            PortRefused: A file or the database is unavailable.
+        """
+        refusal = None  # `_exclusive` would turn it into a fault
+        async with self._exclusive():
+            changes = self._log.to_undo(task_id)
+            try:
+                await trio.to_thread.run_sync(_rehearse, self._planner, changes)
+                begin()
+                for change in changes:
+                    if why := await self._revert(change):  # another program was faster
+                        refusal = MalformedInput(f"in {change.below}, {why}")
+            except MalformedInput as impossible:
+                refusal = impossible
+        if refusal is not None:
+            raise refusal
+
+    async def _revert(self, change: RecordedChange) -> str:
+        """Reverse a change and close it. Return "", or why it cannot be reversed."""
+        file = self._planner.file(change.root, change.below)
+        for _ in range(TRIES_MAX):
+            try:
+                draft = await trio.to_thread.run_sync(undoing, file, change.swap, change.reversals)
+            except MalformedInput as impossible:
+                with self.ports.memory.transaction():
+                    self._log.set_state(change.id, "closed")
+                return impossible.why
+            if await self._apply(draft, UndoCause(agent=change.agent, change_id=change.id)):
+                return ""
+        raise OSError(errno.EBUSY, _BUSY)
 
     @refuse_without_storage()
     def older_change(self, agent: str) -> str:
@@ -142,6 +198,7 @@ class NoteService:
         """Forget the changes of an erased task. Its notes stay as they are."""
         with self.database.joined():
             self._log.erase(task_id)
+            self.turns.erase(task_id)
 
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[None]:
@@ -157,6 +214,12 @@ class NoteService:
     async def _plan(
         self, task: TaskRun, request: WriteRequest, *, reads_attachment: bool
     ) -> tuple[NoteChange, Draft]:
+        # A task keeps only its latest confirmations, so more changes could hide an unapproved one.
+        may_skip_approval = undoable.applies(
+            self.turns.rules_of(task), is_attended=task.is_attended
+        )
+        if may_skip_approval and self._log.count(task.id) >= CHANGES_MAX:
+            raise MalformedInput(f"a turn may make {CHANGES_MAX} changes; go on in the next one")
         if request.kind == "keep":
             attachment = await self._attachment(task, request.name)
             data = await self._content(attachment) if reads_attachment else b""
@@ -164,7 +227,15 @@ class NoteService:
         # The lines are counted under the lock, so that concurrent calls share the task's limit.
         lines_used = self._log.exempt_lines(task.id, request.kind)
         request = replace(request, exceptions=replace(request.exceptions, lines_used=lines_used))
-        return await trio.to_thread.run_sync(self._planner.note, request)
+        planner = self._planner
+        if may_skip_approval:
+            names = (spec.name for spec in planner.agents)
+            planner = replace(planner, open_to_others=set(filter(self.is_open_to_others, names)))
+        change, draft = await trio.to_thread.run_sync(planner.note, request)
+        if change.is_undoable:
+            fits = self.turns.may_show(task, _whole(request, change, draft), is_schedule=False)
+            change = replace(change, is_undoable=fits)
+        return change, draft
 
     async def _attachment(self, task: TaskRun, name: str) -> Attachment:
         """Return the attachment `name`. Of several, prefer the first that has not been kept."""
@@ -201,14 +272,23 @@ class NoteService:
             await trio.lowlevel.checkpoint()
         return b"".join(pieces)
 
-    async def _apply(self, draft: Draft, cause: WriteCause | UndoCause) -> bool:
-        """Write `draft`, and record it. Return False if another program got in the way."""
+    async def _apply(
+        self,
+        draft: Draft,
+        cause: WriteCause | UndoCause,
+        on_begin: Callable[[int], None] = lambda _: None,
+    ) -> bool:
+        """Write `draft`, and record it. Return False if another program got in the way.
+
+        `on_begin` gets the change's ID, in the transaction that records it as pending.
+        """
         file = draft.file
         swap = Swap(draft.before, await trio.to_thread.run_sync(digest_of, draft.data))
         try:
             await trio.to_thread.run_sync(file.stage, draft.data)
             with self.ports.memory.transaction(durable=True):
                 change_id = self._log.begin(cause, file, swap, draft.reversals)
+                on_begin(change_id)
         except (OSError, PortRefused):
             await trio.to_thread.run_sync(file.clear)
             raise
@@ -227,6 +307,8 @@ class NoteService:
         is_made = await trio.to_thread.run_sync(file.settle, swap)
         with self.ports.memory.transaction(durable=True):
             self._log.settle(change_id, is_made=is_made)
+            if self.turns.settle(change_id, is_made=is_made):
+                self._log.set_state(change_id, "confirmed")
         # The hidden file is the only evidence of the outcome until the row is on disk.
         await self.ports.memory.flushed()
         await trio.to_thread.run_sync(file.clear)
@@ -253,6 +335,10 @@ def attach(node: NodeContext) -> None:
         received = node.tasks.received.get(task.id)
         return None if received is None else received.conversation_key
 
+    def is_open_to_others(agent: str) -> bool:
+        is_for_clients = node.hooks.is_open_to_clients(f"{node.did}/{agent}")
+        return is_for_clients or node.trust.is_open_to_others(agent)
+
     node.database.create(TABLES)
     node.ports.notes = notes = NoteService(
         node.database,
@@ -260,7 +346,11 @@ def attach(node: NodeContext) -> None:
         str(node.home.path),
         lambda: tuple(node.agents.values()),
         conversation_of,
+        is_open_to_others,
     )
+    node.runs.append(notes.settle_interrupted)
+    node.hooks.turn_log.fill(lambda: notes.turns)
+    node.hooks.undo_notes_of.fill(notes.undo_task)
     node.hooks.undo_note.fill(notes.undo)
     node.hooks.older_note_change.fill(notes.older_change)
     node.task_erased.append(notes.erase)
@@ -277,7 +367,23 @@ def _is_same_change(request: WriteRequest, current: NoteChange, *, judged: NoteC
             current = replace(current, heading=judged.heading)
     if judged.exemption is None:  # the gate did not rely on one
         current = replace(current, exemption=None)
-    return current == judged
+    return replace(current, is_undoable=current.is_undoable and judged.is_undoable) == judged
+
+
+def _whole(request: WriteRequest, change: NoteChange, draft: Draft) -> UndoableChange:
+    return UndoableChange.shown_whole(_ACTIONS[request.kind], _quote(change), [draft.whole])
+
+
+def _rehearse(planner: Planner, changes: Sequence[RecordedChange]) -> None:
+    """Reverse `changes` in memory, one file at a time. This blocks. Raises MalformedInput."""
+    for root, below in dict.fromkeys((change.root, change.below) for change in changes):
+        try:
+            data = planner.file(root, below).read()
+            for change in changes:
+                if (change.root, change.below) == (root, below):
+                    data = undone(data, change.swap, change.reversals)
+        except MalformedInput as impossible:
+            raise MalformedInput(f"in {below}, {impossible.why}") from impossible
 
 
 def _quote(change: NoteChange) -> str:

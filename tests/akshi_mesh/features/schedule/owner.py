@@ -9,6 +9,8 @@ from akshi_mesh.features.schedule import port
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import StoredSchedule
 from akshi_mesh.features.schedule.times import Interval
+from akshi_mesh.features.schedule.undoing import ScheduleUndo
+from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.capabilities.assistant.schedules import ScheduleRequest
 from sandbox.ports import TaskRun
 from sync.tasks.device_context import DeviceContext
@@ -36,7 +38,8 @@ def texts(node):
     return [post.text for post in posts(node)]
 
 
-def agents_port(node, *, is_owner=True, confirm=lambda *_: None):
+def agents_port(node, *, is_owner=True, confirm=lambda *_: None, turns=None):
+    turns = turns or TurnLog(node.database, None, tuple, lambda _task: None)
     return port.AgentSchedules(
         node.stored,
         SimpleNamespace(is_owner=lambda _task: is_owner, scope_of=lambda *_: None),
@@ -45,6 +48,7 @@ def agents_port(node, *, is_owner=True, confirm=lambda *_: None):
         will_tell_owner=lambda *_: True,
         zone_of=lambda _agent: "Asia/Tokyo",
         confirm=confirm,
+        undo=ScheduleUndo(node.stored, lambda: turns, confirm),
     )
 
 

@@ -34,6 +34,7 @@ class Desk:
         self.node = FakeNode()
         self.asked, self.confirmed, self.others = [], [], []
         self.approves, self.is_owner = False, True
+        self.open_to_others = set()
         self.while_asking = lambda: None
         roots = (str(self.folder),)
         self.spec = spec(filesystem_allowed=roots, filesystem_writable=roots, labels=LabelRules())
@@ -45,7 +46,12 @@ class Desk:
         ports = SimpleNamespace(memory=self, confirmations=self, blobs=None)
         home = str(self.folder / "home")
         self.notes = NoteService(
-            self.database, ports, home, lambda: [self.spec, *self.others], lambda _: b"key"
+            self.database,
+            ports,
+            home,
+            lambda: [self.spec, *self.others],
+            lambda _: b"key",
+            lambda name: name in self.open_to_others,
         )
 
     def turn(self, typed="", label=CLEAN, *, parts=(), metadata=None):

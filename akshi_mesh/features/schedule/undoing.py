@@ -1,0 +1,148 @@
+"""Confirm an agent's change to a schedule, and with `ask_less`, record how to undo it."""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from akshi_mesh.features.schedule.moments import Once
+from akshi_mesh.features.schedule.moving import times_of
+from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
+from akshi_mesh.features.schedule.stored import StoredSchedules
+from akshi_mesh.storage.turn_changes import TurnLog
+from sandbox.capabilities.confirmations import UndoableChange
+from sandbox.errors import MalformedInput
+from sandbox.ports import TaskRun
+from sandbox.rules import undoable
+
+# The rows that make up a schedule: their columns, and the one that selects them.
+_TABLES: Final = {
+    "stored_schedules": (f"number, {COLUMN_NAMES}", "number"),
+    "schedule_outcomes": ("schedule, post, failed_ms", "schedule"),
+}
+SavedRows = dict[str, dict[str, Any]]  # by table and column; a BLOB is a list with its hex digits
+
+
+@dataclass(eq=False, repr=False)
+class ScheduleUndo:
+    """Stores a change as the schedule's number, its earlier rows, and its new time if it has one.
+
+    Attributes:
+        confirm: Tells the owner of a change that is not recorded, given a sentence and a quote.
+    """
+
+    stored: StoredSchedules
+    turns: Callable[[], TurnLog]
+    confirm: Callable[[TaskRun, str, str], None]
+
+    def __post_init__(self) -> None:
+        self._db = self.stored.runs.database
+
+    def covers(
+        self, task: TaskRun, sentence: str, old: StoredSchedule, new: StoredSchedule | None
+    ) -> bool:
+        """Return whether moving `old` to `new`, or canceling it, needs no approval."""
+        now_ms = self.stored.clock.now_ms()
+        if new is None:
+            has_time = undoable.covers_cancel(due_ms=old.due_ms, now_ms=now_ms)
+        else:
+            has_time = undoable.covers_move(
+                is_reminder=old.kind == "remind",
+                old_ms=old.due_ms,
+                new_ms=new.due_ms,
+                now_ms=now_ms,
+            )
+        return has_time and self.turns().may_show(
+            task, _whole(sentence, old, new), is_schedule=True
+        )
+
+    def save(self, schedule: StoredSchedule) -> SavedRows:
+        """Return a schedule's rows. Call this before changing it."""
+        saved = {}
+        keys = {"number": schedule.number, "schedule": schedule.id}
+        for table, (columns, key) in _TABLES.items():
+            row = self._db.row(f"SELECT {columns} FROM {table} WHERE {key} = ?", (keys[key],))  # noqa: S608 - constants
+            if row is not None:
+                values = ([value.hex()] if isinstance(value, bytes) else value for value in row)
+                saved[table] = dict(zip(columns.split(", "), values, strict=True))
+        return saved
+
+    def record(
+        self,
+        task: TaskRun,
+        sentence: str,
+        old: StoredSchedule | None,
+        new: StoredSchedule | None,
+        saved: SavedRows,
+    ) -> None:
+        """Confirm a change from `old` to `new`, in the transaction that makes it."""
+        schedule = new or old
+        assert schedule is not None, "something has changed"
+        if not self.turns().is_kept_for(task):
+            self.confirm(task, sentence, schedule.text)
+            return
+        labels = self.turns().ports.labels
+        label = labels.current(task.id) if labels else None
+        change = _whole(sentence, old, new)
+        is_approved = new is not None and new.kind != "remind"  # whatever the task has read
+        is_steered = label is None or undoable.has_read_untrusted(label)
+        if (
+            is_approved
+            or not is_steered
+            or not self.turns().may_show(task, change, is_schedule=True)
+        ):
+            change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
+        record = {"number": schedule.number, "rows": saved, "time": new and _time_of(new)}
+        self.turns().add(task, change, schedule=json.dumps(record))
+
+    def revert(self, stored_record: str) -> None:
+        """Undo a change, in the caller's transaction. Raises MalformedInput."""
+        record = json.loads(stored_record)
+        number = record["number"]
+        pending = next(select(self._db, "number = ?", number), None)
+        current = pending or next(
+            select(self._db, "number = ?", number, table="delivered_reminders"), None
+        )
+        if pending and _time_of(pending) != record["time"]:
+            raise MalformedInput(f"the schedule {pending.name} has been moved since")
+        if current is None and record["rows"] and record["time"]:
+            raise MalformedInput("a schedule that it moved has ended or been canceled since")
+        if current is not None:
+            self.stored.remove(current)
+        if not record["rows"]:
+            return
+        row = record["rows"]["stored_schedules"]
+        if self.stored.is_taken(f"{row['agent']}/{row['name']}"):
+            raise MalformedInput(f"another schedule now has the name {row['name']}")
+        if current is not None and current.last_ms != row["last_ms"] and row["rule"] != "once":
+            # It has run at its new time, so its old time continues from there.
+            row |= {"last_ms": current.last_ms, "due_ms": None}
+        for table, values in record["rows"].items():
+            marks = ", ".join("?" * len(values))
+            self._db.execute(
+                f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})",  # noqa: S608 - from `save`
+                [
+                    bytes.fromhex(*item) if isinstance(item, list) else item
+                    for item in values.values()
+                ],
+            )
+        if why := self.stored.obstacle_to(next(select(self._db, "number = ?", number))):
+            raise MalformedInput(f"the schedule {row['name']} cannot return, because {why}")
+        self.stored.resume_paused()
+
+
+def _time_of(schedule: StoredSchedule) -> list[object]:
+    """Return what a move changes, and a repeating schedule's runs do not."""
+    due_ms = schedule.due_ms if isinstance(schedule.rule, Once) else None
+    return [str(schedule.rule), schedule.timezone, due_ms]
+
+
+def _whole(sentence: str, old: StoredSchedule | None, new: StoredSchedule | None) -> UndoableChange:
+    """Describe a change in full. `sentence` has the new time, or that of a canceled schedule."""
+    if old and new:
+        text = new.text
+        lines = [*text.split("\n"), f"- {times_of(old)}", f"+ {times_of(new)}"]
+    else:
+        text = next(schedule.text for schedule in (old, new) if schedule)
+        lines = text.split("\n")
+    return UndoableChange.shown_whole(sentence.removesuffix(":"), text, lines)

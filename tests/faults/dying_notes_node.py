@@ -1,0 +1,24 @@
+"""An `akshi-node` that is killed once, at the step of a change or an undo that `die` names.
+
+dying_notes_node.py HOME ARGUMENTS…
+"""
+
+import sys
+from pathlib import Path
+
+from akshi_mesh.features.documents.notes.folder import FolderFile
+from akshi_mesh.features.schedule.undoing import ScheduleUndo
+from akshi_mesh.features.task.confirmations import TaskConfirmations
+from akshi_mesh.program.main import main
+from tests.faults.dying_node import dying
+
+if __name__ == "__main__":
+    order = Path(sys.argv[1], "die")
+    for owner, names in (
+        (FolderFile, ("stage", "swap", "settle")),
+        (ScheduleUndo, ("record", "revert")),
+        (TaskConfirmations, ("confirm_undoable",)),
+    ):
+        for name in names:
+            setattr(owner, name, dying(getattr(owner, name), order, name))
+    sys.exit(main(sys.argv[2:]))
