@@ -37,7 +37,8 @@ def context(*, entries=CLEAN, secrets=None, sent=None):
     )
     tools = SimpleNamespace(is_reading=lambda *_: False, argument_names=lambda *_: {"to", "body"})
     ports = SimpleNamespace(labels=labels, secrets=secrets, tools=tools, blobs=None)
-    return SimpleNamespace(ports=ports, me=ME, resolve={"bob": BOB}.get, sent=sent or {})
+    task = SimpleNamespace(is_attended=False)
+    return SimpleNamespace(ports=ports, me=ME, resolve={"bob": BOB}.get, sent=sent or {}, task=task)
 
 
 def verdict(made, agent=AGENT, *, label=READ, newer=None):

@@ -22,7 +22,7 @@ from sandbox.capabilities.assistant.schedules import (
 from sandbox.capabilities.base import Allow, Deny, NeedApproval, Unreadable
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.approvals import ApprovalRule
-from sandbox.rules.labels import CLEAN, Label
+from sandbox.rules.labels import CLEAN, Label, LabelRules
 from tests.sandbox.capabilities.assistant.calls import (
     ASSISTANT,
     OWN_TASK,
@@ -237,3 +237,16 @@ async def test_calls_reach_only_the_schedules_of_the_calling_agent():
     assert shown == {"text": "show", "stored": "assistant"}
     assert await result_of(SET_ZONE, context) == "set"
     changes.set_zone.assert_awaited_once_with(OWN_TASK, "America/New_York")
+
+
+@pytest.mark.parametrize("request_", [CANCEL, MOVE, request_to("cancel-schedule", "r1")])
+@pytest.mark.parametrize("lacking", [None, "ask_less", "is_attended", "can_undo", "no rule"])
+def test_change_after_untrusted_text_asks_unless_it_can_be_undone(request_, lacking):
+    agent = replace(ASSISTANT, labels=LabelRules(ask_less=lacking != "ask_less"))
+    if lacking == "no rule":
+        agent = replace(agent, approval={Capability.INFERENCE: ApprovalRule("always")})
+    context = node(agent, task=replace(OWN_TASK, is_attended=lacking != "is_attended"))
+    context.ports.schedules.can_undo_cancel.return_value = lacking != "can_undo"
+    context.ports.schedule_changes.can_undo.return_value = lacking != "can_undo"
+    verdict = verdict_on(request_, context, label=UNTRUSTED)
+    assert isinstance(verdict, NeedApproval if lacking else Allow)

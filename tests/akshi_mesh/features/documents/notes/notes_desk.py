@@ -54,10 +54,11 @@ class Desk:
             lambda name: name in self.open_to_others,
         )
 
-    def turn(self, typed="", label=CLEAN, *, parts=(), metadata=None):
+    def turn(self, typed="", label=CLEAN, *, parts=(), metadata=None, is_attended=False):
         """Start a task whose conversation has `label`."""
         message = {"parts": [*([{"text": typed}] if typed else []), *parts], "metadata": metadata}
-        return Turn(self, task(next(self._numbers), message_json=json.dumps(message)), label)
+        run = task(next(self._numbers), message_json=json.dumps(message), is_attended=is_attended)
+        return Turn(self, run, label)
 
     async def undo(self):
         return await self.notes.undo(self.spec.name)
@@ -76,6 +77,9 @@ class Desk:
 
     def confirm(self, _task, _sentence, quote):
         self.confirmed.append(quote)
+
+    def confirm_undoable(self, _task_id, change):
+        self.confirmed.append(change.whole or change.quote)
 
     async def ask(self, question):
         self.asked.append(json.loads(question.request)[1:-1])
@@ -112,6 +116,10 @@ class Turn:
     @property
     def label(self):
         return self._attempt.context.tracker.label
+
+    @property
+    def id(self):
+        return self._run.id
 
     def again(self):
         """Return the next attempt at this task, after a restart."""
