@@ -69,7 +69,7 @@ def test_instruction_in_a_note_waits_for_an_approval_that_shows_the_change(chat)
     assert all(text in request["text"] for text in ("Shopping.md", "- [ ] tea", "- [ ] gin"))
     assert note.read_bytes() == LIST
     phone.approve(request)
-    phone.see("Changed a note")
+    assert "gin" not in phone.see("Changed a note")["text"]  # the request has shown it
     assert note.read_bytes() == LIST.replace(b"tea", b"gin")
 
 

@@ -105,7 +105,7 @@ def test_change_is_confirmed_once_across_a_crash_and_a_replay(home):
     with paired_phone(home.laptop) as phone:
         watch = call("schedule", text="Check the price", when="every 1d", kind="watch")
         phone.send(f"{PARCEL}\n{watch}")
-        phone.see(PARCEL_SET)  # while the watcher waits for approval
+        wait_until(lambda: home.server.process.client.call(approvals.list_), "the request")
         address = home.server.address
         home.server.process.kill()
         home.server.start(listen=address)

@@ -378,8 +378,15 @@ async def _run_command(view: View, command: chat_operations.TypedCommand) -> Res
             rows = chat_operations.help_rows(chat_operations.COMMANDS)
             text = "\n".join([*map(": ".join, rows), "//new: send /new to the agent"])
         case _:
+            # A limited browser may take back what its chat has changed, but not change settings.
+            is_trusted = command.name == "undo" or not view.session.is_limited
             reply = await view.call(
-                chat_operations.command, target, command.name, command.argument, context_id=name
+                chat_operations.command,
+                target,
+                command.name,
+                command.argument,
+                is_trusted=is_trusted,
+                context_id=name,
             )
             text = f"{reply.text}\n{reply.hint}".rstrip()
     view.session.command_reply = (path_of(target, name), text)

@@ -15,6 +15,7 @@ import trio.testing
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.config.section import WrongValue
 from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.dashboard.config import DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.pairings import Pairings
 from akshi_mesh.gateways.dashboard.proxied import listening_at
@@ -255,6 +256,18 @@ async def test_limited_browser_is_not_shown_reminders_or_changes(pairings):
             reply = await phone.ask("/", **headers)
             assert (reply.status, reply.text) == (303, "")
     assert {name for name, _ in api.calls} == {"status"}
+
+
+@pytest.mark.parametrize("is_limited", [False, True])
+async def test_limited_browser_is_an_untrusted_chat_except_for_undo(pairings, is_limited):
+    api = PairingApi({chat.command: chat.CommandReply("Done.")})
+    async with behind_proxy(pairings, api=api) as phone:
+        await phone.pair(is_limited=is_limited)
+        csrf = await phone.csrf("/approvals")
+        for text in ("/model large", "/undo"):
+            await phone.ask("/chat/self/assistant", form={"csrf": csrf, "text": text})
+    trusted = [passed["is_trusted"] for name, passed in api.calls if name == "chat_command"]
+    assert trusted == [not is_limited, True]
 
 
 async def test_notification_link_grants_no_access(pairings):
