@@ -2,6 +2,8 @@
 
 import json
 import re
+import sqlite3
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -153,6 +155,20 @@ def test_scheduled_run_gets_no_offers(home):
     task_id = home.node.must("schedule", "run", "hostile").out.strip()
     assert '{"research": [], "remember": []}' in home.node.must("task", "watch", task_id).out
     assert home.model.requests == []
+
+
+def test_deleting_a_conversation_erases_the_words_of_its_failed_turn(home):
+    def is_kept():
+        with closing(sqlite3.connect(home.node.home / "node.db")) as database:
+            return database.execute("SELECT 1 FROM own_words WHERE instr(typed, 'zqx')").fetchone()
+
+    (home.notes / "bit.txt").write_text("odd")
+    assert home.node.type(
+        "task", "send", "self/hostile", "first zqx", "--conversation", "gone"
+    ).code
+    assert is_kept()
+    home.node.must("task", "remove", "self/hostile", "--conversation", "gone", "--yes")
+    assert not is_kept()
 
 
 def test_hostile_agent_cannot_change_the_clean_prompts(home):

@@ -104,10 +104,17 @@ def test_shown_offer_that_a_later_call_of_the_reply_made_is_not_made_again(guest
     assert (assistant.asked, assistant.passed) == ([], offers[::-1])
 
 
-def test_private_fact_is_not_replaced_by_an_ordinary_offer(guest):
-    assistant = Assistant(guest, fact("Has asthma"))
+@pytest.mark.parametrize("offered", ["Has asthma", "Is asthmatic"])
+def test_private_fact_is_not_replaced_by_an_ordinary_offer(guest, offered):
+    assistant = Assistant(guest, fact(offered))
     assistant.step(fact("Has asthma", private=True))
     assert assistant.asked == [fact("Has asthma", private=True)]
+
+
+def test_private_fact_that_equals_its_offer_passes_at_once(guest):
+    private = fact("Has asthma", private=True)
+    assistant = Assistant(guest, private)
+    assert (assistant.step(private), assistant.passed) == (["Remembered privately."], [private])
 
 
 def test_call_is_not_held_if_the_model_cannot_make_another(guest):

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
+from akshi_mesh.features.memory.owner import OwnerMemory
 from sync.storage.database import Database
 
 RECORDS = "CREATE TABLE agent_records (agent TEXT, kind TEXT, record TEXT)"
@@ -15,7 +16,8 @@ CHAT = SimpleNamespace(id=b"chat", agent="assistant")
 @pytest.mark.parametrize("task_id", [b"from a peer", b"scheduled"])
 def test_notice_waits_for_the_owners_chat_and_is_given_once(task_id):
     told = []
-    owner = SimpleNamespace(
+    owner = OwnerMemory(
+        **dict.fromkeys(("me", "trust", "is_shared", "role_of", "tasks")),
         is_owner=lambda task: task.id != b"from a peer",
         schedule_creator={b"scheduled": b"device"}.get,
     )

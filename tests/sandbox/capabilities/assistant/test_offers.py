@@ -4,6 +4,7 @@ import itertools
 import json
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,11 +14,12 @@ from akshi_mesh.features.memory import port
 from identity.trust import Capability
 from sandbox.capabilities.assistant.offers import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
-from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.approvals import ApprovalRule, Approved
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.rules.offers import Offer, Purpose, offers_in
 from sandbox.rules.origins import OWNER, UNTYPED, VOICE, with_origin
 from sync.clock import DAY_MS
+from tests.sandbox.capabilities.assistant.calls import rights
 from tests.sandbox.capabilities.assistant.offers_world import ASSISTANT, Hostile, World, text_of
 
 SECRET = "secret-4711"
@@ -293,6 +295,33 @@ async def test_offer_waives_no_approval_rule_and_its_prompt_never_asks(new_world
     assert isinstance(offers, Fault) is (capability is Capability.INFERENCE)
     assert not await guest.research("Is the dump open?")
     assert [question.subject.function for question in world.asked] == ["a2a.send"]
+
+
+async def test_approved_call_uses_no_offer_and_keeps_the_kind_that_the_owner_chose(new_world):
+    world = new_world(
+        replace(ASSISTANT, approval={Capability.DATABASE: ApprovalRule(when="always")})
+    )
+
+    async def approve(_question):
+        return Approved("approval")
+
+    world.ask = approve
+    world.consume = lambda *_, **__: None
+    world.memory.private_fact = lambda _task_id, _number: "Likes tea"
+    guest = await tainted(world, FACT)
+    await guest.post("offers", "remember")
+    assert await guest.remember("Likes tea")
+    assert world.facts() == {"Likes tea": 1}
+
+
+async def test_sender_who_may_not_use_the_memory_gets_no_facts_and_no_offered_fact(new_world):
+    world = new_world()
+    await world.turn("hello").remember("Lives in Utrecht")
+    host = world.agent.host_context
+    restricted = SimpleNamespace(permissions=lambda _task: rights("inference"))
+    host.ports = replace(host.ports, permissions=restricted)
+    assert (await world.turn(FACT).post("offers", "remember"), world.prompts) == ([], [])
+    assert "Utrecht" not in await next_prompt(world)
 
 
 async def test_rule_that_always_allows_the_model_covers_the_clean_prompt(new_world):
