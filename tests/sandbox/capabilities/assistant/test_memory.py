@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from identity.trust import Capability
-from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX
+from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX, _ChangeMemory
 from sandbox.capabilities.assistant.recall import QUERY_CHARS_MAX
 from sandbox.capabilities.base import Allow, Deny, NeedApproval
 from sandbox.errors import FaultCode
@@ -135,3 +135,8 @@ async def test_change_hides_private_facts_unless_the_agent_is_of_0_6(
     storage = Mock(**{"forget_by_words.return_value": True})
     assert await result_of(request_to(path, "tea"), context_of(agent, assistant=storage)) is result
     assert storage.method_calls == [(method, (OWN_TASK, "tea"), keywords)]
+
+
+def test_change_of_the_memory_has_no_default():
+    with pytest.raises(NotImplementedError):
+        _ChangeMemory("tea").change(context_of())
