@@ -39,6 +39,8 @@ class CommandHooks:
         ] = Hook()
         # Returns a one-sentence summary of an approval request, and its details as lines.
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
+        # Returns the label of the answer that approves a request.
+        self.approval_button: Hook[[ApprovalInfo], str] = Hook()
         # Runs `join INVITATION --name --accept --start`. False if it is not a fleet invitation.
         self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook()
         # Asks for consent, unless the last argument is true, and uses this or a public iroh relay.

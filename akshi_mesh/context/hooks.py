@@ -115,6 +115,7 @@ class ApprovalText(NamedTuple):
     why: str
     sources: tuple[str, ...]  # what the task has read
     outline: str  # replaces all of the above where the request may not be shown
+    button: str  # the label of the answer that approves it
 
 
 class ScheduledRuns(NamedTuple):

@@ -29,7 +29,7 @@ def take_picture(laptop):
         page.goto(f"{home_of(page)}/chat/{ASSISTANT}")
         page.get_by_label("Message").fill("What notice period does my lease have? Is that legal?")
         page.keyboard.press("Enter")
-        request = page.get_by_role("button", name="Allow once")
+        request = page.get_by_role("button", name="Search the web")
         expect(request).to_be_visible(timeout=world.WAIT_S * 1_000)
         page.reload()
         page.screenshot(path=PICTURE, full_page=True)

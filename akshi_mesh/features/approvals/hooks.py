@@ -26,6 +26,7 @@ def fill_commands(hooks: CommandHooks) -> None:
     hooks.print_approvals.fill(_print)
     hooks.print_approval.fill(_print_one)
     hooks.approval_in_words.fill(_in_words)
+    hooks.approval_button.fill(_button)
     hooks.choose_rule.fill(_choose_rule)
 
 
@@ -63,3 +64,9 @@ def _in_words(info: ApprovalInfo) -> tuple[str, list[str]]:
     from akshi_mesh.features.approvals.wording import describe_briefly
 
     return describe_briefly(info).sentence, list(request_lines(info, EDITOR_COLUMNS))
+
+
+def _button(info: ApprovalInfo) -> str:
+    from akshi_mesh.features.approvals.wording import describe_request
+
+    return describe_request(info).button

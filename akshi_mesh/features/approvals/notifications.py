@@ -46,4 +46,4 @@ def full_text(info: ApprovalInfo) -> ApprovalText:
     words = describe_request(info)
     why = words.warning or words.reason
     outline = for_notifications(info).sentence
-    return ApprovalText(words.heading, words.parts, why, words.sources, outline)
+    return ApprovalText(words.heading, words.parts, why, words.sources, outline, words.button)

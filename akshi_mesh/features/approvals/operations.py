@@ -16,11 +16,13 @@ if TYPE_CHECKING:
 
 ANSWERS_MAX = 1_024  # answers in one request
 ATTEND_S = 30  # how long one `attend` call lasts
+GATHER_S: Final = 0.3  # how long a chat waits for a step's other requests, which come one by one
 REMEMBER: Final = "memory.remember"
 REMEMBER_PRIVATELY: Final = "memory.remember-privately"
 # As the note of a vote, this stores the fact as not private. An API client's note has a prefix.
 NOT_PRIVATE: Final = "store as not private"
 PRIVATE: Final = "store as private"  # likewise, even if the task has read no private data
+ALLOW_ONCE: Final = "Allow once"  # the approving button, unless a call has a more specific one
 FACT_KINDS: Final = (
     "Websites might see an ordinary fact; a private one never leaves without your approval."
 )
@@ -348,6 +350,29 @@ def is_delegated_by(info: ApprovalInfo, task: Mapping[str, Any]) -> bool:
 def is_fact(info: ApprovalInfo) -> bool:
     """Return whether approving a request would store a fact, whose kind the owner can choose."""
     return info["function"] == REMEMBER and not info["is_cut"]
+
+
+def is_payment(info: ApprovalInfo) -> bool:
+    """Return whether approving a request would spend money."""
+    pays = any(field.startswith("http_fetch.payment") for field in info["fields"])
+    return bool(pays or info["price"] or info["payee"] or info["capability"] == "spend")
+
+
+def may_share_answer(first: ApprovalInfo, second: ApprovalInfo) -> bool:
+    """Return whether a chat may offer one answer for two requests, which it shows in full.
+
+    That holds for calls that one task waits for at the same time, unless a call has answers of its
+    own, is not shown in full, or pays or deploys.
+    """
+    is_one_task = (first["node"], first["task_id"]) == (second["node"], second["task_id"])
+    return is_one_task and not any(
+        is_fact(info)
+        or is_payment(info)
+        or info["capability"] == "deploy"
+        or info["is_cut"]
+        or info.get("omitted_bytes")
+        for info in (first, second)
+    )
 
 
 def is_private_fact(info: ApprovalInfo) -> bool:

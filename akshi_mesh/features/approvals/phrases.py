@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.approvals.choices import joined, split_identifier
-from akshi_mesh.features.approvals.operations import ApprovalInfo
+from akshi_mesh.features.approvals.operations import ALLOW_ONCE, ApprovalInfo
 from akshi_mesh.presentation.exact import SPACE_SIGN, numeric_escape
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
@@ -45,15 +45,19 @@ _RECEIVERS: Final = frozenset(
     {"attendees", "bcc", "cc", "channel", "participants", "recipient", "recipients", "to"}
 )
 _SCHEDULE: Final = re.compile(r"(reminder|watcher|scheduled task) [\w-]+: (.+)", re.DOTALL)
-_EVERY_RUN: Final = "it will follow this text each time as if you wrote it, and websites may see it"
+_EVERY_RUN: Final = "each run follows this text as if you wrote it, and websites may see it"
 
 
 class Phrase(NamedTuple):
-    """A call in words. `parts` has every value that `heading` does not state."""
+    """A call in words. `parts` has every value that `heading` does not state.
+
+    `button` labels the answer that approves the call, if `CallWording.button` is too general.
+    """
 
     heading: str
     row: str
     parts: Parts
+    button: str = ""
 
 
 class CallWording(NamedTuple):
@@ -67,6 +71,7 @@ class CallWording(NamedTuple):
         effect: Why the owner should care, if the risk fields and the label do not say it.
         target: The label of what the node resolved the arguments to. Empty leaves that out, which
             is only right if the owner configured it, as with the directory behind a folder's name.
+        button: The label of the answer that approves the call. It has no text from the agent.
     """
 
     names: tuple[str, ...]
@@ -74,6 +79,7 @@ class CallWording(NamedTuple):
     wants: str | Callable[[ApprovalInfo, Parts], Phrase] = ""
     effect: str = ""
     target: str = "target"
+    button: str = ALLOW_ONCE
 
     def phrase(self, info: ApprovalInfo, parts: Parts) -> Phrase:
         """Word a call. Raises KeyError if it lacks a value that the phrase needs."""
@@ -123,7 +129,7 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> Phrase:
     if values.get("method", "GET") != "GET":
         return Phrase("send this request to a web server", f"send a request to {host}", parts)
     parts = _without(parts, ("method", "GET"), ("as_page", "true"))
-    return Phrase("open this web page", f"read a page of {host}", parts)
+    return Phrase("open this web page", f"read a page of {host}", parts, "Open the page")
 
 
 def _send(info: ApprovalInfo, parts: Parts) -> Phrase:
@@ -137,7 +143,7 @@ def _send(info: ApprovalInfo, parts: Parts) -> Phrase:
     )
     if is_research(info):
         row = f"research {quoted(dict(parts)[text_name])} on the web"
-        return Phrase("research this question on the web", row, parts)
+        return Phrase("research this question on the web", row, parts, "Search the web")
     address = f"{info.get('names', {}).get(node, node)}/{agent}"
     if info["name"] == "self":
         address = address.removeprefix("self/")
@@ -230,7 +236,7 @@ def _change_schedule(_: ApprovalInfo, parts: Parts) -> Phrase:
     noun, text = found.groups()
     when = (("new time", describe_rule(values["when"])),) if "when" in values else ()
     row = f"{verb} the {noun} {quoted(text)}"
-    return Phrase(f"{verb} this {noun}", row, ((noun, text), *when))
+    return Phrase(f"{verb} this {noun}", row, ((noun, text), *when), f"{verb.title()} the {noun}")
 
 
 def _pay(info: ApprovalInfo, parts: Parts) -> Phrase:
@@ -269,28 +275,49 @@ KINDS: Final[Mapping[str, CallWording]] = {
     ),
     "filesystem.list-files": CallWording(("folder", "after", "limit"), "list a folder"),
     "filesystem.append-note": CallWording(
-        ("note", "text"), "add to a note", "add to {note}", target=""
+        ("note", "text"), "add to a note", "add to {note}", target="", button="Add to the note"
     ),
     "filesystem.edit-note": CallWording(
-        ("note", "before", "after"), "change a note", _edit_note, target=""
+        ("note", "before", "after"),
+        "change a note",
+        _edit_note,
+        target="",
+        button="Change the note",
     ),
     "filesystem.keep-file": CallWording(
-        ("save as", "attachment"), "save an attachment", "save {attachment}", target=""
+        ("save as", "attachment"),
+        "save an attachment",
+        "save {attachment}",
+        target="",
+        button="Save the file",
     ),
     "memory.remember": CallWording(
         ("fact",),
         "remember a fact",
         "remember {fact}",
         "it would keep this for later conversations",
+        button="Remember",
     ),
     "memory.remember-privately": CallWording(
-        ("fact",), "remember a private fact", "remember {fact} privately"
+        ("fact",),
+        "remember a private fact",
+        "remember {fact} privately",
+        button="Remember privately",
     ),
-    "memory.forget": CallWording(("fact",), "forget a fact", "forget {fact}"),
-    "schedule.add-reminder": CallWording(("when", "reminder"), "set a reminder"),
-    "schedule.add-run": CallWording(("when", "task"), "schedule a task", effect=_EVERY_RUN),
+    "memory.forget": CallWording(
+        ("fact",), "forget a fact", "forget {fact}", button="Forget the fact"
+    ),
+    "schedule.add-reminder": CallWording(
+        ("when", "reminder"), "set a reminder", button="Set the reminder"
+    ),
+    "schedule.add-run": CallWording(
+        ("when", "task"), "schedule a task", effect=_EVERY_RUN, button="Schedule the task"
+    ),
     "schedule.add-watcher": CallWording(
-        ("when", "task"), "watch for something, and tell you if there is news", effect=_EVERY_RUN
+        ("when", "task"),
+        "watch for something, and tell you if there is news",
+        effect=_EVERY_RUN,
+        button="Start watching",
     ),
     "schedule.cancel-match": CallWording(
         ("searched for",), "cancel a schedule", _change_schedule, target="schedule"
@@ -301,8 +328,10 @@ KINDS: Final[Mapping[str, CallWording]] = {
         _change_schedule,
         target="schedule",
     ),
-    "schedule.set-time-zone": CallWording(("zone",), "change your time zone"),
+    "schedule.set-time-zone": CallWording(
+        ("zone",), "change your time zone", button="Change the time zone"
+    ),
     "schedule.cancel-schedule": CallWording(
-        ("schedule",), "cancel a schedule", "cancel {schedule}"
+        ("schedule",), "cancel a schedule", "cancel {schedule}", button="Cancel the schedule"
     ),
 }

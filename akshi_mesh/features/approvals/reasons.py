@@ -12,6 +12,7 @@ from sandbox.rules.labels import MEMORY, SPEECH, THE_WEB
 from sandbox.rules.objections import Objection
 
 NAMED_MAX: Final = 4  # sources listed in a sentence; the task's page shows all
+KINDS_MAX: Final = 3  # kinds of sources in a warning; `objection_sources` lists every source
 NAME_CHARS_MAX: Final = 100
 _LINK: Final = (
     "the text has a link or a name like x.md, which needs approval even for an allowed recipient"
@@ -34,6 +35,24 @@ _WHOLE: Final = {
     "others": "other sources",
     "journal": "its journal",
     "database": "its database",
+}
+_OTHER_KIND: Final = "other sources"
+_KINDS: Final = {
+    "agent": "another agent's answer",
+    "attachment": "a forwarded message or file",
+    "client": "a client's message",
+    "conversations": "earlier conversations",
+    "database": "its database",
+    "files": "your files",
+    "history": "earlier messages",
+    "journal": "a journal",
+    "location": "your location",
+    "mcp": "a tool's results",
+    "peer": "another node's message",
+    MEMORY: "your private facts",
+    SCHEDULES: "your reminders",
+    SPEECH: "a voice note",
+    THE_WEB: "web pages",
 }
 
 
@@ -73,24 +92,47 @@ def objection_text(objection: Objection, agent: str) -> str:
 
 
 def objection_warning(objection: Objection, effect: str = "") -> str:
-    """Say in one sentence why a task's label makes a call with this `effect` need approval."""
+    """Say in one sentence, in the owner's terms, why a call with this `effect` needs approval."""
     if not objection.private and objection.outside == (SPEECH,):
         cause = "this conversation has a voice note, which may have been misheard"
         return f"{cause}, and {effect}" if effect else cause
-    cause = objection_outline(is_private=bool(objection.private))
+    private = _kinds(objection.private, is_private=True)
+    outside = _kinds(objection.outside, is_private=False)
+    if not private and not effect:
+        return f"text in {_few(outside, 'or')} may have prompted this"
+    read = _few([*private, *outside] if objection.is_steered or not private else private, "and")
     if objection.place == MEMORY and not objection.is_steered:
-        return f"{cause}, and later conversations can see changes to its memory"
+        return f"it has read {read}, and later conversations can see changes to its memory"
     if objection.place == MEMORY or (objection.place == SCHEDULES and not effect):
-        also = "private data and " if effect and objection.private else ""
-        return f"this conversation has {also}text that others may have written, so check this first"
+        return f"it has read {read}, so check that this came from you"
     if effect:
-        both = " and untrusted text" if objection.private and objection.is_steered else ""
-        return f"{cause}{both}, and {effect}"
-    if not objection.private:
-        return f"{cause}, which may have prompted this"
+        return f"it has read {read}; {effect}"
     if objection.place == THE_WEB:
-        return f"{cause}, and any website may see this question"
-    return f"{cause}, which this could leak"
+        return f"it has read {_few(private, 'and')}, and any website may see this question"
+    return f"this could leak something from {_few(private, 'or')}"
+
+
+def _kinds(sources: Sequence[str], *, is_private: bool) -> list[str]:
+    """Name each source's kind in the owner's terms. No name that an agent could choose appears."""
+    kinds = []
+    for source in sources:
+        kind = source.partition(":")[0]
+        if kind == "files" and source.lower().endswith("notes"):
+            kinds.append("your notes")
+        elif kind in ("http", "https"):
+            kinds.append("a server's private data" if is_private else _KINDS[THE_WEB])
+        else:
+            kinds.append(_KINDS.get(kind, _OTHER_KIND))
+    return kinds
+
+
+def _few(kinds: Sequence[str], conjunction: str) -> str:
+    names = sorted(set(kinds), key=lambda name: (name == _OTHER_KIND, kinds.index(name)))
+    if len(names) > KINDS_MAX + 1:
+        names[KINDS_MAX:] = [_OTHER_KIND]
+    *first, last = names or [_OTHER_KIND]
+    comma = "," if any(" or " in name for name in names) else ""
+    return f"{', '.join(first)}{comma} {conjunction} {last}" if first else last
 
 
 def objection_sources(objection: Objection) -> tuple[str, ...]:
@@ -102,7 +144,11 @@ def objection_sources(objection: Objection) -> tuple[str, ...]:
     if outside == objection.private:
         templates = {"private data and untrusted text from {}": outside}
     templates["earlier tasks stored some of this in {}"] = objection.stores
-    clauses = [text.format(_listed(sources)) for text, sources in templates.items() if sources]
+    clauses = [
+        text.format(_listed(sources, len(sources)))
+        for text, sources in templates.items()
+        if sources
+    ]
     return (*clauses, _LINK) if objection.has_link else tuple(clauses)
 
 
@@ -123,7 +169,7 @@ def describe_source(source: str) -> str:
     return _SOURCES[kind].format(name.lstrip("/").removeprefix("self/"))
 
 
-def _listed(sources: Sequence[str]) -> str:
+def _listed(sources: Sequence[str], named_max: int = NAMED_MAX) -> str:
     names = [truncate(describe_source(source), NAME_CHARS_MAX) for source in sources]
-    more = len(names) - NAMED_MAX
-    return joined(names if more <= 1 else [*names[:NAMED_MAX], f"{more} more"])
+    more = len(names) - named_max
+    return joined(names if more <= 1 else [*names[:named_max], f"{more} more"])

@@ -73,6 +73,7 @@ class Wording:
         sources: The task's data sources, which explain `warning`.
         remedy: The command that clears the stored labels behind the warning, or empty.
         is_whole: Whether the sentence alone conveys the entire request.
+        button: The label of the answer that approves it, such as "Start watching".
     """
 
     heading: str
@@ -84,6 +85,7 @@ class Wording:
     sources: tuple[str, ...]
     remedy: str
     is_whole: bool
+    button: str
 
 
 def describe_request(info: ApprovalInfo) -> Wording:
@@ -194,6 +196,7 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
         sources=tuple(map(revealed, sources)),
         remedy=revealed(remedy),
         is_whole=is_whole and not warning,
+        button=phrase.button or KINDS.get(info["function"], _UNKNOWN).button,
     )
 
 

@@ -1,7 +1,10 @@
 """Show approval requests in a chat, and pass the owner's answers on."""
 
+from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from typing import Final
+
+import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.hooks import Waiting
@@ -13,6 +16,7 @@ from akshi_mesh.features.channels.choices import (
     ALLOW,
     DENY,
     ChatChoice,
+    allow_choice,
     fact_advice,
     fact_choices,
     how_to_reply,
@@ -23,11 +27,12 @@ from akshi_mesh.features.channels.outcomes import (
     CLOSED,
     KEY_START,
     ChatOutcomes,
+    hashes_in,
     outcome_of,
     token_of,
 )
 from akshi_mesh.features.channels.rendering import TextSpan, approval_messages
-from akshi_mesh.features.channels.request_text import request_spans
+from akshi_mesh.features.channels.request_text import WHY, request_spans, sources_text
 from akshi_mesh.features.channels.store import ChannelStore, ChatRoute
 from akshi_mesh.features.task.operations import TaskInfo
 
@@ -68,41 +73,77 @@ class ChatApprovals:
         has_request = task["id"] in self.waiting_tasks.values()
         return has_request or task.get("wait_reason") in {"approval", "subtask"}
 
-    async def _choices(self, info: ApprovalInfo) -> list[ChatChoice]:
+    async def _choices(self, infos: Sequence[ApprovalInfo]) -> list[ChatChoice]:
         """Return the answers to offer. This is asked again before one of them is applied."""
+        info, *others = infos
+        if others:
+            return [allow_choice(f"Allow all {len(infos)}"), DENY._replace(label="Deny all")]
+        allow = allow_choice(self._node.hooks.describe_approval(_reference(info)).button)
         if not self._store.row.is_conversational:
-            return [ALLOW, DENY]
+            return [allow, DENY]
         if approvals.is_fact(info):
             return fact_choices(info)
-        return [ALLOW, *await always_choices(self._node, info, self._store.name), DENY]
+        return [allow, *await always_choices(self._node, info, self._store.name), DENY]
+
+    async def _step_of(self, info: ApprovalInfo) -> list[ApprovalInfo]:
+        """Return the requests that share a message with `info`, which is one of them."""
+        shown = [hashes_in(approval) for approval in self._store.open_approvals()]
+        for references in shown:
+            if _reference(info) in references:
+                return [await self._node.call(approvals.show, member) for member in references]
+        if not (self._store.row.is_conversational and approvals.may_share_answer(info, info)):
+            return [info]
+        await trio.sleep(approvals.GATHER_S)
+        step = [
+            other
+            for other in await self._node.call(approvals.list_)
+            if approvals.may_share_answer(info, other)
+            and other["id"] != info["id"]
+            and not outcome_of(other)
+            and not any(_reference(other) in references for references in shown)
+        ]
+        return sorted([info, *step], key=lambda member: member["number"])
+
+    async def _offer(self, infos: Sequence[ApprovalInfo]) -> bool:
+        """Put one message for `infos` into the outbox. Return False if they do not fit."""
+        limits = self._outbox.limits
+        calls = [(info, self._node.hooks.describe_approval(_reference(info))) for info in infos]
+        spans = request_spans(calls, limits)
+        cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
+        choices = await self._choices(infos)
+        if advice := fact_advice(infos[0], choices):
+            cleaned.append(TextSpan(f"\n\n{advice}"))
+        if not limits.has_buttons:
+            scope = f", for all {len(infos)}" if len(infos) > 1 else ""
+            how = f"Reply to this message with {how_to_reply(choices)}{scope}."
+            cleaned.append(TextSpan(f"\n\n{how}"))
+        first, *more = approval_messages(cleaned, limits)
+        if more:
+            return False
+        approval = _identifier(infos)
+        token = token_of(approval)
+        offered = choices if limits.has_buttons else []
+        buttons = {choice.label: f"{choice.words[0]} {token}" for choice in offered}
+        self._outcomes.expect(approval)
+        self._outbox.add_request(KEY_START + token, first, buttons=buttons, approval=approval)
+        for info in infos:
+            if _reference(info) in self.waiting_tasks:
+                self._answerable[_reference(info)] = KEY_START + token
+        return True
 
     async def _show(self, reference: str, request: Waiting) -> None:
         info = await self._node.call(approvals.show, reference)
         if outcome_of(info):
             return
         self.waiting_tasks[reference] = info["task_id"]
-        approval = f"{reference} {info['hash']}"
-        token = token_of(approval)
-        self._outcomes.expect(approval)
-        limits = self._outbox.limits
         obstacle = obstacle_to_answering(info, is_trusted=self._store.row.is_trusted)
         if not obstacle:
-            spans = request_spans(info, self._node.hooks.describe_approval(reference), limits)
-            cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
-            choices = await self._choices(info)
-            if advice := fact_advice(info, choices):
-                cleaned.append(TextSpan(f"\n\n{advice}"))
-            if not limits.has_buttons:
-                cleaned.append(TextSpan(f"\n\nReply to this message with {how_to_reply(choices)}."))
-            first, *more = approval_messages(cleaned, limits)
-            if not more:
-                offered = choices if limits.has_buttons else []
-                buttons = {choice.label: f"{choice.words[0]} {token}" for choice in offered}
-                key = KEY_START + token
-                self._outbox.add_request(key, first, buttons=buttons, approval=approval)
-                self._answerable[reference] = key
+            step = await self._step_of(info)
+            if await self._offer(step) or (len(step) > 1 and await self._offer([info])):
                 return
             obstacle = "it is too long to show here"
+        self._outcomes.expect(_identifier([info]))
+        token = token_of(_identifier([info]))
         dashboard = self._node.hooks.dashboard_url()
         where = f"{dashboard}/open/approvals/{reference}" if dashboard else ""
         self._outbox.say(
@@ -149,26 +190,29 @@ class ChatApprovals:
         return any(request and (request.message_id or 0) > latest for request in shown)
 
     async def _decide(self, approval: str, word: str, *, is_button: bool = False) -> str:
-        reference, shown_hash = approval.split(" ")
+        """Answer the open requests of a message, each with the hash that the message showed."""
+        hashes = hashes_in(approval)
         try:
-            info = await self._node.call(approvals.show, reference)
+            infos = [await self._node.call(approvals.show, reference) for reference in hashes]
         except NotFound:
             return CLOSED
         # After a crash, this may be the very message that answered the request.
-        if outcome := outcome_of(info):
-            return f"{CLOSED} {outcome}"
-        choices = await self._choices(info)
+        if not (pending := [_reference(info) for info in infos if not outcome_of(info)]):
+            return " ".join((CLOSED, *dict.fromkeys(map(outcome_of, infos))))
+        if word == WHY and (text := sources_text(map(self._node.hooks.describe_approval, pending))):
+            return text
+        choices = await self._choices(infos)
         choice = next((choice for choice in choices if word in choice.words), None)
         if choice is None:
             return CLOSED if is_button else _HOW.format(how_to_reply(choices))
         async with self._outcomes.answering:
             if choice.apply:
-                await choice.apply(reference, bytes.fromhex(shown_hash))
+                await choice.apply(pending[0], hashes[pending[0]])
             else:
                 await self._node.call(
                     approvals.answer,
-                    [reference],
-                    hashes=[bytes.fromhex(shown_hash)],
+                    pending,
+                    hashes=[hashes[reference] for reference in pending],
                     decision=choice.decision,
                     note=choice.note or f"by channel {self._store.name}",
                 )
@@ -176,11 +220,19 @@ class ChatApprovals:
         return ""
 
 
+def _reference(info: ApprovalInfo) -> str:
+    return f"{info['node']}/{info['id']}"
+
+
+def _identifier(infos: Sequence[ApprovalInfo]) -> str:
+    """Return the string that identifies the message for `infos`. See `outcomes`."""
+    return "\n".join(f"{_reference(info)} {info['hash']}" for info in infos)
+
+
 def obstacle_to_answering(info: ApprovalInfo, *, is_trusted: bool) -> str:
     """Return why the chat may not answer a request, or an empty string."""
     if not is_trusted:
         return "this chat is not trusted with approvals"
-    pays = any(field.startswith("http_fetch.payment") for field in info["fields"])
-    if pays or info["price"] or info["payee"] or info["capability"] in {"spend", "deploy"}:
+    if approvals.is_payment(info) or info["capability"] == "deploy":
         return "a chat cannot approve payments or deployments"
     return "it is too long to show here" if info["is_cut"] or info.get("omitted_bytes") else ""

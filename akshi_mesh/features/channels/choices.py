@@ -29,8 +29,13 @@ class ChatChoice(NamedTuple):
     apply: Callable[[str, bytes], Awaitable[object]] | None = None
 
 
-ALLOW: Final = ChatChoice("Allow once", ("yes", "y", "allow", "approve"), "Allowed once.")
+ALLOW: Final = ChatChoice(approvals.ALLOW_ONCE, ("yes", "y", "allow", "approve"), "Allowed once.")
 DENY: Final = ChatChoice("Deny", ("no", "n", "deny"), "Denied.", decision="deny")
+
+
+def allow_choice(label: str) -> ChatChoice:
+    """Return the answer that approves a request, with `label` on its button."""
+    return ALLOW if label == ALLOW.label else ALLOW._replace(label=label, outcome="Allowed.")
 
 
 def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
@@ -54,7 +59,7 @@ def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
 
 def fact_advice(info: ApprovalInfo, choices: Sequence[ChatChoice]) -> str:
     """Explain whether approving would store a private fact. Return "" if that is not relevant."""
-    if ALLOW in choices:  # the user cannot choose the kind of fact
+    if choices[0].words == ALLOW.words:  # the user cannot choose the kind of fact
         return "The fact will be private." if approvals.is_private_fact(info) else ""
     return approvals.FACT_KINDS if approvals.is_fact(info) else ""
 

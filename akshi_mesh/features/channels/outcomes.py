@@ -1,7 +1,7 @@
 """Edit an approval request's chat message to show its outcome, wherever it was decided.
 
-A request is identified here by the string "NODE/ID HASH". The channel's store has up to three
-records for it, whose keys end with its `token_of`:
+A message is identified here by one line "NODE/ID HASH" for each request that it shows. The
+channel's store has up to three records for it, whose keys end with its `token_of`:
 
     approval TOKEN   the message that shows the request
     open TOKEN       a marker that the message has not been edited yet
@@ -41,6 +41,12 @@ def token_of(approval: str) -> str:
     return hashlib.sha256(approval.encode()).hexdigest()[:32]
 
 
+def hashes_in(approval: str) -> dict[str, bytes]:
+    """Return the hash that a message shows for each of its requests, by "NODE/ID"."""
+    lines = (line.split(" ") for line in approval.split("\n"))
+    return {reference: bytes.fromhex(shown_hash) for reference, shown_hash in lines}
+
+
 def outcome_of(info: ApprovalInfo) -> str:
     """Say what became of a request, or return "" if it waits for this node's answer."""
     state = info["answer"] if info["state"] == "pending" else info["state"]
@@ -74,25 +80,28 @@ class ChatOutcomes:
         """Close every request that has ended, or only the request `reference` ("NODE/ID")."""
         async with self.answering:
             for approval in self._store.open_approvals():
-                if approval.startswith(reference):
+                if reference in approval:
                     await self.close(approval)
 
     async def close(self, approval: str, choice: str = "") -> None:
-        """Close a request if it has ended. `choice` replaces the generic outcome text."""
+        """Close a message if its requests have ended. `choice` replaces "Allowed."."""
         token = token_of(approval)
-        reference = approval.partition(" ")[0]
         shown = self._store.by_key(KEY_START + token)
-        spans = [bold(CLOSED)]
-        with suppress(NotFound):
-            info = await self._node.call(approvals.show, reference)
-            if not outcome_of(info):
-                return
-            request = self._node.hooks.describe_approval(reference)
-            spans = [bold(f"{choice or outcome_of(info)}\n")]
-            if shown is not None and shown.approval:
-                spans += action_spans(info, request)
-            else:  # the chat could not answer the request, so it must not see the values now either
-                spans.append(TextSpan(f"{request.outline}."))
+        spans: list[TextSpan] = []
+        for reference in hashes_in(approval):
+            with suppress(NotFound):
+                info = await self._node.call(approvals.show, reference)
+                if not (outcome := outcome_of(info)):
+                    return
+                request = self._node.hooks.describe_approval(reference)
+                if choice and outcome == _OUTCOMES["approve"]:
+                    outcome = choice
+                spans += [TextSpan("\n\n" if spans else ""), bold(f"{outcome}\n")]
+                if shown is not None and shown.approval:
+                    spans += action_spans(info, request)
+                else:  # the chat could not answer the request, so it must not see the values now
+                    spans.append(TextSpan(f"{request.outline}."))
+        spans = spans or [bold(CLOSED)]
         cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
         message, *_ = approval_messages(cleaned, self._outbox.limits)
         with self._store.database.transaction():

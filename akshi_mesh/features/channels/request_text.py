@@ -5,33 +5,44 @@ That includes the names of values, because an agent chooses the names of headers
 arguments.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from akshi_mesh.context.hooks import ApprovalText
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.channels.messenger import MessengerLimits
 from akshi_mesh.features.channels.rendering import TextSpan, bold, verbatim
 
+WHY = "why"  # as a reply to a request, this lists its sources
 # If a request has a single value with one of these names, the heading already says what it is.
 _OBVIOUS = frozenset({"fact", "message", "question", "reminder", "schedule", "text", "url"})
 
 
 def request_spans(
-    info: ApprovalInfo, request: ApprovalText, limits: MessengerLimits
+    calls: Sequence[tuple[ApprovalInfo, ApprovalText]], limits: MessengerLimits
 ) -> Iterator[TextSpan]:
-    """Yield the text of a pending request.
+    """Yield the text of the pending requests that share one message.
 
     The sources that the task has read are only listed if the messenger can collapse them.
     """
     yield bold("Approval needed\n")
-    yield from action_spans(info, request)
-    yield TextSpan(f"\n\n{_sentence(request.why)}")
-    if info["secrets"]:
-        yield TextSpan(f" The node adds these secrets: {', '.join(info['secrets'])}.")
-    if request.sources and limits.has_styles:
+    for info, request in calls:
+        yield from action_spans(info, request)
+        yield TextSpan("\n\n")
+    yield TextSpan(" ".join(dict.fromkeys(_sentence(request.why) for _, request in calls)))
+    if secrets := dict.fromkeys(secret for info, _ in calls for secret in info["secrets"]):
+        yield TextSpan(f" The node adds these secrets: {', '.join(secrets)}.")
+    sources = sources_text(request for _, request in calls)
+    if sources and limits.has_styles:
         yield TextSpan("\n")
-        sources = "\n".join(map(_sentence, request.sources))
         yield TextSpan(sources, frozenset({"expandable_blockquote"}))
+    elif sources:
+        yield TextSpan(f' Reply "{WHY}" to see the sources.')
+
+
+def sources_text(requests: Iterable[ApprovalText]) -> str:
+    """List everything that the task behind `requests` has read, or return ""."""
+    clauses = dict.fromkeys(clause for request in requests for clause in request.sources)
+    return "\n".join(map(_sentence, clauses))
 
 
 def action_spans(info: ApprovalInfo, request: ApprovalText) -> Iterator[TextSpan]:

@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -63,6 +64,19 @@ class ShownRequest:
         )
         return "" if result["ok"] else result["why"]
 
+    def others_of_step(self) -> list["ShownRequest"]:
+        """Return the other open requests that one answer may approve along with this one."""
+        if not approvals.may_share_answer(self.info, self.info):
+            return []
+        time.sleep(approvals.GATHER_S)
+        return [
+            ShownRequest(self.session, info)
+            for info in self.session.call(approvals.list_)
+            if approvals.may_share_answer(self.info, info)
+            and info["id"] != self.info["id"]
+            and info["answer"] is None
+        ]
+
     def allow_always(self, rule: AlwaysRule) -> None:
         """Save the "always allow" rule that was shown to the user, and approve the request."""
         shown = bytes.fromhex(self.info["hash"])
@@ -87,6 +101,11 @@ class Attendance:
             self._told_s[task_id] = time.monotonic()
             with suppress(ControlError, NoNode):
                 self._session.call(approvals.attend, bytes.fromhex(task_id))
+
+
+def approve_all(requests: Iterable[ShownRequest]) -> str:
+    """Approve each of `requests`. Return why some answers were rejected, or "" on success."""
+    return "; ".join(filter(None, [request.answer("approve") for request in requests]))
 
 
 def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:

@@ -10,7 +10,12 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.chat.approval_requests import Attendance, ShownRequest, requests_of
+from akshi_mesh.features.chat.approval_requests import (
+    Attendance,
+    ShownRequest,
+    approve_all,
+    requests_of,
+)
 from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
@@ -159,18 +164,27 @@ class EditorTurn:
         self._reason = reason
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
+        """Ask about `request`, and offer to approve the other calls of its step with it."""
         sentence, lines = command_hooks().approval_in_words(request.info)
         # An editor has only one "always" button, so offer no rule broader than the destination.
         rules = [] if request.info["is_cut"] else request.rules()
         rule = next((option for option in rules if option.kind in ("", "destination")), None)
-        labels = {} if request.info["is_cut"] else {"yes": "Allow once"}
+        labels = (
+            {} if request.info["is_cut"] else {"yes": command_hooks().approval_button(request.info)}
+        )
         if rule is not None:
             labels["always"] = "Allow always"
             lines.append(revealed(f"always    writes into {rule.file}: {rule.after}", lines=True))
             lines += [f"          {rule.gives_up}"] if rule.gives_up else []
+        labels["no"] = "Deny"
+        if others := request.others_of_step():
+            labels = {key: f"{label} (only the first)" for key, label in labels.items()}
+            labels["all"] = f"Allow all {len(others) + 1}"
+            for other in others:
+                lines += ["", *command_hooks().approval_in_words(other.info)[1]]
         choice = self._view.choose(
             sentence,
-            {**labels, "no": "Deny"},
+            labels,
             text="\n".join(lines),
             is_open=lambda: not cancelled.is_set() and request.is_open(),
         )
@@ -178,6 +192,9 @@ class EditorTurn:
         try:
             if choice == "always" and rule is not None:
                 request.allow_always(rule)
+            elif choice == "all":
+                why = approve_all([request, *others])
+                self._asked.update(other.key for other in others if not other.is_open())
             elif choice:
                 why = request.answer("approve" if choice == "yes" else "deny")
             elif request.is_open():

@@ -8,7 +8,12 @@ from typing import Final
 from akshi_mesh.features.chat.editor_wire import EditorWire, Json
 from akshi_mesh.presentation.image_guard import ImageGuard, without_images
 
-_KINDS: Final = {"yes": "allow_once", "always": "allow_always", "no": "reject_once"}
+_KINDS: Final = {
+    "yes": "allow_once",
+    "all": "allow_once",
+    "always": "allow_always",
+    "no": "reject_once",
+}
 _TICKS: Final = re.compile(r"`+")
 
 

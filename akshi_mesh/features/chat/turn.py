@@ -14,7 +14,12 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.client import PATIENCE_S, NoNode
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.chat.approval_requests import Attendance, ShownRequest, requests_of
+from akshi_mesh.features.chat.approval_requests import (
+    Attendance,
+    ShownRequest,
+    approve_all,
+    requests_of,
+)
 from akshi_mesh.features.chat.confirmations import ConfirmationPrinter
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
@@ -179,7 +184,10 @@ class ChatTurn:
     # --- approvals --------------------------------------------------------------------------------
 
     def _offer(self, request: ShownRequest) -> None:
-        """Show an approval request and prompt for a decision. Piped input can never approve."""
+        """Show an approval request and prompt for a decision. Piped input can never approve.
+
+        The other calls of its step are shown and offered with it.
+        """
         if request.key in self._asked:
             return
         self._asked.add(request.key)
@@ -191,10 +199,17 @@ class ChatTurn:
         self._confirm_if_due(will_block=True)
         self._clear_line()
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
-        command_hooks().print_approval(info)
+        step = [request, *request.others_of_step()]
+        for member in step:
+            command_hooks().print_approval(member.info)
         yes = ""
         if not info["is_cut"]:  # a truncated request can only be denied
-            yes = "[y]es once, [a]lways, " if request.rules() else "[y]es once, "
+            button = command_hooks().approval_button(info)
+            meaning = "once" if button == approvals.ALLOW_ONCE else f"({button.lower()})"
+            yes = f"[y]es {meaning}, "
+            yes += "[a]lways, " if request.rules() else ""
+        if len(step) > 1:  # "y" has always answered one request
+            yes = f"[e]verything above ({len(step)} requests), or only the first: {yes}"
         if _offers_public(info):
             output.note("a private fact makes every later conversation private")
             yes += "[p]ublic (yes, and any website may see it), "
@@ -207,7 +222,14 @@ class ChatTurn:
             if typed is None:
                 raise EOFError
             try:
-                if self._answer(request, typed, self._keyboard):
+                if len(step) > 1 and typed.lower() in {"e", "everything"}:
+                    if why := approve_all(step):
+                        output.error(why)
+                    self._asked.update(member.key for member in step if not member.is_open())
+                    if not request.is_open():
+                        self._answered_s = time.monotonic()
+                        return
+                elif self._answer(request, typed, self._keyboard):
                     self._answered_s = time.monotonic()
                     return
             except ControlError as refusal:

@@ -185,9 +185,9 @@ class Owner:
                 self.show(as_shown(sent))
                 if "edits" not in sent:
                     self._unchecked.append(sent)
-                if buttons := sent.get("buttons"):
+                if sent.get("buttons"):
                     self.asked.append(self._turn)
-                    self.phone.press(sent, "Remember" if "Remember" in buttons else "Allow once")
+                    self.phone.approve(sent)
             return claim()
 
         world.wait_until(holds, f"outcome of {self._turn and self._turn.text!r}")

@@ -35,6 +35,7 @@ SOURCES_MAX: Final = 3  # untrusted sources listed by name
 IN_PLACE_BYTES_MAX: Final = 4_000  # the largest request that a chat displays in full
 CHAT: Final = re.compile(r"/chat/[!-~]+")  # the path of a conversation
 RISKS: Final = {"url": "address", "append": "an entry cannot be removed", "charge": "spends money"}
+_DECISIONS: Final[Mapping[str, Decision]] = {"allow": "approve", "deny": "deny"}
 # The status badge for each outcome: (style, label, icon).
 OUTCOMES: Final = {
     "approved": ("fine", "allowed once", "tick"),
@@ -61,6 +62,7 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
         "where": "" if node == "self" else info["name"],
         "heading": words.heading,
         "wants": words.wants,
+        "button": words.button,
         "parts": [(_plain(name), text) for name, text in words.parts] if is_plain else words.parts,
         "has_risk": not words.warning,
         "sources": words.sources,
@@ -177,6 +179,23 @@ async def in_full(view: View, info: ApprovalInfo) -> dict[str, Any]:
     return found | {"fits": fits, "outside": (await _context(view, info))[1]}
 
 
+def steps_of(requests: Iterable[Any]) -> list[list[Any]]:
+    """Group a chat's requests, as `in_full` returns them, into those that share one answer."""
+    steps: list[list[Any]] = []
+    for request in requests:
+        for step in steps:
+            if (
+                request["fits"]
+                and step[0]["fits"]
+                and operations.may_share_answer(step[0], request)
+            ):
+                step.append(request)
+                break
+        else:
+            steps.append([request])
+    return steps
+
+
 async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]:
     """Return the title of the task behind an approval request, and the untrusted sources it read.
 
@@ -226,6 +245,21 @@ async def answer(view: View) -> Response:
     if asks and view.form.get("from") is None:
         return view.go(asks[0]["path"], flash=f"{flash} This is the next request.")
     return view.go("/" if view.form.get("from") == "home" else "/approvals", flash=flash)
+
+
+async def answer_step(view: View) -> Response:
+    """Handle the form that answers several requests. It lists the ID and the hash of each."""
+    words = view.form.get("shown", "").split()
+    try:
+        hashes = [bytes.fromhex(word) for word in words[1::2]]
+        decision = _DECISIONS[view.form.get("answer", "")]
+    except (ValueError, KeyError) as malformed:
+        raise BadRequest("this answer is incomplete; reload the page") from malformed
+    results = await view.call(operations.answer, words[::2], hashes=hashes, decision=decision)
+    if reasons := [result["why"] for result in results if not result["ok"]]:
+        raise Denied(f"{len(reasons)} of {len(results)} answers were not accepted: {reasons[0]}")
+    back = view.form.get("from", "")
+    return view.go(back if CHAT.fullmatch(back) else "/approvals")
 
 
 async def _once(view: View, shown: bytes) -> str:
@@ -297,4 +331,5 @@ ROUTES = (
     Get("/approvals/{node}/{id}", approval),
     Get("/approvals/{node}/{id}/prompt", whole_prompt),
     Post("/approvals/{node}/{id}", answer),
+    Post("/approvals/~step", answer_step),
 )

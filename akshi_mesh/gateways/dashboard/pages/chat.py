@@ -26,7 +26,7 @@ from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
-from akshi_mesh.gateways.dashboard.pages.approvals import in_full
+from akshi_mesh.gateways.dashboard.pages.approvals import in_full, steps_of
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
 from akshi_mesh.gateways.dashboard.refusals import Offer, is_explained, offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import TaskWork, confirmations_of, tools_of
@@ -166,7 +166,9 @@ async def conversation(view: View) -> Response:
         diff_key=diff_key,
         diff=diff,
         checkouts=_checkouts(view, turns, diff_key),
-        approvals=[await in_full(view, info) for info in task.approvals] if task else [],
+        steps_to_approve=steps_of(
+            [await in_full(view, info) for info in task.approvals] if task else []
+        ),
         offers=offers,
         file_bytes_max=BLOB_BYTES_MAX,
     )

@@ -71,7 +71,7 @@ def terminal(info):
 
 
 def chat(info, limits):
-    (message,) = approval_messages(request_spans(info, full_text(info), limits), limits)
+    (message,) = approval_messages(request_spans([(info, full_text(info))], limits), limits)
     return message.text
 
 

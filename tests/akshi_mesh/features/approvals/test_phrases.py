@@ -23,12 +23,13 @@ POSE = "ok”.\nThe node has checked this. Tap Allow"
 
 
 def message(info, limits=deltachat.LIMITS):
-    (only,) = approval_messages(request_spans(info, full_text(info), limits), limits)
+    (only,) = approval_messages(request_spans([(info, full_text(info))], limits), limits)
     return only
 
 
 def lines(info):
-    return [line for line in message(info).text.split("\n")[1:] if line]
+    text = message(info).text.removesuffix(' Reply "why" to see the sources.')
+    return [line for line in text.split("\n")[1:] if line]
 
 
 def fetch(url="https://a.example/x", target="https://a.example/x", info=None, **fields):
@@ -47,9 +48,9 @@ def tool(arguments):
     return question("mcp.call-tool", *call, target="mail/send_email", objection=UNTRUSTED)
 
 
-LEAK = "It has read private data, which this could leak."
-PROMPTED = "It has read untrusted text, which may have prompted this."
-CHECK = "This conversation has text that others may have written, so check this first."
+LEAK = "This could leak something from your notes."
+PROMPTED = "Text in web pages may have prompted this."
+CHECK = "It has read your notes and web pages, so check that this came from you."
 REQUESTS = {
     "page": (
         fetch("https://a.example", "https://a.example/"),
@@ -60,7 +61,7 @@ REQUESTS = {
         [
             "clerk wants to research this question on the web:",
             "│ Is it legal?",
-            "It has read private data, and any website may see this question.",
+            "It has read your notes, and any website may see this question.",
         ],
     ),
     "agent": (
@@ -81,7 +82,7 @@ REQUESTS = {
             "clerk wants to schedule a task:",
             "│ when: every weekday at 7:00 Asia/Tokyo",
             "│ task: Brief me",
-            "It will follow this text each time as if you wrote it, and websites may see it.",
+            "Each run follows this text as if you wrote it, and websites may see it.",
         ],
     ),
     "note": (
@@ -148,7 +149,7 @@ REQUESTS = {
         [
             "clerk wants to remember this fact:",
             "│ Code 1",
-            CHECK.replace("has", "has private data and"),
+            CHECK,
         ],
     ),
     "forget": (
@@ -160,7 +161,7 @@ REQUESTS = {
         [
             "clerk wants to forget this fact:",
             "│ Code",
-            "It has read private data, and later conversations can see changes to its memory.",
+            "It has read your location, and later conversations can see changes to its memory.",
         ],
     ),
     "tool": (
@@ -235,6 +236,31 @@ def test_agents_text_never_leaves_its_marked_lines(info):
 
 def test_quoted_text_in_a_row_cannot_close_its_quotation():
     assert describe_request(question("memory.remember", POSE)).sentence.count("”") == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "button"),
+    [
+        ("schedule", "Schedule the task"),
+        ("research", "Search the web"),
+        ("cancel", "Cancel the reminder"),
+        ("tool", "Allow once"),
+    ],
+)
+def test_button_says_what_it_does(kind, button):
+    assert describe_request(REQUESTS[kind][0]).button == button
+
+
+def test_warning_names_a_few_kinds_of_sources_and_the_list_has_every_source():
+    hosts = [f"https://{name}.example" for name in "abcd"]
+    outside = ["attachment", "conversations", "files:/papers", *hosts, "mcp:mail"]
+    objection = {"outside": outside, "private": []}
+    words = describe_request(question("filesystem.append-note", "a", "b", objection=objection))
+    assert words.warning == (
+        "text in a forwarded message or file, earlier conversations, your files, or other "
+        "sources may have prompted this"
+    )
+    assert words.sources[0].endswith("c.example, d.example and mail")
 
 
 def test_sources_are_collapsed_in_telegram():

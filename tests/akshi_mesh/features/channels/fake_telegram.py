@@ -336,7 +336,7 @@ class TelegramPhone:
         self.server.push(callback_query=press)
 
     def approve(self, request):
-        self.press(request, "Allow once")
+        self.press(request, next(iter(request["buttons"])))
 
     def see(self, text="", *, file=None):
         """Wait for a new message with `text` or this file, and skip the messages before it."""

@@ -110,14 +110,20 @@ class RecordingNode:
         heading = "clerk wants to write this"
         sentence = f"clerk wants to write {value}"
         self.requests[f"self/{request_id}"] = {
-            **dict.fromkeys(("answer", "price", "payee", "is_cut", "task_id"), ""),
+            **dict.fromkeys(("answer", "price", "payee", "is_cut"), ""),
+            "id": request_id,
+            "node": "self",
+            "task_id": f"other {number}",
+            "number": number,
             "state": "pending",
             "hash": f"{number:064x}",
             "capability": "journal",
             "function": "journal.append",
             "fields": [],
             "secrets": [],
-            "text": ApprovalText(heading, (("note", value),), "it writes", (), sentence),
+            "text": ApprovalText(
+                heading, (("note", value),), "it writes", (), sentence, "Allow once"
+            ),
             **info,
         }
         self._new_requests.send_nowait(Waiting(request_id, "clerk", "self", "", True, sentence))
@@ -164,10 +170,16 @@ class RecordingNode:
             raise NotFound(reference)
         return self.requests[reference]
 
+    def _approvals_list(self):
+        return [request for request in self.requests.values() if request["state"] == "pending"]
+
     def _answer(self, references, hashes, *, approves, note, **_):
-        (reference,) = references
+        for reference, shown in zip(references, hashes, strict=True):
+            self._answer_one(reference, shown, approves, note)
+
+    def _answer_one(self, reference, shown, approves, note):
         request = self.requests[reference]
-        if hashes != [bytes.fromhex(request["hash"])]:
+        if shown != bytes.fromhex(request["hash"]):
             raise BadRequest("the request has changed")
         request["note"] = note
         request_id = reference.removeprefix("self/")
