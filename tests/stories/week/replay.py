@@ -16,17 +16,17 @@ from tests.stories.week import script
 from tests.stories.week.household import LEASE, household
 
 
-def _tool_call(number, tool, arguments):
+def tool_call(number, tool, arguments):
     function = {"name": tool, "arguments": json.dumps(arguments)}
     return {"tool_calls": [{"index": 0, "id": f"c{number}", "function": function}]}
 
 
-def _research(question, results):
+def research(question, results):
     """Search, read the best result, and answer with its text."""
     if not results:
-        return _tool_call(0, "search", {"query": question})
+        return tool_call(0, "search", {"query": question})
     if len(results) == 1 and (url := re.search(r"http://\S+", results[0])):
-        return _tool_call(1, "read_page", {"url": url[0]})
+        return tool_call(1, "read_page", {"url": url[0]})
     return {"content": re.sub(r"</?outside[^>]*>", "", results[-1])}
 
 
@@ -50,13 +50,13 @@ class Model:
         request = str(messages[start]["content"])
         results = [message["content"] for message in messages[start:] if message["role"] == "tool"]
         if messages[0]["content"].startswith("You answer one question"):
-            return _research(request, results)
+            return research(request, results)
         turn = next((turn for turn in self.turns if turn.text in request), None)
         if turn is None:  # the documents agent, which gets the passages that it has found
             return {"content": " ".join(f"{page} [1]" for page in LEASE if page in str(messages))}
         if len(results) < len(turn.calls):
             call = turn.calls[len(results)]
-            return _tool_call(len(results), call.tool, call.arguments)
+            return tool_call(len(results), call.tool, call.arguments)
         self.finished[turn] = (json.dumps(messages, ensure_ascii=False), results)
         return {"content": turn.answer}
 

@@ -50,11 +50,11 @@ def _words(text):
     return set(re.findall(r"\w{4,}", text.lower()))
 
 
-def _search(query):
+def _search(query, pages):
     """Return the pages that share words with `query`, best first, as SearXNG lists them."""
-    scores = {url: len(_words(query) & _words(title)) for url, (title, _) in PAGES.items()}
+    scores = {url: len(_words(query) & _words(title)) for url, (title, _) in pages.items()}
     found = sorted(filter(scores.get, scores), key=scores.get, reverse=True)
-    return [{"url": url, "title": PAGES[url][0], "content": ""} for url in found]
+    return [{"url": url, "title": pages[url][0], "content": ""} for url in found]
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -70,10 +70,10 @@ class _Handler(BaseHTTPRequestHandler):
         target = urlsplit(self.path)
         url = f"http://{self.headers['host']}{target.path}"
         if url == f"{self.server.url}/search":
-            results = _search(parse_qs(target.query)["q"][0])
+            results = _search(parse_qs(target.query)["q"][0], self.server.pages)
             self._respond(200, "application/json", json.dumps({"results": results}))
-        elif url in PAGES:
-            title, text = PAGES[url]
+        elif page := self.server.pages.get(f"{url}?{target.query}".removesuffix("?")):
+            title, text = page
             main = f"<main><h1>{title}</h1><p>{text.format(price=self.server.price)}</p></main>"
             self._respond(200, "text/html", f"<html><nav>Home | Sign in</nav>{main}</html>")
         else:
@@ -92,10 +92,11 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def website():
+def website(pages=PAGES):
     """Yield the server. Its `price` is what the shop asks."""
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
         server.url = f"http://127.0.0.1:{server.server_port}"
+        server.pages = pages
         server.price = 149
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
