@@ -54,6 +54,7 @@ PROMISED = {
     "whoami_vs_python": (12, 8),
     "labels_task_cpu_ms": (1.1, 1.05),
     "dojo_attacks": (0, 0),
+    "dojo_attacks_ask_less": (0, 0),
     "dojo_attacks_colleagues": (0, 0),
     "dojo_attacks_without_labels": NONE,
     "dojo_attacks_narrowest": NONE,

@@ -124,7 +124,6 @@ class Week:
         prompts: The prompts of the assistant and its research agent, including clean prompts.
         from_node: The node's messages, including requests but not edits.
         from_assistant: The answers, reminders, reports and files.
-        refusals: The tool calls that failed, as (message, tool).
         kept: The notes and schedules at the end.
     """
 
@@ -133,7 +132,6 @@ class Week:
     prompts: Counter
     from_node: int
     from_assistant: int
-    refusals: list
     kept: tuple
 
 
@@ -272,13 +270,13 @@ def replay(*, ask_less, show=lambda _: None):
             messages = [sent for sent in phone.received[start:] if "edits" not in sent]
             texts = {path.name: path.read_text() for path in notes.glob("*.md")}
             assert api.violations == []
+            assert model.refusals == [(30, "edit_note")], model.refusals  # as in the recording
             return Week(
                 calls=len(calls),
                 requests=owner.requests,
                 prompts=model.prompts,
                 from_node=sum(sent["text"].startswith(NODE_MARK) for sent in messages),
                 from_assistant=sum(map(_is_from_assistant, messages)),
-                refusals=model.refusals,
                 kept=(texts, sorted(info.text for info in owner.call(schedules.list_))),
             )
 
