@@ -6,7 +6,17 @@ from hypothesis import strategies as st
 
 from identity import cbor
 from identity.errors import Malformed
-from identity.trust import CAPS_MAX, NOTHING, SPEND, Capability, CapRight, DailySpend, Scope
+from identity.permissions import MICRO_MAX, SCOPE_CHARS_MAX
+from identity.trust import (
+    CAPS_MAX,
+    NOTHING,
+    SPEND,
+    Capability,
+    CapRight,
+    DailySpend,
+    Scope,
+    matches,
+)
 from tests.raising import expect_format, raises_malformed
 from tests.strategies import cap_rights, cbor_values, daily_spends, dids, key_of, scopes
 
@@ -271,3 +281,58 @@ def test_self_is_resolved_only_in_the_address_of_an_agent():
 def test_intersection_keeps_the_narrower_of_two_capabilities():
     wide, narrow = scope_of("filesystem", "database"), scope_of("filesystem:notes", "journal")
     assert wide.intersection(narrow) == narrow.intersection(wide) == scope_of("filesystem:notes")
+
+
+def test_middle_piece_of_a_glob_may_start_the_text():
+    assert matches("*a*", "ab")
+
+
+@pytest.mark.parametrize(
+    ("held", "wanted"),
+    [
+        ("http_fetch:GET a.example", "http_fetch:GET a.example/v1"),
+        ("http_fetch:*.a.example", "http_fetch:*.a.example/v1"),
+        ("filesystem", "filesystem"),
+    ],
+)
+def test_capability_covers_an_equal_or_narrower_one(held, wanted):
+    assert CapRight.parse(held).covers(CapRight.parse(wanted))
+
+
+def test_target_is_covered_by_a_bare_capability_and_never_if_it_is_malformed():
+    assert CapRight("filesystem").covers_target("notes")
+    assert not CapRight.parse("http_fetch:a.example").covers_target("a.example/../x")
+    assert not CapRight.parse("mcp:*").covers_target("/tool")
+
+
+def test_only_an_agent_address_can_be_relative_or_a_pool():
+    assert CapRight.parse("mcp:self/tool").is_absolute
+    assert not CapRight("a2a").names_pool
+    assert CapRight.parse("a2a:@g/reader").names_pool
+
+
+def test_scope_text_is_validated_and_bounded():
+    longest = "a.example/".ljust(SCOPE_CHARS_MAX, "a")
+    assert CapRight("http_fetch", longest).scope == longest
+    assert CapRight("inference", "llama*").scope == "llama*"
+    for capability, scope in (("http_fetch", f"{longest}a"), ("inference", "a b")):
+        with pytest.raises(Malformed):
+            CapRight(capability, scope)
+
+
+def test_scope_without_a_budget_covers_no_budget():
+    caps = [CapRight("spend")]
+    assert not Scope.of(caps, None).covers(Scope.of(caps, DailySpend(MICRO_MAX, "EUR")))
+
+
+def test_combined_scopes_leave_room_for_spend():
+    many = Scope.of([CapRight("filesystem", f"f{at}") for at in range(CAPS_MAX)], None)
+    assert len(many.join(many).caps) == len(many.intersection(many).caps) == CAPS_MAX - 1
+
+
+def test_scope_is_printed_with_its_budget():
+    caps = [CapRight("mcp"), CapRight("spend")]
+    budget = DailySpend.parse("2EUR")
+    assert str(Scope.of(caps, budget)) == f"mcp, spend {budget}"
+    assert str(Scope.of(caps, None)) == "mcp, spend"
+    assert str(Scope.of([], None)) == "nothing"

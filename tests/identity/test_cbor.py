@@ -301,3 +301,9 @@ def test_loads_refuses_other_types_than_bytes(data: object) -> None:
 
 def test_keys_of_a_nested_map_are_sorted():
     assert cbor.dumps([{2: 0, 1: 0}]).hex() == "81a201000200"
+
+
+@pytest.mark.parametrize("number", [1 << 64, -(1 << 64) - 1])
+def test_integer_beyond_64_bits_is_refused_inside_an_array(number):
+    with pytest.raises(Malformed, match="64 bits"):
+        cbor.dumps([number])

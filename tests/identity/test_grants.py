@@ -356,3 +356,15 @@ def test_text_that_is_not_a_token_is_refused(text):
 def test_link_that_is_not_an_envelope_is_refused():
     with raises_malformed("grant"):
         opened(cbor.dumps([b"junk"]))
+
+
+def test_delegate_cannot_turn_a_right_into_another_kind_with_the_same_name():
+    with pytest.raises(TrustRefused):
+        grant(D, E, rights=[Right.parse("a2a:notes")], parent=grant())
+
+
+def test_chain_that_is_not_an_array_is_malformed():
+    with pytest.raises(Malformed):
+        open_grant(
+            cbor.dumps(7), network=NETWORK, now_ms=NOW_MS, holder=D.public_key, issuer=C.public_key
+        )

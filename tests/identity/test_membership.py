@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from identity import cbor, membership
-from identity.envelope import Kind, open_envelope
-from identity.errors import IdentityError, Malformed, TrustRefused
+from identity.envelope import SKEW_MS, Kind, open_envelope
+from identity.errors import Expired, FromTheFuture, IdentityError, Malformed, TrustRefused
 from identity.keys import SigningKey
 from identity.membership import LIFE_MS, open_membership, open_revocations
 from identity.trust import Fleet, Right, TagLine, TrustStore
@@ -247,3 +247,47 @@ def test_fleet_vectors_and_spec_match_computed_bytes():
         "REVOKED_INVITATIONS_MAX",
     ):
         assert f"at most {getattr(membership, limit):,} " in page
+
+
+def test_membership_ends_with_its_appointment_by_default():
+    brief = Signers(NOW_MS, FLEET, REGISTRAR, until_ms=NOW_MS + DAY_MS)
+    made = membership.make_membership(
+        REGISTRAR,
+        brief.appointment,
+        KEY,
+        name="a",
+        tags=(),
+        network=NETWORK,
+        nonce=bytes(16),
+        issued_ms=NOW_MS,
+    )
+    assert opened(made.raw).until_ms == NOW_MS + DAY_MS
+
+
+def test_expired_appointment_is_refused():
+    raw = Signers(NOW_MS - 9, FLEET, REGISTRAR, until_ms=NOW_MS).appointment.raw
+    with pytest.raises(Expired):
+        membership.open_appointment(
+            raw, network=NETWORK, now_ms=NOW_MS, registrar=REGISTRAR.public_key
+        )
+
+
+def test_membership_cannot_be_moved_to_another_appointment_of_its_registrar():
+    other = Signers(NOW_MS - 1, FLEET, REGISTRAR, may_give=("*",))
+    with pytest.raises(TrustRefused, match="different registrar certificate"):
+        opened(cbor.dumps([other.appointment.raw, cbor.loads(CHAIN)[1]]))
+
+
+def test_neither_certificate_may_be_issued_beyond_the_clock_skew():
+    assert opened(CHAIN, NOW_MS - SKEW_MS).name == "gpu-7"
+    ahead = Signers(NOW_MS + DAY_MS, FLEET, REGISTRAR)
+    for signers, issued_ms in ((ACME, NOW_MS + DAY_MS), (ahead, NOW_MS)):
+        times = {"issued_ms": issued_ms, "expires_ms": NOW_MS + 2 * DAY_MS}
+        with pytest.raises(FromTheFuture):
+            opened(signers.unchecked(KEY, {1: "a", 2: []}, **times))
+
+
+@pytest.mark.parametrize("body", [{1: "a@b", 2: []}, {1: "acme", 2: ["A B"]}])
+def test_appointment_with_an_invalid_name_or_tag_is_malformed(body):
+    with pytest.raises(Malformed):
+        membership._AppointmentBody.decode(cbor.dumps(body))

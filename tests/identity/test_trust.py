@@ -9,14 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from identity import trust_json
 from identity.errors import Malformed, MalformedKey, NewerFormat, TrustRefused
 from identity.keys import Did, twin
 from identity.trust import (
+    EVERY_MEMBER,
     JSON_LENGTH_MAX,
     CapRight,
     DailySpend,
+    Fleet,
     Right,
     Scope,
+    TagLine,
     Trusted,
     TrustStore,
     is_petname,
@@ -363,3 +367,89 @@ def test_removing_a_right_names_only_a_wildcard_that_covers_it():
         store.without_right(ALICE, JOURNAL)
     with pytest.raises(TrustRefused, match="does not have the permission"):
         TrustStore().add(ALICE, rights=[A2A]).without_right(ALICE, JOURNAL)
+
+
+def test_former_name_and_membership_condition_survive_saving():
+    entry = Trusted(ALICE, "alice", as_member=True, aliases=frozenset({"laptop"}))
+    saved = trust_json.trusted_to_object(entry)
+    assert (saved["as_member"], saved["aliases"]) == (True, ["laptop"])
+    store = TrustStore()._with({ALICE: entry})
+    assert store.by_petname("laptop") == entry
+    assert store.name_of(BOB) == str(Did(BOB))
+
+
+def test_adding_again_keeps_the_budget_and_the_time_of_the_expiry():
+    budget = DailySpend.parse("2EUR")
+    store = TrustStore().add(ALICE, spend=budget, until_ms=9, given_ms=1).add(ALICE, given_ms=2)
+    assert (store.get(ALICE).scope.spend, store.get(ALICE).given_ms) == (budget, 1)
+
+
+def test_membership_condition_applies_only_to_a_node_that_was_not_trusted_without_it():
+    assert TrustStore().add(ALICE, as_member=True).get(ALICE).as_member
+    assert not TrustStore().add(ALICE).add(ALICE, as_member=True).get(ALICE).as_member
+
+
+@pytest.mark.parametrize(
+    "remove",
+    [
+        lambda store: store.without_right(ALICE, A2A),
+        lambda store: store.without_approving(ALICE),
+        lambda store: store.without_cap(ALICE, CapRight("mcp")),
+        lambda store: store.without_tag(ALICE, "gpu"),
+    ],
+)
+def test_nothing_can_be_removed_from_an_unknown_node(remove):
+    with pytest.raises(TrustRefused):
+        remove(TrustStore())
+
+
+@pytest.mark.parametrize(("cap", "keeps_budget"), [("mcp", True), ("spend", False)])
+def test_budget_is_removed_only_with_the_spend_capability(cap, keeps_budget):
+    store = TrustStore().add(ALICE, caps=[CapRight("mcp")], spend=DailySpend.parse("2EUR"))
+    assert bool(store.without_cap(ALICE, CapRight(cap)).get(ALICE).scope.spend) is keeps_budget
+
+
+@pytest.mark.parametrize(
+    "prepare",
+    [
+        lambda store: store.revoke(ALICE),
+        lambda store: store.add(ALICE),
+        lambda store: store.with_fleet(Fleet(BOB, "acme")),
+    ],
+    ids=["revoked", "a node", "name of another fleet"],
+)
+def test_fleet_needs_an_unused_key_and_name(prepare):
+    store = prepare(TrustStore())
+    with pytest.raises(TrustRefused):
+        store.with_fleet(Fleet(ALICE, "acme"))
+
+
+def test_unnamed_fleets_and_nodes_do_not_clash_and_fleets_are_removed_singly():
+    store = TrustStore().with_fleet(Fleet(ALICE)).add(key_of(3).public_key).with_fleet(Fleet(BOB))
+    assert list(store.without_fleet(ALICE).fleets) == [BOB]
+
+
+def test_entries_validate_their_tags_and_names():
+    assert TagLine(EVERY_MEMBER).tag == EVERY_MEMBER
+    for build in (
+        lambda: Trusted(ALICE, tags=frozenset({"A B"})),
+        lambda: TagLine("A B"),
+        lambda: Fleet(ALICE, "a b"),
+    ):
+        with pytest.raises(Malformed):
+            build()
+
+
+def test_file_with_a_fleet_needs_version_2_and_a_later_version_is_refused():
+    document = json.loads(TrustStore().with_fleet(Fleet(ALICE)).to_json())
+    assert document["version"] == 2
+    with pytest.raises(NewerFormat):
+        TrustStore.from_json(json.dumps(document | {"version": 999}))
+
+
+def test_duplicate_capability_or_revoked_key_in_the_file_is_malformed():
+    document = json.loads(TrustStore().add(BOB, caps=[CapRight("mcp")]).to_json())
+    twice = [document["trusted"][0] | {"caps": ["mcp", "mcp"]}]
+    for change in ({"trusted": twice}, {"revoked": [ALICE_DID, ALICE_DID]}):
+        with pytest.raises(Malformed, match="twice"):
+            TrustStore.from_json(json.dumps(document | change))

@@ -152,4 +152,112 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "both encoders write the same bytes; one lets other threads run",
     ),
+    ("sandbox/capabilities/a2a.py", "SendTask.perform", "always true"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/capabilities/a2a.py", "WaitForTasks.read", "constant changed"): (
+        1,
+        "a call that only looks never waits",
+    ),
+    ("sandbox/capabilities/a2a.py", "WaitForTasks.first_ended", "operand dropped"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/capabilities/base.py", "entry_text", "operand dropped"): (
+        1,
+        "a text has at least as many bytes as characters; the operand saves encoding it",
+    ),
+    ("sandbox/capabilities/conversation.py", "AskSender.perform", "operand dropped"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/capabilities/spend.py", "check_payment_id", "operand dropped"): (
+        1,
+        "`is_text` says the same; the type checker does not know",
+    ),
+    ("sandbox/audit.py", "AuditRecord.__post_init__", "bound moved"): (
+        1,
+        "it would assign an equal value",
+    ),
+    ("sandbox/audit.py", "AuditRecord.from_cbor", "constant changed"): (
+        1,
+        "the keys have been checked, so the lengths are equal",
+    ),
+    ("sandbox/pacing/rate.py", "TokenBucket.wait_s", "bound moved"): (
+        2,
+        "both branches give the same result at the bound",
+    ),
+    ("sandbox/rules/approvals.py", "RiskTable.judge", "always true"): (
+        1,
+        "it only bypasses a cache",
+    ),
+    ("sandbox/rules/approvals.py", "RiskTable._line", "bound moved"): (
+        1,
+        "no key starts with a dot",
+    ),
+    ("sandbox/rules/approvals.py", "RiskTable._line", "constant changed"): (
+        2,
+        "no key starts with a dot",
+    ),
+    ("sandbox/rules/approvals.py", "_worst_first", "constant changed"): (
+        1,
+        "any factor above the largest weight gives the same order",
+    ),
+    ("sandbox/rules/approvals.py", "_value", "operand dropped"): (
+        1,
+        "only strings are tiers; the type checker does not know",
+    ),
+    ("sandbox/rules/approvals.py", "question_limit", "limit dropped"): (
+        1,
+        "the pause reaches its maximum earlier",
+    ),
+    ("sandbox/rules/approvals.py", "question_limit", "constant changed"): (
+        1,
+        "the pause reaches its maximum earlier",
+    ),
+    ("sandbox/rules/endpoint.py", "EndpointRule._parse_place", "operand dropped"): (
+        1,
+        "a query implies a question mark",
+    ),
+    ("sandbox/rules/endpoint.py", "_address", "never true"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/rules/multi_search.py", "_Automaton.matches", "always true"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/rules/secrets.py", "Mask.cover", "never true"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("sandbox/rules/secrets.py", "Redactor.text", "never true"): (
+        2,
+        "the check only skips work that would find nothing",
+    ),
+    ("identity/cbor.py", "loads", "operand dropped"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("identity/cbor.py", "loads", "bound moved"): (
+        1,
+        "the check only skips work that would find nothing",
+    ),
+    ("identity/cbor.py", "_check", "operand dropped"): (
+        2,
+        "the recursive call accepts the same items",
+    ),
+    ("identity/cbor.py", "_check", "bound moved"): (
+        2,
+        "the recursive call accepts the same items",
+    ),
+    ("identity/cbor.py", "Record.to_value", "operand dropped"): (
+        1,
+        "it only bypasses a cache",
+    ),
+    ("identity/cbor.py", "Record.from_value", "operand dropped"): (
+        1,
+        "it only bypasses a cache",
+    ),
 }

@@ -14,6 +14,7 @@ from sandbox.rules.permissions import (
     capability_syntax_error,
     claimed_hops,
     permissions_of,
+    principal_of,
     read_scope,
     refusal,
 )
@@ -182,3 +183,12 @@ def test_budget_of_a_scope_is_only_per_day():
     assert str(read_scope([], "2,50 EUR", TrustStore()).spend) == "2.50EUR/day"
     with pytest.raises(Malformed, match="2EUR/week"):
         read_scope([], "2EUR/week", TrustStore())
+
+
+def test_use_of_a_url_names_only_its_origin():
+    use = Use(Capability.HTTP_FETCH, url=Url.parse("https://a.example/secret"), method="GET")
+    assert str(use) == "http_fetch:a.example"
+
+
+def test_sender_without_a_chain_is_its_own_principal():
+    assert principal_of("did:key:zAnn", (), b"") == "did:key:zAnn"

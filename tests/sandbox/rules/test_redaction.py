@@ -255,3 +255,36 @@ def test_secret_is_found_in_double_encoded_json(echo: str) -> None:
     """The node encodes an MCP server's text as JSON before searching it."""
     redactor = Redactor(Search([Watch.over("key", b"7Hq2Zp9L/m4Xc8+Vb1Nr6")]))
     assert json.loads(redactor.text(json.dumps({"text": echo}))) == {"text": "[redacted]"}
+
+
+@pytest.mark.parametrize(("before", "lead"), [(b"", 0), (b"x", 2), (b"xy", 3)])
+def test_base64_secret_is_redacted_wholly_at_each_alignment(before, lead):
+    encoded = base64.b64encode(before + TOKEN.encode() + b"tail").decode()
+    end = (len(before) + len(TOKEN)) * 4 // 3
+    assert Redactor(Search([WATCH])).text(encoded) == encoded[:lead] + MARK.decode() + encoded[end:]
+
+
+def test_secrets_are_redacted_in_order_when_one_contains_another():
+    outer = b"first-half-0123456789-second-half"
+    watches = [Watch.over("outer", outer), Watch.over("inner", outer[6:22])]
+    assert Redactor(Search(watches)).text(f"a {outer.decode()} b") == f"a {MARK.decode()} b"
+
+
+def test_only_a_flowing_redactor_emits_complete_words_at_once():
+    assert Redactor(Search([OTHER])).feed(b"hello world") == b""
+    assert Redactor(Search([OTHER])).flowing().feed(b"hello world") == b"hello "
+
+
+def test_password_is_derived_only_from_valid_basic_credentials():
+    value = base64.b64encode(b"ann:a-long-enough-password").decode()
+    assert secrets.guessed_texts(value, ["Basic {}"]) == ("a-long-enough-password",)
+    assert secrets.guessed_texts(value, ["Bearer {}"]) == (value,)
+    assert secrets.guessed_texts(f"!{value}", ["Basic {}"]) == (f"!{value}",)
+
+
+def test_basic_credentials_are_watched_from_their_minimum_lengths():
+    password = "p" * secrets.PART_BYTES_MIN
+    shortest = "a:".ljust(secrets.VALUE_BYTES_MIN, "p")
+    for pair, watched in ((f"a:{password}", password), (shortest, shortest)):
+        value = base64.b64encode(pair.encode()).decode()
+        assert watched.encode() in secrets.texts_of(value, ["Basic {}"])

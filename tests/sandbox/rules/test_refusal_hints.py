@@ -3,7 +3,7 @@
 import pytest
 
 from sandbox.errors import MissingRight
-from sandbox.rules.remedies import BUDGET, MissingTrust, allow_command, trust_command
+from sandbox.rules.remedies import BUDGET, MissingTrust, allow_command, endpoint_rule, trust_command
 
 
 @pytest.mark.parametrize(
@@ -39,3 +39,8 @@ def test_trust_command_grants_everything_missing_or_just_one_call():
     narrow = trust_command(missing, "B", "x", for_one_call=True)
     assert narrow == "akshi-node trust add B --cap mcp:m/t"
     assert trust_command(None, "B", "x") == trust_command(MissingTrust(("$(x)",)), "B", "x") == ""
+
+
+@pytest.mark.parametrize(("host", "flag"), [("10.0.0.1", "private "), ("8.8.8.8", "")])
+def test_suggested_rule_is_private_only_for_a_private_address(host, flag):
+    assert endpoint_rule(f"GET https://{host}") == f"{flag}GET {host}"

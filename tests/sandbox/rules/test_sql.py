@@ -79,3 +79,9 @@ def test_allowed_functions_are_deterministic() -> None:
     told |= {"unixepoch", "timediff", "current_date", "current_time", "current_timestamp"}
     told |= {"changes", "total_changes", "last_insert_rowid", "sqlite_version", "load_extension"}
     assert not told & FUNCTIONS
+
+
+def test_statement_may_reach_its_limits():
+    smallest = -(1 << 63)
+    statement = read_statement("SELECT 1".ljust(SQL_BYTES_MAX), [smallest] * PARAMETERS_MAX)
+    assert statement.parameters == (smallest,) * PARAMETERS_MAX

@@ -8,8 +8,9 @@ import pytest
 
 from sandbox.errors import MalformedInput
 from sandbox.rules import bindings, destinations
+from sandbox.rules.destinations import PATH_CHARS_MAX, ArgumentLeaf, LeafKind
 from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
-from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers_bound
+from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers_bound, is_below
 
 TOOL = "call-tool s/t"
 NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
@@ -149,3 +150,38 @@ def test_free_argument_exempts_its_own_keys_but_not_siblings():
 def test_exact_rule_covers_only_the_arguments_with_its_hash(to, expected):
     allow = (TOOL + EXACTLY + bindings.digest_of({"to": "ann"}),)
     assert covers_bound(allow, TOOL, {"to": to}, (), typed="", has_network=True) is expected
+
+
+@pytest.mark.parametrize(
+    ("path", "kind", "expected"),
+    [
+        ("/ann/" + "a" * PATH_CHARS_MAX, LeafKind.VALUE, True),
+        ("/eve/a", LeafKind.VALUE, False),
+        ("/ann/a..b", LeafKind.VALUE, False),
+        ("/ann/a", LeafKind.KEY, False),
+    ],
+    ids=["longest", "other folder", "two dots", "key"],
+)
+def test_only_a_plain_path_value_is_below_a_folder(path, kind, expected):
+    assert is_below(ArgumentLeaf(("path",), path, kind), "/ann") is expected
+
+
+def test_rule_for_another_tool_covers_nothing():
+    arguments = {"to": "ann"}
+    allow = ('call-tool s/other where {"to": "ann"}',)
+    leaves = destinations.leaves_of(arguments)
+    assert not covers_bound(allow, TOOL, arguments, leaves, typed="", has_network=True)
+
+
+@pytest.mark.parametrize("has_network", [True, False])
+def test_host_name_in_free_text_matters_only_to_a_tool_with_network(has_network):
+    arguments = {"to": "ann", "body": "see eve.example"}
+    allow = (f'{TOOL} where {{"to": "ann"}}',)
+    leaves = destinations.leaves_of(arguments)
+    is_covered = covers_bound(allow, TOOL, arguments, leaves, typed="", has_network=has_network)
+    assert is_covered is not has_network
+
+
+def test_free_argument_frees_the_keys_that_lead_to_it_but_not_their_values():
+    leaves = destinations.leaves_of({"a": {"b": [{"c": "free"}, "bound"]}})
+    assert [leaf.text for leaf in bound(leaves, [("a", "b", "c")])] == ["bound"]
