@@ -170,4 +170,7 @@ def _size_of(change: UndoableChange) -> tuple[int, int]:
     if not change.whole:
         return 0, 0
     lines = [change.sentence, *(f"│ {line}" for line in exact_change(change.whole))]
-    return len(lines), len("\n".join([*lines, ""]).encode("utf-16-le")) // 2
+    # Delta Chat counts a line again for every 100 characters, and needs link syntax escaped.
+    text = "\n".join([*lines, ""]).replace("](", "]\\x28").replace("<", "\\x3c")
+    rows = sum(1 + len(line) // 100 for line in text.splitlines())
+    return rows, len(text.encode("utf-16-le")) // 2
