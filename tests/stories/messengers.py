@@ -181,7 +181,7 @@ def check_strangers(server, phone, stranger, link):
     )
     mail_servers.deliver("bot@mail.example", forged)
     phone.send("/help")
-    phone.see("/new starts")
+    phone.see("/new: start")
     assert server.process.client.call(tasks.list_, limit=100) == before
 
 

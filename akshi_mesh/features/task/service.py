@@ -59,6 +59,7 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import SharedCommit
 from identity.blobs import SCHEME, uploader
 from identity.keys import Did
+from identity.trust import Scope
 from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.trace import Trace
 from sandbox.capabilities.a2a import AgentAddress
@@ -174,9 +175,7 @@ class TaskService:
     ) -> TaskInfo:
         if is_attended and caller.client is not None:
             raise Denied("only the owner's own chats may set `is_attended`")
-        bounds = None if scope is None else read_scope(scope, None, self.trust.store)
-        if caller.work is not None:
-            bounds = caller.work if bounds is None else caller.work.intersection(bounds)
+        bounds = self._bounds(caller, scope)
         await self._look_up(target)
         peer, agent = self._target(caller, target)
         self._require_available(peer, agent)
@@ -213,6 +212,13 @@ class TaskService:
                 self._remember_trace(task_id, str(span.context))
         self._cancel_unfinished(caller, correction.interrupted)  # not if the task was refused
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
+
+    def _bounds(self, caller: Caller, scope: Sequence[str] | None) -> Scope | None:
+        """Return what a task may use: the requested `scope`, within the caller's own limit."""
+        bounds = None if scope is None else read_scope(scope, None, self.trust.store)
+        if caller.work is None:
+            return bounds
+        return caller.work if bounds is None else caller.work.intersection(bounds)
 
     def _require_available(self, peer: bytes, agent: str) -> None:
         """Raise ControlError if a task for `agent` on `peer` is known to be undeliverable."""

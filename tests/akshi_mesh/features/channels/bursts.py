@@ -64,7 +64,7 @@ def correct_a_reminder(node, phone, prompts):
     world.wait_until(lambda: prompts, "the first prompt")
     phone.send(correction)
     phone.send("/help")  # its reply shows that the correction has arrived
-    phone.see("/new starts")
+    phone.see("/new: start")
     time.sleep(1)  # longer than a burst
     assert len(prompts) == 1
     prompts.is_open.set()

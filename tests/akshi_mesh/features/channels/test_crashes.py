@@ -38,7 +38,7 @@ def test_each_message_causes_one_task_and_gets_its_answer_whichever_step_is_kill
         with world.running(node):
             pair(node, phone)
             phone.send("/help")
-            phone.see("/new starts")
+            phone.see("/new: start")
             for number, step in enumerate(steps):
                 words = [f"m{number}-{at}." for at in range(chance.randint(1, 2))]
                 if "reply" in step:
@@ -58,7 +58,7 @@ def test_each_message_causes_one_task_and_gets_its_answer_whichever_step_is_kill
                 for word in words:
                     phone.see(word)
                 phone.send("/help")  # events are handled in order, so no earlier one is left
-                phone.see("/new starts")
+                phone.see("/new: start")
             found = node.process.client.call(tasks.list_, limit=1_000)
         assert [task["state"] for task in found] == ["TASK_STATE_COMPLETED"] * sent
         answers = [message["text"] for message in phone.received if "💬" in message["text"]]

@@ -185,7 +185,7 @@ def test_forwarded_yes_or_command_is_only_an_attachment(node, phone):
     phone.forward("yes", reply_to=request)
     phone.forward("/stop")
     phone.send("/help")
-    phone.see("/new starts")
+    phone.see("/new: start")
     assert [request["votes"] for request in call(node, approvals.list_)] == [[]]
     phone.approve(request)
     phone.see("'' with forwarded.txt")
@@ -204,7 +204,7 @@ def test_untrusted_chat_cannot_approve_and_its_text_is_labeled(node, server):
     request = phone.see("not trusted with approvals")
     phone.send("yes", reply_to=request)
     phone.send("/help")
-    phone.see("/new starts")
+    phone.see("/new: start")
     (pending,) = call(node, approvals.list_)
     assert not request["buttons"]
     assert (pending["votes"], pending["is_public"]) == ([], False)
