@@ -73,6 +73,8 @@ class UnshownChanges:
         task = self.node.tasks.received.get(task_id)  # None if its conversation was deleted
         listed = await self.node.call(tasks.confirmations, task_id.hex()) if task else []
         changes = [item for item in listed if item.number >= first and not item.condition]
+        # A long post is cut, so the changes that must be seen come first.
+        changes.sort(key=lambda item: not item.lines)
         with self.node.database.transaction():
             self.remove(task_id, max((item.number for item in listed), default=first))
             if task is None or not any(item.lines for item in changes):

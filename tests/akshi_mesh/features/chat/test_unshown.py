@@ -100,3 +100,11 @@ async def test_untrusted_chat_cannot_report_a_change_as_shown(node, autojump_clo
             await node.chat.command("self/clerk", "shown", f"{TASK.hex()} 1", is_trusted=False)
         await trio.sleep(WAIT_S + 1)
     assert len(node.posts) == 1
+
+
+async def test_brief_changes_cannot_push_a_whole_one_past_the_end_of_a_post(node, autojump_clock):
+    async with node.running():
+        node.confirm()
+        node.confirm(**WHOLE)
+        await trio.sleep(WAIT_S + 1)
+    assert node.posts[0].text.splitlines()[1:4] == ["Change 2:", "│ - milk", "│ + eggs"]

@@ -11,7 +11,7 @@ import pytest
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.confirmations import QUOTE_CHARS_MAX, TaskConfirmations
 from akshi_mesh.features.task.operations import Confirmation
-from sandbox.capabilities.confirmations import IS_CALL_APPROVED, ModelTakeover
+from sandbox.capabilities.confirmations import IS_CALL_APPROVED, ModelTakeover, UndoableChange
 from sandbox.errors import PortRefused
 from sync.messages import LinkRoom
 from sync.tasks import steps
@@ -214,3 +214,11 @@ def test_recent_changes_leave_out_what_a_foreign_node_reports():
 
 def test_api_clients_cannot_read_recent_changes():
     assert not operations.recent_changes.for_clients
+
+
+def test_whole_change_reaches_the_sender_in_pieces_and_without_secrets():
+    pair = Pair()
+    line = "+ " + "я" * 740  # the secret then spans two pieces
+    change = UndoableChange("Added:", "short", f"{line} open sesame")
+    port_of(pair.server).confirm_undoable(pair.id, change)
+    assert [item.lines for item in pair.shown()] == [(f"{line} [redacted]",)]

@@ -217,3 +217,14 @@ async def test_old_and_erased_turns_are_forgotten(desk, monkeypatch):
         await turn.append("list", "gin")
     await desk.notes.erase(b"", turns[2].id)
     assert desk.database.rows("SELECT task_id FROM turn_changes") == [(turns[1].id,)]
+
+
+async def test_note_whose_name_a_note_app_may_run_asks(desk):
+    assert await attended(desk).append("{{title}}", "gin") == DENIED
+
+
+async def test_latest_turn_is_found_only_in_its_own_conversation(desk):
+    turn = attended(desk)
+    await turn.append("list", "gin")
+    found = [desk.notes.turns.latest(desk.spec.name, key) for key in (b"key", b"other", None)]
+    assert found == [turn.id, None, turn.id]
