@@ -15,6 +15,7 @@ from sandbox.rules.labels import SPEECH, Label, LabelRules
 LINES_MAX: Final = 32  # 30 changed lines, with their note's name and the node's sentence
 CHARS_MAX: Final = 2_700
 SCHEDULES_MAX: Final = 5
+NOTE_LINES_MAX: Final = 10_000  # finding the blocks of a longer note could take seconds
 NOTICE_MS: Final = 3_600_000  # the time that the owner has to undo a change to a schedule
 
 # Note apps and their plugins can run text that has these marks when a note opens.
@@ -24,7 +25,7 @@ _FENCE: Final = re.compile(r"([\s>*+\-\d.)]*+)(`{3,}+(?!.*`)|~{3,}+)(.*)")
 _LIST_START: Final = re.compile(r"[\s>]*+(?:[-*+]|\d++[.)])(?:\s|$)")
 # An autolink, or an element that has no content.
 _COMPLETE_TAG: Final = re.compile(
-    r"""(?i)<(?:https?://[^\s<>]*+|(?:br|hr|img)\b(?:[^<>"']|"[^"<]*+")*+)>"""
+    r"""(?i)<(?:https?://[^\s<>]*+|(?:br|hr|img)\b(?:[^<>"']|"[^"<]*+")*)>"""
 )
 _BLOCK_MARK: Final = re.compile(r"(?i)</?[a-z][\w:-]*+|<[%?]|[%?]>|<!--|-->|[{}]|#\+(?:begin|end)")
 _OPENERS: Final = {"%>": "<%", "?>": "<?", "-->": "<!--", "}": "{", "#+end": "#+begin"}
@@ -94,7 +95,7 @@ def covers_text(
         changed: The note's name, and the whole lines that are removed or added.
         changes_urls: The result of `changes_loaded_urls`.
     """
-    if changes_urls or any(map(_ACTIVE.search, changed)):
+    if changes_urls or len(before) > NOTE_LINES_MAX or any(map(_ACTIVE.search, changed)):
         return False
     # Comparing the blocks also finds a change that turns unchanged lines into a block.
     return _enclosed(before) == _enclosed(after)

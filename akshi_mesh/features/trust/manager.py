@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, reduce
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
@@ -358,7 +359,9 @@ class TrustManager:
         """Yield the permissions of `entries`, and those of all fleet tags and valid grants."""
         lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
         grants = self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
-        for source in (*entries, *lines, *(grant.links[0] for grant in grants)):
+        hops = (grant.links[0] for grant in grants)
+        sources: Iterable[Trusted | TagLine | GrantHop] = chain(entries, lines, hops)
+        for source in sources:
             yield from source.rights
 
     def listen(self, listener: Listener) -> None:

@@ -142,3 +142,9 @@ def test_indented_line_is_code_unless_it_is_in_a_list():
 def test_change_may_not_turn_other_lines_into_a_block():
     assert not is_plain("@\n---\nrun: this\n---")
     assert not is_plain("@\nrun: this\n---", "---")
+
+
+def test_note_that_is_too_long_to_scan_is_not_covered():
+    lines = ["a"] * undoable.NOTE_LINES_MAX
+    assert undoable.covers_text(lines, lines, [], changes_urls=False)
+    assert not undoable.covers_text([*lines, "b"], lines, [], changes_urls=False)
