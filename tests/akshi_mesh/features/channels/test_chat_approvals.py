@@ -193,7 +193,10 @@ async def test_untrusted_chat_cannot_use_the_button_of_a_trusted_one(paired, moc
 async def test_confirmation_after_a_request_does_not_suppress_the_hint(paired, mock_clock):
     async with paired(mock_clock, is_conversational=True) as chat:
         await ask_for_own_task(chat)
-        chat.node.confirm("Reminder r1 set:", wait_reason="approval")
+        chat.node.confirm("Reminder r1 set:")
+        chat.node.update(wait_reason="approval")
+        for _ in range(3):  # a running turn is confirmed after a minute
+            await chat.settle(30)
         assert "Reminder r1 set" in (await chat.reply())["text"]
         chat.owner.send("yes")
         assert "reply to its message" in (await chat.reply())["text"]
