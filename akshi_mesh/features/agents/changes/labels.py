@@ -59,7 +59,7 @@ def change(
     spec = node.spec(name)
     hint = f"akshi-node agents labels {name}"
     try:
-        LabelRules(**{key: tuple(entries) for key, entries in added.items()})
+        LabelRules(tuple(added["trusted"]), tuple(added["public"]), tuple(added["allow"]))
     except MalformedInput as malformed:
         raise BadRequest(str(malformed), hint=hint) from malformed
     for source in (*added["trusted"], *added["public"]):
