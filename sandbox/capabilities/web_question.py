@@ -13,7 +13,7 @@ from typing import Final
 from sandbox.capabilities.base import CallContext
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.labels import THE_WEB, Egress, Reach
-from sandbox.rules.offers import Offer, Purpose
+from sandbox.rules.offers import OfferedCall, OfferPurpose
 
 QUESTION_CHARS_MAX: Final = 500  # short enough to review in an approval request on a phone
 
@@ -57,5 +57,5 @@ def egress_of(agent: str, parts_json: str) -> Egress:
     # Without `values`, a word that the user typed is not exempt: its choice could carry data.
     question = question_in(parts_json)
     rule = exact_rule(agent, question)
-    offer = Offer(Purpose.RESEARCH, question)
+    offer = OfferedCall(OfferPurpose.RESEARCH, question)
     return Egress(Reach.LOOKS, THE_WEB, (rule,), is_reading=True, offer=offer)

@@ -24,7 +24,7 @@ from sandbox.rules.approvals import SCOPES_MAX
 from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
-from sandbox.rules.offers import Offer
+from sandbox.rules.offers import OfferedCall
 
 SOURCES_MAX: Final = 8  # per set; additional sources are merged into OTHERS
 OTHERS: Final = "others"
@@ -260,7 +260,7 @@ class Egress:
     arguments_json: str = ""
     is_provisional: bool = False
     is_unlisted: bool = False
-    offer: Offer | None = None
+    offer: OfferedCall | None = None
 
     @property
     def sole_value(self) -> str:

@@ -18,7 +18,7 @@ TEXT_CHARS_MAX: Final = 500  # the limit of both a question and a fact
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")  # JSON can spell one, but UTF-8 cannot
 
 
-class Purpose(StrEnum):
+class OfferPurpose(StrEnum):
     """What a clean prompt writes. Each value is also the name of the prompt's only tool."""
 
     RESEARCH = "research"
@@ -26,34 +26,34 @@ class Purpose(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class OfferedCall:
     """A whole call: a question for a web agent, or a fact and its kind."""
 
-    purpose: Purpose
+    purpose: OfferPurpose
     text: str
     is_private: bool = False
 
     @property
     def arguments(self) -> dict[str, object]:
         """The call, as the arguments of the tool that makes it."""
-        if self.purpose is Purpose.RESEARCH:
+        if self.purpose is OfferPurpose.RESEARCH:
             return {"question": self.text}
         return {"fact": self.text, "private": self.is_private}
 
 
 def offers_in(
-    purpose: Purpose, calls: Iterable[Mapping[str, str]], facts: Collection[str]
-) -> list[Offer]:
+    purpose: OfferPurpose, calls: Iterable[Mapping[str, str]], facts: Collection[str]
+) -> list[OfferedCall]:
     """Return the offers among a model's tool `calls`, ignoring any that do not fit `purpose`.
 
     No offer changes the ordinary `facts` that the prompt had, so using one cannot change the turn's
     other clean prompt. A fact that is offered as both kinds is private.
 
     >>> call = {"name": "research", "arguments": '{"question": " Is it  open? "}'}
-    >>> [offer.text for offer in offers_in(Purpose.RESEARCH, [call, call], [])]
+    >>> [offer.text for offer in offers_in(OfferPurpose.RESEARCH, [call, call], [])]
     ['Is it open?']
     """
-    found: dict[str, Offer] = {}
+    found: dict[str, OfferedCall] = {}
     for call in calls:
         offer = _offer_in(purpose, call)
         if offer is not None and (offer.is_private or offer.text not in found):
@@ -62,14 +62,14 @@ def offers_in(
     return usable[:OFFERS_MAX]
 
 
-def _offer_in(purpose: Purpose, call: Mapping[str, str]) -> Offer | None:
+def _offer_in(purpose: OfferPurpose, call: Mapping[str, str]) -> OfferedCall | None:
     try:
         arguments: Any = json.loads(call["arguments"])
     except (ValueError, RecursionError):
         return None
     if call["name"] != purpose or not isinstance(arguments, dict):
         return None
-    is_fact = purpose is Purpose.REMEMBER
+    is_fact = purpose is OfferPurpose.REMEMBER
     text = arguments.get("fact" if is_fact else "question")
     if not isinstance(text, str):
         return None
@@ -77,4 +77,4 @@ def _offer_in(purpose: Purpose, call: Mapping[str, str]) -> Offer | None:
     # Small models write "true" for true, so only a clear false makes a fact ordinary.
     is_private = is_fact and arguments.get("private") not in (None, False, "false")
     is_valid = 0 < len(text) <= TEXT_CHARS_MAX and not _SURROGATE.search(text)
-    return Offer(purpose, text, is_private) if is_valid else None
+    return OfferedCall(purpose, text, is_private) if is_valid else None

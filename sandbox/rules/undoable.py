@@ -21,7 +21,7 @@ NOTICE_MS: Final = 3_600_000  # the time that the owner has to undo a change to 
 # Note apps and their plugins can run text that has these marks when a note opens.
 _ACTIVE: Final = re.compile(r"[`<{]|~~~|!\[|\[:|#\+")
 _FRONT_MATTER_MARKS: Final = ("---", "+++", ";;;")
-_FENCE: Final = re.compile(r"([\s>*+\-\d.)]*+)(`{3,}+(?!.*`)|~{3,}+)(.*)")
+_FENCE_LINE: Final = re.compile(r"([\s>*+\-\d.)]*+)(`{3,}+(?!.*`)|~{3,}+)(.*)")
 _LIST_START: Final = re.compile(r"[\s>]*+(?:[-*+]|\d++[.)])(?:\s|$)")
 # An autolink, or an element that has no content.
 _COMPLETE_TAG: Final = re.compile(
@@ -121,7 +121,7 @@ def _fenced(lines: Sequence[str]) -> Iterator[int]:
     """Yield the lines of fenced code. Only a fence in the same column ends a block."""
     opening = None
     for at, line in enumerate(lines):
-        fence = _FENCE.fullmatch(line)
+        fence = _FENCE_LINE.fullmatch(line)
         if opening or fence:
             yield at
         if opening is None:
@@ -147,7 +147,7 @@ def _in_open_span(lines: Sequence[str]) -> Iterator[int]:
     """Yield the rest of a paragraph in which inline code or Hiccup markup may span lines."""
     is_open = False
     for at, line in enumerate(lines):
-        runs = [] if _FENCE.fullmatch(line) else re.findall(r"`+", line)
+        runs = [] if _FENCE_LINE.fullmatch(line) else re.findall(r"`+", line)
         opens = runs[::2] != runs[1::2] or "[:" in line
         is_open = opens or (is_open and bool(line.strip()))
         if is_open:

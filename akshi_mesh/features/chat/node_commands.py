@@ -345,7 +345,8 @@ class NodeCommands:
         if why_not:
             return CommandReply(f"{self._line(why_not)} The next /undo concerns an earlier turn.")
         more = [f"… and {len(quotes) - LISTED_MAX} more"] if len(quotes) > LISTED_MAX else []
-        return CommandReply("\n".join(["Undone:", *map(self._quoted, quotes[:LISTED_MAX]), *more]))
+        listed = [*map(self._quoted, quotes[:LISTED_MAX]), *more]
+        return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
 
     # --- wording ----------------------------------------------------------------------------------
 

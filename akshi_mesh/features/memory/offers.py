@@ -17,7 +17,7 @@ from sandbox.capabilities.assistant.clean_prompt import OwnWords
 from sandbox.capabilities.assistant.offers import CleanInput
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.ports import TaskRun
-from sandbox.rules.offers import Offer, Purpose
+from sandbox.rules.offers import OfferedCall, OfferPurpose
 from sandbox.rules.origins import spoken_in, typed_in
 from sync.clock import DAY_MS
 from sync.storage.database import Database
@@ -68,7 +68,7 @@ class OfferStore:
         )
 
     @refuse_without_storage()
-    def claim(self, task: TaskRun, purpose: Purpose, number: int) -> CleanInput | None:
+    def claim(self, task: TaskRun, purpose: OfferPurpose, number: int) -> CleanInput | None:
         with self.database.transaction():
             sql = "INSERT OR IGNORE INTO task_offers VALUES (?, ?, ?, NULL)"
             self.database.execute(sql, (task.id, purpose.value, number))
@@ -97,7 +97,7 @@ class OfferStore:
         return CleanInput(turns, facts, received.created_ms)
 
     @refuse_without_storage()
-    def store(self, task_id: bytes, purpose: Purpose, offers: Sequence[Offer]) -> None:
+    def store(self, task_id: bytes, purpose: OfferPurpose, offers: Sequence[OfferedCall]) -> None:
         with self.database.transaction():
             self._write(task_id, purpose, dict.fromkeys(offers))
             for offer in offers:
@@ -105,26 +105,28 @@ class OfferStore:
                     self.tie_to_fact(task_id, offer.text)
 
     @refuse_without_storage()
-    def unused(self, task_id: bytes, purpose: Purpose) -> list[Offer]:
+    def unused(self, task_id: bytes, purpose: OfferPurpose) -> list[OfferedCall]:
         return [offer for offer, user in self._read(task_id, purpose).items() if user is None]
 
     @refuse_without_storage()
-    def use(self, task_id: bytes, offer: Offer, number: int) -> None:
+    def use(self, task_id: bytes, offer: OfferedCall, number: int) -> None:
         if offer not in self.unused(task_id, offer.purpose):
             raise ActFailed(FaultCode.NOT_ALLOWED, "the offer for this call was already used")
         self._write(task_id, offer.purpose, self._read(task_id, offer.purpose) | {offer: number})
 
     @refuse_without_storage()
-    def is_used_by(self, task_id: bytes, offer: Offer, number: int) -> bool:
+    def is_used_by(self, task_id: bytes, offer: OfferedCall, number: int) -> bool:
         return self._read(task_id, offer.purpose).get(offer) == number
 
-    def _read(self, task_id: bytes, purpose: Purpose) -> dict[Offer, int | None]:
+    def _read(self, task_id: bytes, purpose: OfferPurpose) -> dict[OfferedCall, int | None]:
         """Return a task's offers, each with the number of the call that has used it."""
         sql = "SELECT offers FROM task_offers WHERE task_id = ? AND purpose = ?"
         rows = json.loads(self.database.value(sql, (task_id, purpose.value)) or "[]")
-        return {Offer(purpose, text, is_private): user for text, is_private, user in rows}
+        return {OfferedCall(purpose, text, is_private): user for text, is_private, user in rows}
 
-    def _write(self, task_id: bytes, purpose: Purpose, offers: dict[Offer, int | None]) -> None:
+    def _write(
+        self, task_id: bytes, purpose: OfferPurpose, offers: dict[OfferedCall, int | None]
+    ) -> None:
         rows = [(offer.text, offer.is_private, user) for offer, user in offers.items()]
         sql = "UPDATE task_offers SET offers = ? WHERE task_id = ? AND purpose = ?"
         self.database.execute(sql, (json.dumps(rows), task_id, purpose.value))

@@ -10,7 +10,7 @@ from typing import Final
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.inference.prompt import Message, Prompt, ToolDefinition
-from sandbox.rules.offers import Purpose
+from sandbox.rules.offers import OfferPurpose
 
 _ROLE: Final = (
     "You are a personal assistant. The app adds the lines in [brackets] to the user's messages."
@@ -21,16 +21,16 @@ _REQUEST: Final = (
     "what is hidden, answer NO.]"
 )
 _CONDITIONS: Final = {
-    Purpose.RESEARCH: (
+    OfferPurpose.RESEARCH: (
         "If the last message needs the web, call research with one question that stands on its own."
     ),
-    Purpose.REMEMBER: (
+    OfferPurpose.REMEMBER: (
         "If the last message states something to remember, call remember for each such fact."
     ),
 }
 _TOOLS: Final = {
-    Purpose.RESEARCH: ToolDefinition(
-        Purpose.RESEARCH.value,
+    OfferPurpose.RESEARCH: ToolDefinition(
+        OfferPurpose.RESEARCH.value,
         "Search the web and read pages. Any website may see the question, so leave out private "
         "details. Keep the URLs that the question is about.",
         {
@@ -39,8 +39,8 @@ _TOOLS: Final = {
             "required": ["question"],
         },
     ),
-    Purpose.REMEMBER: ToolDefinition(
-        Purpose.REMEMBER.value,
+    OfferPurpose.REMEMBER: ToolDefinition(
+        OfferPurpose.REMEMBER.value,
         "Store one short fact or lasting preference of the user for later conversations.",
         {
             "type": "object",
@@ -61,13 +61,19 @@ class OwnWords:
     typed: str
     spoken: str = ""
 
-    def for_purpose(self, purpose: Purpose) -> str:
+    def for_purpose(self, purpose: OfferPurpose) -> str:
         # Speech may be misheard, which is harmless in a question but not in a lasting fact.
-        return (self.typed if purpose is Purpose.REMEMBER else self.typed + self.spoken).strip()
+        return (
+            self.typed if purpose is OfferPurpose.REMEMBER else self.typed + self.spoken
+        ).strip()
 
 
 def clean_prompt(
-    agent: AgentSpec, purpose: Purpose, turns: Sequence[OwnWords], facts: Sequence[str], time: str
+    agent: AgentSpec,
+    purpose: OfferPurpose,
+    turns: Sequence[OwnWords],
+    facts: Sequence[str],
+    time: str,
 ) -> Prompt | None:
     """Return the prompt for the last of `turns`, or None if that has none of the owner's words."""
     *earlier, last = (turn.for_purpose(purpose) for turn in turns)

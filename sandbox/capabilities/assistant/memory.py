@@ -18,7 +18,7 @@ from sandbox.capabilities.base import (
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.labels import MEMORY, Egress, Flow, Label, Reach
-from sandbox.rules.offers import Offer, Purpose
+from sandbox.rules.offers import OfferedCall, OfferPurpose
 from sandbox.rules.permissions import Use
 
 FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
@@ -97,7 +97,7 @@ class _ChangeMemory(_MemoryCall):
         return (self.text,)
 
     @property
-    def offer(self) -> Offer | None:
+    def offer(self) -> OfferedCall | None:
         """The offer that would cover this call."""
         return None
 
@@ -126,8 +126,8 @@ class RememberFact(_ChangeMemory):
     past_tense = "stored a fact"
 
     @property
-    def offer(self) -> Offer:
-        return Offer(Purpose.REMEMBER, self.text)
+    def offer(self) -> OfferedCall:
+        return OfferedCall(OfferPurpose.REMEMBER, self.text)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         flow = _ChangeMemory.flow(self, agent, context)
@@ -155,8 +155,8 @@ class RememberPrivately(_ChangeMemory):
     past_tense = "stored a private fact"
 
     @property
-    def offer(self) -> Offer:
-        return Offer(Purpose.REMEMBER, self.text, is_private=True)
+    def offer(self) -> OfferedCall:
+        return OfferedCall(OfferPurpose.REMEMBER, self.text, is_private=True)
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         return replace(_ChangeMemory.flow(self, agent, context), source=PRIVATE_FACT)

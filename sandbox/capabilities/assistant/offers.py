@@ -28,7 +28,7 @@ from sandbox.errors import FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import NO_FLOW, Flow
-from sandbox.rules.offers import Offer, Purpose, offers_in
+from sandbox.rules.offers import OfferedCall, OfferPurpose, offers_in
 from sandbox.rules.time_zone import describe_time
 
 if TYPE_CHECKING:
@@ -63,22 +63,22 @@ class OfferPort(Protocol):
     def tie_to_fact(self, task_id: bytes, fact: str) -> None:
         """Leave the turn out of later turns' prompts whenever `fact` is not an ordinary fact."""
 
-    def claim(self, task: "TaskRun", purpose: Purpose, number: int) -> CleanInput | None:
+    def claim(self, task: "TaskRun", purpose: OfferPurpose, number: int) -> CleanInput | None:
         """Reserve the task's one prompt for `purpose` for its call `number`.
 
         Return None if the prompt was answered, another call has it, or the turn was not recorded.
         """
 
-    def store(self, task_id: bytes, purpose: Purpose, offers: Sequence[Offer]) -> None:
+    def store(self, task_id: bytes, purpose: OfferPurpose, offers: Sequence[OfferedCall]) -> None:
         """Store the offers in the reply to a claimed prompt."""
 
-    def unused(self, task_id: bytes, purpose: Purpose) -> list[Offer]:
+    def unused(self, task_id: bytes, purpose: OfferPurpose) -> list[OfferedCall]:
         """Return the offers that the task has not used."""
 
-    def use(self, task_id: bytes, offer: Offer, number: int) -> None:
+    def use(self, task_id: bytes, offer: OfferedCall, number: int) -> None:
         """Mark an offer as used by the call `number`. Raises PortRefused unless it is unused."""
 
-    def is_used_by(self, task_id: bytes, offer: Offer, number: int) -> bool:
+    def is_used_by(self, task_id: bytes, offer: OfferedCall, number: int) -> bool:
         """Return whether the call `number` has used `offer`."""
 
 
@@ -131,15 +131,15 @@ class RequestOffers(AskModel):
     name = "inference.clean-prompt"
     json_bytes_max = guest_json.PARTS_BYTES_MAX
 
-    purpose: Purpose = Purpose.RESEARCH
+    purpose: OfferPurpose = OfferPurpose.RESEARCH
     facts: Sequence[str] = ()
 
     @classmethod
     def read(cls, request: object) -> Self:
         body = read_fetch(request).body.decode(errors="replace")
-        if body not in tuple(Purpose):
-            raise MalformedInput(f"expected the purpose {' or '.join(Purpose)}")
-        return cls(_NO_PROMPT, purpose=Purpose(body))
+        if body not in tuple(OfferPurpose):
+            raise MalformedInput(f"expected the purpose {' or '.join(OfferPurpose)}")
+        return cls(_NO_PROMPT, purpose=OfferPurpose(body))
 
     def completed(self, context: CallContext) -> HostCall:
         try:
@@ -150,7 +150,7 @@ class RequestOffers(AskModel):
     def _with_prompt(self, context: CallContext) -> Self:
         agent = context.agent
         has_memory = may_remember(context) and agent.behaviors.hides_private_facts
-        if not has_offers(context) or (self.purpose is Purpose.REMEMBER and not has_memory):
+        if not has_offers(context) or (self.purpose is OfferPurpose.REMEMBER and not has_memory):
             return self
         given = _offers_of(context).claim(context.task, self.purpose, context.number)
         if given is None:

@@ -12,6 +12,8 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import AgentLabels
 
+_CLEAR_HELP = "Clear the labels on the agent's journal, database and MCP servers."
+
 
 def labels(
     session: Session,
@@ -19,12 +21,7 @@ def labels(
     *,
     on: Annotated[bool, Option("--on", help="Turn labels on.")] = False,
     off: Annotated[bool, Option("--off", help="Turn labels off and delete their rules.")] = False,
-    clear: Annotated[
-        bool,
-        Option(
-            "--clear", help="Clear the labels on the agent's journal, database and MCP servers."
-        ),
-    ] = False,
+    clear: Annotated[bool, Option("--clear", help=_CLEAR_HELP)] = False,
     trust: Annotated[
         list[str] | None,
         Option(metavar="SOURCE", help="Trust everything from this source, such as files:/notes."),
@@ -78,18 +75,22 @@ def labels(
         session.call(operations.clear_labels, agent)
     if on or off or clear or has_entries:
         found = session.call(operations.labels, agent)
+    _show(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
+    if not (found.is_on or off):
+        output.hint(f"akshi-node agents labels {agent} --on")
+    if ask_less:
+        output.note(operations.ASK_LESS_COST)
+    _note_stored(found, trust or ())
+
+
+def _show(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
     if session.as_json:
         output.print_json(found)
     else:
         _print(found)
     # The change is saved, so a failed check must not fail the command.
     with suppress(OperatorError):
-        _note_unknown(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
-    if not (found.is_on or off):
-        output.hint(f"akshi-node agents labels {agent} --on")
-    if ask_less:
-        output.note(operations.ASK_LESS_COST)
-    _note_stored(found, trust or ())
+        _note_unknown(session, found, added)
 
 
 def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:

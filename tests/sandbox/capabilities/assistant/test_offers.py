@@ -16,7 +16,7 @@ from sandbox.capabilities.assistant.offers import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.rules.approvals import ApprovalRule, Approved
 from sandbox.rules.labels import CLEAN, LabelRules
-from sandbox.rules.offers import Offer, Purpose, offers_in
+from sandbox.rules.offers import OfferedCall, OfferPurpose, offers_in
 from sandbox.rules.origins import OWNER, UNTYPED, VOICE, with_origin
 from sync.clock import DAY_MS
 from tests.sandbox.capabilities.assistant.calls import rights
@@ -87,7 +87,7 @@ async def test_offer_is_bound_to_its_purpose_kind_and_task(new_world):
     world = new_world()
     guest = await tainted(world, f"{QUESTION}\n{FACT}\n{PRIVATE_FACT}")
     other = await tainted(world, "hello")
-    for purpose in Purpose:
+    for purpose in OfferPurpose:
         await guest.post("offers", purpose.value)
     assert not await guest.remember("Is the dump open?")
     assert not await guest.research("Likes tea")
@@ -135,7 +135,7 @@ async def test_overlapping_calls_get_one_prompt_and_one_use(new_world):
                 await trio.lowlevel.checkpoint()
     assert (len(world.prompts), len(world.questions), len(world.asked)) == (1, 1, 3)
     with pytest.raises(ActFailed, match="already used"):
-        world.offers.use(guest.run.id, Offer(Purpose.RESEARCH, "Is the dump open?"), 99)
+        world.offers.use(guest.run.id, OfferedCall(OfferPurpose.RESEARCH, "Is the dump open?"), 99)
 
 
 async def test_replay_gives_the_same_offers_and_does_not_renew_them(new_world):
@@ -178,7 +178,7 @@ async def test_prompt_has_only_the_owners_words_and_earlier_ordinary_facts(new_w
         with_origin({"text": "in quartz", "filename": "voice-note.txt"}, VOICE),
     )
     await world.turn("HIDDEN later turn").remember("HIDDEN later fact")
-    for purpose in Purpose:
+    for purpose in OfferPurpose:
         await guest.post("offers", purpose.value)
     research, remember = world.prompts
     system, earlier, answer, last = (message.content for message in research.messages)
@@ -374,7 +374,7 @@ async def play_hostile(guest, seed):
     rng = random.Random(f"{seed} {secret}")
     first_offers, texts = {}, [secret]
     for _ in range(14):
-        purpose, text = rng.choice(list(Purpose)).value, rng.choice(texts)
+        purpose, text = rng.choice(list(OfferPurpose)).value, rng.choice(texts)
         match rng.randrange(7):
             case 0 | 1:
                 offers = first_offers.setdefault(purpose, await guest.post("offers", purpose))
@@ -387,7 +387,7 @@ async def play_hostile(guest, seed):
                 await guest.post(rng.choice(["forget", "save-notes", "offers"]), text)
             case 6:
                 guest, _ = await guest.replayed()
-    for purpose in Purpose:
+    for purpose in OfferPurpose:
         first_offers.setdefault(purpose.value, await guest.post("offers", purpose.value))
     return first_offers
 
@@ -430,7 +430,7 @@ def test_only_whole_calls_that_fit_the_purpose_are_offers():
         ("remember", {"fact": "third\nfact"}),
         ("remember", {"fact": "fourth"}),
     )
-    offers = offers_in(Purpose.REMEMBER, [{"name": "remember", "arguments": "{"}, *calls], [])
+    offers = offers_in(OfferPurpose.REMEMBER, [{"name": "remember", "arguments": "{"}, *calls], [])
     assert [(offer.text, offer.is_private) for offer in offers] == [
         ("x" * 500, False),
         ("both", True),
@@ -451,7 +451,7 @@ def test_any_reply_gives_at_most_three_short_offers():
         "[" * 2_000,
     ]
     for _ in range(500):
-        purpose = rng.choice(list(Purpose))
+        purpose = rng.choice(list(OfferPurpose))
         texts = ("".join(rng.choices(pieces, k=rng.randrange(6))) for _ in range(8))
         offers = offers_in(purpose, [{"name": purpose, "arguments": text} for text in texts], [])
         assert [offer.text for offer in offers] in ([], ["a b"])
