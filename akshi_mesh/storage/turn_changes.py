@@ -140,6 +140,11 @@ class TurnLog:
     def has_any(self, agent: str) -> bool:
         return bool(self.database.value("SELECT 1 FROM turn_changes WHERE agent = ?", (agent,)))
 
+    def undone_in(self, conversation: bytes) -> set[bytes]:
+        """Return the tasks of a conversation whose changes the owner has undone."""
+        sql = "SELECT task_id FROM turn_changes WHERE conversation = ? AND state = 'undone'"
+        return {task_id for (task_id,) in self.database.rows(sql, (conversation,))}
+
     def interrupted(self) -> list[bytes]:
         """Return the tasks whose undo was begun and not finished."""
         sql = "SELECT DISTINCT task_id FROM turn_changes WHERE state = 'undoing'"

@@ -53,6 +53,7 @@ def home():
             phone = TelegramPhone(server)
             pair(node, phone, agent="assistant", is_conversational=True, is_trusted=True)
             home = SimpleNamespace(node=node, notes=notes, page=pages / "page.txt", phone=phone)
+            home.model = model
             finish(home, start(home, call("set_reminder", text="Dentist", when="in 3 days")))
             job = start(home, call("schedule_task", task="Briefing", when="in 4 days"))
             world.wait_until(lambda: ask(home, approvals.list_), "the request")
@@ -114,6 +115,19 @@ def test_every_change_appears_in_full_and_one_undo_reverts_them_all(home, before
     home.phone.send("/undo")
     home.phone.see("Undone")
     assert state(home) == before
+
+
+def test_later_turns_are_told_of_an_undo(home, before):
+    def undone_answers():
+        finish(home, start(home, "And now?", context_id="told"))
+        messages = home.model.requests[-1]["messages"]
+        return ["has since undone" in it["content"] for it in messages if it["role"] == "assistant"]
+
+    task_id = start(home, APPEND, context_id="told")
+    finish(home, task_id)
+    assert undone_answers() == [False, False]  # its call, and its answer
+    assert undo(home, task_id).startswith("Undone")
+    assert undone_answers() == [False, True, False]
 
 
 def test_undo_concerns_its_own_conversation_and_is_all_or_nothing(home, before):

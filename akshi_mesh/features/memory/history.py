@@ -5,8 +5,8 @@ has a row in `conversation_messages`, because the conversation's label then incl
 """
 
 import json
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Container
+from dataclasses import dataclass, field
 from typing import Final
 
 from akshi_mesh.storage.audit_log import refuse_without_storage
@@ -32,10 +32,12 @@ class HistoryStore:
 
     Attributes:
         received: looks up a task that this node runs.
+        undone_in: returns the tasks of a conversation whose changes the owner has undone.
     """
 
     database: Database
     received: Callable[[bytes], ReceivedTask | None]
+    undone_in: Callable[[bytes], Container[bytes]] = field(default=lambda _key: (), kw_only=True)
 
     @refuse_without_storage()
     def save_tool_history(self, task: TaskRun, text: str) -> None:
@@ -150,6 +152,7 @@ class HistoryStore:
             (key, UNFINISHED, UNAPPROVED),
         )
         entries = []
+        undone = self.undone_in(key)
         bytes_left = LOADED_BYTES_MAX
         for number, message_id, size_bytes, kind, task_id, calls_bytes in rows:
             entry: dict[str, object] = {"number": number, "id": message_id, "bytes": size_bytes}
@@ -159,6 +162,8 @@ class HistoryStore:
                 bytes_left -= size_bytes
                 entry["unfinished"] = self._message(number) if bytes_left >= 0 else {"parts": []}
                 entry["awaited_approval"] = kind == UNAPPROVED
+            if task_id in undone:
+                entry["is_undone"] = True
             if calls_bytes is not None:
                 bytes_left -= calls_bytes
                 is_loaded = calls_bytes > 0 and bytes_left >= 0

@@ -255,6 +255,7 @@ def build(node: "NodeContext") -> MemoryService:
         private_fact=node.hooks.private_fact,
         confirm=node.hooks.confirm,
         on_forgotten=fact_erased,
+        undone_in=lambda key: node.hooks.turn_log().undone_in(key),
     )
     notice = HiddenFactsNotice(node, store, owner)
     store.on_ordinary_facts = notice.before_prompt

@@ -21,6 +21,7 @@ _NOTED_CHARS_MIN = 2_000
 _NO_ANSWER = "(no answer)"
 _UNFINISHED = "(This turn was interrupted or failed before I answered.)"
 _LOST_IMAGE = "\n(An image here is no longer shown. If you need it, ask the user for it again.)"
+_UNDONE = "\n(The user has since undone this turn's changes to notes and reminders.)"
 _UNAPPROVED = "It did not happen: the turn ended while this call was waiting for approval."
 
 
@@ -38,6 +39,7 @@ class Turn:
         files: The parts of the files in the request.
         images: Those of them that the model gets as images.
         has_lost_images: The model is told that an image is missing.
+        is_undone: The user has undone the turn's changes.
     """
 
     def __init__(self, request: str, answer: str = "") -> None:
@@ -53,10 +55,12 @@ class Turn:
         self.files: Parts = []
         self.images: list[Json] = []
         self.has_lost_images = False
+        self.is_undone = False
 
     @property
     def messages(self) -> list[Json]:
-        answer = {"role": "assistant", "content": self.answer or _NO_ANSWER}
+        text = (self.answer or _NO_ANSWER) + (_UNDONE if self.is_undone else "")
+        answer = {"role": "assistant", "content": text}
         request = user_message(self.request + (_LOST_IMAGE if self.has_lost_images else ""))
         if self.images:
             request["images"] = self.images
@@ -193,6 +197,7 @@ class Conversation:
         if is_unfinished:
             last.answer = _UNFINISHED
         last.number = entry.get("number", last.number)
+        last.is_undone |= "is_undone" in entry
         last.stored_messages += 1
         last.stored_bytes += entry.get("bytes", 0)
         if has_calls and "calls" in entry:
