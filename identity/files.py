@@ -213,7 +213,7 @@ def replacing(
             temporary.unlink()
     if is_durable:
         with suppress(PermissionError):  # a directory can be writable but not readable
-            _fsync_directory(path.parent)
+            flush_path(path.parent)
 
 
 def flush_to_disk(descriptor: int, *, only_data: bool = False) -> None:
@@ -228,6 +228,15 @@ def flush_to_disk(descriptor: int, *, only_data: bool = False) -> None:
             if failure.errno not in {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}:
                 raise
     (getattr(os, "fdatasync", os.fsync) if only_data else os.fsync)(descriptor)
+
+
+def flush_path(path: Path) -> None:
+    """Flush a file, or the list of names in a directory, to stable storage. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        flush_to_disk(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:
@@ -336,11 +345,3 @@ def _check_owner_and_mode(path: Path, found: os.stat_result, *, remedy: str) -> 
     if found.st_mode & _OTHERS:
         why = f"mode {stat.S_IMODE(found.st_mode):04o} gives other users access"
         raise KeyFileError(str(path), why, hint=f"chmod {remedy} {shlex.quote(str(path))}")
-
-
-def _fsync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        flush_to_disk(descriptor)
-    finally:
-        os.close(descriptor)

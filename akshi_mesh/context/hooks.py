@@ -402,8 +402,9 @@ class HomeHooks:
         self.unused_proxy: Hook[[Config], str | None] = Hook()
         # The agents whose code is not approved in the database at this path.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
-        # Writes portable versions of `security/` files for a backup, and returns their names.
-        self.portable_secrets: Hook[[Home, Path], list[str]] = Hook()
+        # Writes portable versions of `security/` files for a backup, and returns their names. The
+        # callback gets a sentence about anything that is missing.
+        self.portable_secrets: Hook[[Home, Path, Callable[[str], None]], list[str]] = Hook()
         # Return the errors in the audit log and the stored approvals, for `fsck`.
         self.check_audit: Hook[[Database], list[str]] = Hook()
         self.check_approvals: Hook[[Database], list[str]] = Hook()

@@ -37,14 +37,21 @@ if TYPE_CHECKING:
 ENTRY_POINTS = "akshi_mesh.commands"
 COMPLETION_VARIABLE = "_AKSHI_NODE_COMPLETE"  # set by the script that `completion` prints
 Shells = Literal["bash", "zsh", "fish"]
-# Maps each command group to its feature. `node` and `chat` only have top-level commands.
+# Maps each command group to its feature. The others only have top-level commands.
 GROUPS = {
     {"inference": "models"}.get(name, name): name
     for name in FEATURES
-    if name not in {"node", "chat"}
+    if name not in {"node", "chat", "backups"}
 }
 # Maps top-level commands to the feature whose `register_root` defines them.
-ROOT_COMMANDS = {"acp": "chat", "chat": "chat", "join": "invite", "why": "task"}
+ROOT_COMMANDS = {
+    "acp": "chat",
+    "backup": "backups",
+    "chat": "chat",
+    "join": "invite",
+    "restore": "backups",
+    "why": "task",
+}
 # \b: click does not wrap the paragraph that follows.
 HELP = """Run a node of a peer-to-peer mesh that hosts sandboxed AI agents.
 

@@ -9,17 +9,15 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.paste import read_paste
+from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.devices import operations
 from akshi_mesh.features.devices.operations import DeviceReview, GroupDeviceInfo, RemovalPlan
 from identity.device_records import DeviceRename, DeviceRetirement, DeviceRoster, SignedStatement
-from identity.keys import Did, SigningKey
-from identity.recovery_code import recovery_key
+from identity.keys import Did
 from sandbox.formats.hints import RunOn, run_on
 
-CODE_CHARS_MAX: Final = 256  # far longer than a code, however it is spaced
 AFTER_REMOVAL: Final = (
     "API keys and broker credentials that it stored: replace them at their providers",
     "its paired browsers: akshi-node dashboard remove NAME",
@@ -102,7 +100,7 @@ def _agree(
 
 
 def _apply(session: Session, plan: RemovalPlan, *, retired: bool) -> list[GroupDeviceInfo]:
-    key = _read_recovery_key(plan.group)
+    key = read_recovery_key(plan.group)
     roster = SignedStatement.sign(DeviceRoster.decode(plan.roster), key.public_key, key)
     if not retired:  # a node that still runs an older release rejects `retirements`
         return session.call(operations.remove, roster.encode())
@@ -120,22 +118,6 @@ def _print_plan(plan: RemovalPlan) -> None:
             if device.since_ms:
                 facts.append(f"known since {output.when(device.since_ms)}")
             output.note(f"{verb:6} {device.name} ({', '.join(facts)})")
-
-
-def _read_recovery_key(group: str) -> SigningKey:
-    key = recovery_key(_read_code())
-    if str(key.did) != group:
-        raise UsageError("that recovery code belongs to another group; nothing was changed")
-    return key
-
-
-def _read_code() -> str:
-    if sys.stdin.isatty():
-        return "".join(read_paste("recovery code: ", is_hidden=True))
-    try:
-        return sys.stdin.read(CODE_CHARS_MAX)
-    except UnicodeDecodeError:
-        return ""  # reported as a mistyped code
 
 
 def _print_next_steps(
@@ -216,7 +198,7 @@ def rename(
     Example: akshi-node devices rename laptop thinkpad
     """
     plan = session.call(operations.plan_rename, name, new_name)
-    key = _read_recovery_key(plan.group)
+    key = read_recovery_key(plan.group)
     record = SignedStatement.sign(DeviceRename.decode(plan.record), key.public_key, key)
     done = session.call(operations.rename, record.encode())
     session.answer(done, text=done["note"])

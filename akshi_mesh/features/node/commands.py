@@ -1,8 +1,7 @@
-"""Top-level commands that manage the node, such as `status`, `stop` and `backup`."""
+"""Top-level commands that manage the node, such as `status`, `stop` and `fsck`."""
 
 import contextlib
 import os
-import shlex
 import signal
 import time
 from dataclasses import replace
@@ -17,7 +16,7 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.output import progress
-from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.peer_rows import peer_row
 from akshi_mesh.cli.ready import print_ready
 from akshi_mesh.cli.session import (
@@ -28,7 +27,7 @@ from akshi_mesh.cli.session import (
     command,
     print_report,
 )
-from akshi_mesh.errors import Refused, Unreachable, UsageError
+from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
@@ -70,8 +69,6 @@ def register(app: click.Group) -> None:
     command(app, "apparmor")(apparmor)
     command(app, "logs")(logs)
     command(app, "fsck")(fsck)
-    command(app, "backup")(backup)
-    command(app, "restore")(restore)
 
 
 def status(
@@ -443,94 +440,3 @@ def fsck(
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
-
-
-def backup(
-    session: Session, file: Annotated[Path, Argument("FILE", help="Name for the new file.")]
-) -> None:
-    """Back up the node to an encrypted file.
-
-    The backup contains keys, secrets, trust entries, journals, tasks and agents.
-
-    The node can keep running. You choose a passphrase, which you will need to restore the backup.
-
-    Example: akshi-node backup monday.akshi
-    """
-    from akshi_mesh.features.node.backup import write_backup
-
-    session.require_home()
-    if file.exists():
-        raise UsageError(f"{file} already exists; choose another name")
-    size = write_backup(session, file)
-    session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
-
-
-def restore(
-    session: Session, file: Annotated[Path, Argument("FILE", help="A file created by `backup`.")]
-) -> None:
-    """Restore a node from a backup. The original node must never run again, on any machine.
-
-    Tasks that were unfinished at backup time stay paused until you resume them, because they may
-    have made progress since. One-time scheduled tasks that have fallen due since are held too.
-
-    Example: akshi-node restore monday.akshi
-    """
-    from akshi_mesh.features.node.backup import read_backup
-
-    made = read_backup(session.home, file)
-    session.answer(
-        made, text=(made.did, f"home {made.home}, as it was at {output.when(made.made_ms)}")
-    )
-    if made.tasks_held:
-        output.note(
-            f"paused {output.plural(made.tasks_held, 'task')} that may have continued after "
-            "the backup"
-        )
-    for note in made.notes:
-        output.note(note)
-    for agent in made.without_database:
-        output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
-    output.note("secrets and budgets were also reset to their state at backup time")
-    _list_restored_permissions(session)
-    output.note("never run the old home again: peers refuse two nodes with one key")
-    output.hint("akshi-node config check")
-
-
-def _list_restored_permissions(session: Session) -> None:
-    """List the restored permissions, because the owner may have revoked some after the backup."""
-    from akshi_mesh.features.client import operations as client_operations
-    from akshi_mesh.features.deploy import operations as deploy_operations
-    from akshi_mesh.features.grant import operations as grant_operations
-    from akshi_mesh.features.spend import operations as spend_operations
-    from akshi_mesh.features.trust import operations as trust_operations
-
-    for peer in session.call(trust_operations.list_):
-        if peer.state == "trusted":
-            who = peer.name or peer.did
-            if peer.kind == "fleet" and peer.tags:
-                who += f" --tag {shlex.quote(peer.tags[0])}"
-            output.note(f"the {peer.kind} {who} is trusted; if you removed it after the backup:")
-            output.hint(f"akshi-node trust remove {who}")
-            if peer.approves:
-                output.note(
-                    f"{who} can approve requests for you; if you revoked that after the backup:"
-                )
-                output.hint(f"akshi-node trust remove {who} --approves")
-    for grant in session.call(grant_operations.list_):
-        if grant.side != "held" and grant.state == "in force":
-            output.note(f"a grant to {grant.holder} is active; if you revoked it after the backup:")
-            output.hint(f"akshi-node grant remove {grant.id[:12]}")
-    for right in session.call(deploy_operations.rights):
-        who = right.who.replace("*", "'*'")
-        output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
-        output.hint(f"akshi-node deploy deny {who}")
-    if not session.call(spend_operations.show).halted:
-        output.note("payments are enabled; if you stopped them after the backup:")
-        output.hint("akshi-node spend kill")
-    for client in session.call(client_operations.list_):
-        if client.until_ms is None or client.until_ms > 1_000 * time.time():
-            output.note(
-                f"the token of {client.name} is valid; if you removed or replaced it "
-                "after the backup:"
-            )
-            output.hint(f"akshi-node client remove {client.name}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
     from akshi_mesh.context.hooks import HomeHooks
@@ -41,12 +42,11 @@ def _stored_secrets_for(node: StoppedNode, user: str, url: Url) -> dict[SecretBi
     }
 
 
-def _portable_secrets(home: Home, folder: Path) -> list[str]:
+def _portable_secrets(home: Home, folder: Path, note: Callable[[str], None]) -> list[str]:
     """Write the vault and its key to `folder` for a backup, and return the file names.
 
     This is only done if the key is stored outside the home, in a keyring or by systemd.
     """
-    from akshi_mesh.cli import output
     from akshi_mesh.features.secrets import known, vault
     from akshi_mesh.process.home import SECRETS_KEY_FILE
 
@@ -56,7 +56,7 @@ def _portable_secrets(home: Home, folder: Path) -> list[str]:
     try:
         files = vault.with_key_file(box.read_bytes(), known.key_source(home))
     except vault.SecretStoreLocked as locked:
-        output.note(f"the backup has no key for the secrets: {locked}")
+        note(f"the backup has no key for the secrets: {locked}")
         return []
     names = [vault.BOX_FILE, SECRETS_KEY_FILE] if files else []
     for name, data in zip(names, files or (), strict=True):

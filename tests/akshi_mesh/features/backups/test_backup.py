@@ -8,14 +8,15 @@ import tarfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
+from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
+from akshi_mesh.features.backups import backup_file, encryption, packing, pieces
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
-from akshi_mesh.features.node import backup
 from akshi_mesh.features.secrets import known
 from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
@@ -52,8 +53,12 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     passphrase.write_text("correct horse")
     passphrase.chmod(0o600)
     monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-    monkeypatch.setattr(backup.argon2id, "OPSLIMIT_MODERATE", backup.argon2id.OPSLIMIT_MIN)
-    monkeypatch.setattr(backup.argon2id, "MEMLIMIT_MODERATE", backup.argon2id.MEMLIMIT_MIN)
+    monkeypatch.setattr(
+        backup_file.argon2id, "OPSLIMIT_MODERATE", backup_file.argon2id.OPSLIMIT_MIN
+    )
+    monkeypatch.setattr(
+        backup_file.argon2id, "MEMLIMIT_MODERATE", backup_file.argon2id.MEMLIMIT_MIN
+    )
     return lambda home, *argv: main([*argv, "--home", str(tmp_path / home)])
 
 
@@ -148,7 +153,7 @@ def test_constantly_changing_database_does_not_spoil_rest_of_backup(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(backup, "COPIES_MAX", 0)
+    monkeypatch.setattr(packing, "COPIES_MAX", 0)
     assert run("old", "backup", f"{file}2") != 0
     assert " agents stop clerk" in capsys.readouterr().err
     assert run("new", "restore", f"{file}2") == 0
@@ -322,12 +327,14 @@ def test_corrupt_backup_creates_no_node(tmp_path: Path, run: Run, harm: str) -> 
     (tmp_path / "old" / "runtime.toml").write_text("# " + "".join(map(chr, range(33, 126))) * 9)
     databases = Home(tmp_path / "old").databases_path
     databases.mkdir(mode=0o700)
-    (databases / "noise.kept").write_bytes(backup.secrets.token_bytes(4 * backup.PART_BYTES))
+    (databases / "noise.kept").write_bytes(
+        backup_file.secrets.token_bytes(4 * encryption.CHUNK_BYTES)
+    )
     file = tmp_path / "file"
     assert run("old", "backup", str(file)) == 0
     data = file.read_bytes()
-    size = backup.PART_BYTES + 17
-    start = len(backup.MAGIC) + backup.SALT_BYTES + 24
+    size = encryption.CHUNK_BYTES + 17
+    start = len(backup_file.MAGIC) + backup_file.SALT_BYTES + 24
     parts = [data[at : at + size] for at in range(start, len(data), size)]
     assert len(parts) > 3
     if harm == "changed":
@@ -349,13 +356,11 @@ def test_restore_rejects_archive_entries_outside_home(tmp_path: Path, kind: str)
     if kind == "link":
         member.type, member.linkname = tarfile.SYMTYPE, str(tmp_path)
     packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+    with tarfile.open(fileobj=packed, mode="w") as archive:
         archive.addfile(member)
     packed.seek(0)
-    opened = cast("backup._Opened", packed)
-    opened.name = "file"
-    with pytest.raises(backup.UsageError, match="unsafe archive entry"):
-        backup._unpack(opened, tmp_path / "staged")
+    with pytest.raises(UsageError, match="unsafe archive entry"):
+        pieces.unpack(pieces.read_tar(packed, "file"), tmp_path / "staged", "file")
     assert not (tmp_path / "up").exists()
 
 
@@ -377,7 +382,7 @@ def test_database_modified_during_backup_is_copied_again(
         return copied
 
     monkeypatch.setattr(shutil, "copyfile", copyfile)
-    assert [copied_path.read_text() for copied_path in backup._copied(path, copies)] == [
+    assert [copied_path.read_text() for copied_path in packing.copy_database(path, copies)] == [
         "pages",
         "log 2",
     ]
@@ -405,10 +410,10 @@ def test_backup_includes_label_added_while_database_was_copied(tmp_path, run, mo
         labels("old", read)
         return copy(*arguments)
 
-    read, copy = Label.unknown("files:/notes"), backup._copied
+    read, copy = Label.unknown("files:/notes"), packing.copy_database
     (Home(tmp_path / "old").databases_path / "node.db").write_text("of an agent called node")
     labels("old", CLEAN)
-    monkeypatch.setattr(backup, "_copied", copied)
+    monkeypatch.setattr(packing, "copy_database", copied)
     assert run("old", "backup", str(tmp_path / "second")) == 0
     assert run("new", "restore", str(tmp_path / "second")) == 0
     assert labels("new") == {"database": read}

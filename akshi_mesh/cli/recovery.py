@@ -1,0 +1,31 @@
+"""Read the recovery code. It exists only in the command's process, never in the node."""
+
+import sys
+from typing import Final
+
+from akshi_mesh.cli.paste import read_paste
+from akshi_mesh.errors import UsageError
+from identity.keys import SigningKey
+from identity.recovery_code import recovery_key
+
+CODE_CHARS_MAX: Final = 256  # far longer than a code, however it is spaced
+
+
+def read_recovery_key(group: str | None) -> SigningKey:
+    """Ask for the recovery code, or read it from standard input, and return its key.
+
+    `group` is the DID that the key must have, or None if any code is accepted.
+    """
+    key = recovery_key(_read_code())
+    if group is not None and str(key.did) != group:
+        raise UsageError("that recovery code belongs to another group; nothing was changed")
+    return key
+
+
+def _read_code() -> str:
+    if sys.stdin.isatty():
+        return "".join(read_paste("recovery code: ", is_hidden=True))
+    try:
+        return sys.stdin.read(CODE_CHARS_MAX)
+    except UnicodeDecodeError:
+        return ""  # reported as a mistyped code

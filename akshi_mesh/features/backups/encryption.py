@@ -1,0 +1,104 @@
+"""Compress and encrypt a stream, so that a change, a reordering or a cut is detected.
+
+    header (24) ‖ chunk … ‖ final chunk
+
+This is gzip inside libsodium's secretstream, which tags the final chunk.
+"""
+
+import gzip
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import IO, Final, cast
+
+import nacl.bindings as sodium
+from nacl.exceptions import CryptoError
+
+from akshi_mesh.errors import UsageError
+
+KEY_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_KEYBYTES
+CHUNK_BYTES: Final = 1 << 16
+_HEADER_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES
+_TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
+_LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
+_MORE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
+
+
+@contextmanager
+def encrypting(write: Callable[[bytes], object], key: bytes) -> Iterator[IO[bytes]]:
+    """Yield a file whose content is compressed, encrypted and passed to `write`."""
+    encrypted = _Encryptor(write, key)
+    file = cast("IO[bytes]", encrypted)
+    with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as compressed:
+        yield cast("IO[bytes]", compressed)
+    encrypted.push(_LAST)
+
+
+@contextmanager
+def decrypting(
+    read: Callable[[int], bytes], key: bytes, *, name: str, if_unreadable: str
+) -> Iterator[IO[bytes]]:
+    """Yield a file with the content of the encrypted stream that `read` returns.
+
+    The first chunk is checked before the block runs, and any unread rest afterwards.
+
+    Raises:
+        UsageError: The stream was changed or cut. The message starts with `name`, and ends with
+            `if_unreadable` if not even the first chunk could be decrypted.
+    """
+    decrypted = _Decryptor(read, key, name)
+    decrypted.pull(if_unreadable)
+    try:
+        with gzip.GzipFile(fileobj=cast("IO[bytes]", decrypted), mode="rb") as content:
+            yield cast("IO[bytes]", content)
+    except (gzip.BadGzipFile, zlib.error, EOFError) as failure:
+        raise UsageError(f"{name}: invalid backup: its content is not gzip data") from failure
+    while decrypted.read(CHUNK_BYTES):
+        pass
+
+
+class _Encryptor:
+    def __init__(self, write: Callable[[bytes], object], key: bytes) -> None:
+        self._write = write
+        self._buffer = bytearray()
+        self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
+        write(sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
+
+    def write(self, data: bytes) -> int:
+        self._buffer += data
+        while len(self._buffer) > CHUNK_BYTES:
+            self.push(_MORE)
+        return len(data)
+
+    def push(self, tag: int) -> None:
+        chunk = bytes(self._buffer[:CHUNK_BYTES])
+        del self._buffer[:CHUNK_BYTES]
+        self._write(sodium.crypto_secretstream_xchacha20poly1305_push(self._state, chunk, tag=tag))
+
+
+class _Decryptor:
+    def __init__(self, read: Callable[[int], bytes], key: bytes, name: str) -> None:
+        self._read = read
+        self._name = name
+        self._buffer = bytearray()
+        self._has_ended = False
+        self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
+        header = read(_HEADER_BYTES).ljust(_HEADER_BYTES)
+        sodium.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, key)
+
+    def read(self, size: int) -> bytes:
+        while len(self._buffer) < size and not self._has_ended:
+            self.pull("the backup is corrupt or truncated")
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        return data
+
+    def pull(self, if_unreadable: str) -> None:
+        """Decrypt the next chunk into the buffer."""
+        chunk = self._read(CHUNK_BYTES + _TAG_BYTES)
+        try:
+            data, tag = sodium.crypto_secretstream_xchacha20poly1305_pull(self._state, chunk)
+        except CryptoError as failure:
+            raise UsageError(f"{self._name}: {if_unreadable}") from failure
+        self._buffer += data
+        self._has_ended = tag == _LAST

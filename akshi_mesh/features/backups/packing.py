@@ -1,0 +1,227 @@
+"""List the files that a backup of a running node contains, in a consistent state.
+
+A backup has the home without its machine-specific lock, API token and cache, and the agents' code.
+"""
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.features.backups.contents import BackupContents
+from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
+from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import wall_ms
+from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
+
+PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
+COPIES_MAX: Final = 10  # attempts to copy a database that its agent keeps changing
+STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
+
+
+@dataclass(slots=True)
+class HomeSnapshot:
+    """The files of a backup. They can be read until `take_snapshot` ends.
+
+    Attributes:
+        scratch: A temporary folder, for the copies of files that may change.
+        without_database: The agents whose databases kept changing, and are missing.
+        left_out: What the owner would expect in the backup, but is missing, as sentences.
+        notes: What is never backed up, as sentences.
+    """
+
+    scratch: Path
+    made_ms: int
+    entries: list[BackupEntry] = field(default_factory=list)
+    without_database: list[str] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def add(self, path: Path, name: str) -> None:
+        """Add the file or folder at `path` as `name`, if it exists."""
+        self.entries += entries_of(path, name, self.left_out.append)
+
+
+@contextmanager
+def take_snapshot(
+    home: Home, config: "Config", *, copies_databases: bool = True
+) -> Iterator[HomeSnapshot]:
+    """Yield the files of a backup.
+
+    Without `copies_databases`, the databases are listed where they are, which spares the disk. The
+    caller must then make sure that they do not change until it has read them.
+    """
+    for old in home.cache_path.glob("backup-*"):
+        if time.time() - old.stat().st_mtime > STALE_S:
+            shutil.rmtree(old, ignore_errors=True)
+    with TemporaryDirectory(dir=home.cache_path, prefix="backup-") as folder:
+        snapshot = HomeSnapshot(Path(folder), wall_ms())
+        _add_databases(home, snapshot, copies_databases)
+        if config.source:
+            copy = snapshot.scratch / home.config_path.name
+            copy.write_text(_add_agents(home, config, snapshot))
+            snapshot.add(copy, copy.name)
+        for path in _packages(home, config):
+            snapshot.add(path, str(path.relative_to(home.path)))
+        portable = home_hooks().portable_secrets(home, snapshot.scratch, snapshot.left_out.append)
+        for path in sorted(home.security.iterdir()):
+            if path != home.token_path and path.name not in portable:
+                snapshot.add(path, f"security/{path.name}")
+        for name in portable:
+            snapshot.add(snapshot.scratch / name, f"security/{name}")
+        others = (home.format_path, home.advisories_path, home.lost_path, home.encoders_path)
+        for path in (*others, home.skills_path):
+            snapshot.add(path, path.name)
+        if any(home.workspaces_path.glob("[!.]*/*")):
+            snapshot.notes.append("workspaces are not backed up; save any patches that you need")
+        contents = BackupContents(
+            str(home.path), snapshot.made_ms, tuple(snapshot.without_database)
+        )
+        described = contents.write(snapshot.scratch)
+        snapshot.add(described, described.name)
+        yield snapshot
+
+
+def _add_databases(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -> None:
+    # Copy the node's database before the agents' databases. A task that finishes in between is
+    # then paused after a restore. In the opposite order, it would count as finished although its
+    # changes were missing from the agent's database.
+    copy = snapshot.scratch / home.database_path.name
+    if home.database_path.exists():
+        with closing(Database.read_only(str(home.database_path))) as database:
+            code = _code_of_tasks(home, database)
+            if copies_databases:
+                database.back_up(copy)
+        for path in code:
+            snapshot.add(path, f"{home.code_path.name}/{path.name}")
+    of_agents = snapshot.scratch / "agents"  # separate, since an agent may be named "node"
+    of_agents.mkdir()
+    # List the markers first: a marker created later would have no database in the backup.
+    marks = sorted(home.databases_path.glob("*.kept"))
+    for path in sorted(home.databases_path.glob("*.db")):
+        files = copy_database(path, of_agents) if copies_databases else [path, Path(f"{path}-wal")]
+        if not files:
+            snapshot.without_database.append(path.stem)
+        for file in files:
+            snapshot.add(file, f"agents/{file.name}")
+    for kept in marks:
+        # A marker without its database would be reported as data loss.
+        if kept.stem not in snapshot.without_database:
+            snapshot.add(kept, f"agents/{kept.name}")
+    _catch_up(home, copy)
+    snapshot.add(copy if copies_databases else home.database_path, copy.name)
+
+
+def _catch_up(home: Home, copy: Path) -> None:
+    """Run the `on_backup` hooks, which update `copy`, the backup's copy of the node's database.
+
+    The hooks bring over state that has changed in the live database since the copy was made.
+    """
+    if not copy.exists():
+        return
+    with (
+        closing(Database.read_only(str(home.database_path))) as database,
+        closing(Database.open(str(copy), schemas=())) as copied,
+    ):
+        for on_backup in home_hooks().on_backup:
+            on_backup(database, copied)
+
+
+def _code_of_tasks(home: Home, database: Database) -> list[Path]:
+    """Return the files of agent code stored for resuming tasks, or [] if all tasks have finished.
+
+    They take 10 MB or more, so a backup only includes them when they may be needed.
+    """
+    unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
+    is_needed = home.code_path.is_dir() and database.has_table("tasks_received")
+    is_needed = is_needed and database.row(unfinished) is not None
+    return sorted(home.code_path.iterdir()) if is_needed else []
+
+
+def _packages(home: Home, config: "Config") -> list[Path]:
+    """Return the agent package files to back up.
+
+    These are the packages that this node deployed to others, and those of its configured agents.
+    The JSON metadata in every agent's package directory is included too, even for removed agents.
+    """
+    folders = (
+        home.sent_packages_path,
+        *(home.packages_path / agent.name for agent in config.agents),
+    )
+    found = {path for folder in folders for path in folder.glob("*")}
+    return sorted(found.union(home.packages_path.glob("*/*.json")))
+
+
+def copy_database(path: Path, folder: Path) -> list[Path]:
+    """Copy an agent's database and its WAL while the agent may be writing to them.
+
+    The node never opens these untrusted files with SQLite. A plain copy is consistent unless a
+    checkpoint or a WAL reset happens during it, in which case the copy is retried. Returns the
+    copies, or an empty list if every attempt was disturbed.
+    """
+    log = Path(f"{path}-wal")
+
+    def state() -> tuple[int, bytes]:
+        with log.open("rb") if log.exists() else open(os.devnull, "rb") as file:  # noqa: PTH123
+            return path.stat().st_mtime_ns, file.read(32)
+
+    for _ in range(COPIES_MAX):
+        before = state()
+        copies = [
+            Path(shutil.copyfile(file, folder / file.name)) for file in (path, log) if file.exists()
+        ]
+        if state() == before:
+            return copies
+    return []
+
+
+def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot) -> str:
+    """Add each agent's files to the backup, and return runtime.toml with its paths adjusted."""
+    from akshi_mesh.config.edit import ConfigEdit
+    from sandbox.runtimes.python.source import LIBRARIES
+
+    source = Path(config.source or "")
+    folder = source.parent.resolve()
+    edit = ConfigEdit(source)
+    added: set[str] = set()
+    for spec in config.agents:
+        path = Path(spec.path)
+        if spec.ships_with_node:
+            continue  # its source comes with the node
+        if not path.exists():
+            snapshot.left_out.append(f"agent {spec.name}: {path} does not exist")
+            continue
+        target_path = home.package_path(spec.path)
+        if not spec.command and target_path.startswith(f"{spec.name}/"):  # see `_packages`
+            key = "source" if spec.source else "wasm_path"
+            edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{target_path}")
+            continue
+        if spec.command:  # native agents cannot run inside a home, so keep the original path
+            name = f"{PROGRAMS}/{spec.name}/{path.name}"
+            edit.set((*edit.agent(spec.name), "source"), str(path))
+            snapshot.notes.append(
+                f"agent {spec.name}: only its sources are backed up; back up {path} separately"
+            )
+        elif path.is_relative_to(folder) and path != folder:
+            name = str(path.relative_to(folder))
+        else:
+            name = f"{PROGRAMS}/{spec.name}/{path.name}"
+            edit.set((*edit.agent(spec.name), "source" if spec.source else "wasm_path"), name)
+        libraries = path.parent / LIBRARIES
+        paths = {name: path}
+        if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
+            paths[str(PurePosixPath(name).with_name(LIBRARIES))] = libraries
+        for target_path, found in paths.items():
+            if target_path not in added:
+                snapshot.add(found, target_path)
+                added.add(target_path)
+    return edit.text

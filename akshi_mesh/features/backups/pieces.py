@@ -1,0 +1,205 @@
+"""Turn files into a stream of pieces, and a stream of pieces into files.
+
+A piece can describe part of a file, so the same format holds a whole backup and the difference
+between two. It has no links, owners or permissions. Spec: docs/spec/copies.md §2.
+"""
+
+import os
+import shutil
+import stat
+import struct
+import tarfile
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from enum import IntEnum
+from pathlib import Path, PurePosixPath
+from typing import IO, Final
+
+from akshi_mesh.errors import UsageError
+from identity.files import make_private_directory
+
+DATA_BYTES_MAX: Final = 1 << 20  # in one piece; this bounds the memory of a backup and a restore
+LEVELS_MAX: Final = 128  # of a path in a new backup; `shutil.rmtree` recurses
+_LEVELS_READ_MAX: Final = 512  # early releases wrote deeper paths
+_OFFSET_MAX: Final = 1 << 40  # no home has a file of a terabyte
+_HEADER: Final = struct.Struct(">BHQqI")
+_SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # these can be regenerated
+_READ_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # opening a FIFO would block
+
+
+class PieceKind(IntEnum):
+    DATA = 0  # the bytes at `offset`
+    END = 1  # the file has the size `offset`, and the time `modified_ns`
+    FOLDER = 2
+    DELETED = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """One step in writing the file or folder at the relative path `name`."""
+
+    kind: PieceKind
+    name: str
+    offset: int = 0
+    modified_ns: int = 0
+    data: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupEntry:
+    """A file or folder that a backup stores as `name`. It is at the path `below`, inside `root`."""
+
+    name: str
+    root: Path
+    below: tuple[str, ...] = ()
+    is_folder: bool = False
+
+    @property
+    def path(self) -> Path:
+        return self.root.joinpath(*self.below)
+
+    def open(self) -> IO[bytes] | None:
+        """Open the file, or return None if it has been deleted or is no longer a regular file.
+
+        No link is followed below `root`. An agent that writes there could otherwise make the backup
+        read any of the owner's files, and would find that file in its folder after a restore.
+        """
+        descriptor = None
+        try:
+            descriptor = os.open(self.root, _READ_FLAGS)
+            for part in self.below:
+                if stat.S_ISLNK(os.stat(part, dir_fd=descriptor, follow_symlinks=False).st_mode):
+                    return None
+                inner = os.open(part, _READ_FLAGS | os.O_NOFOLLOW, dir_fd=descriptor)
+                os.close(descriptor)
+                descriptor = inner
+            is_regular = stat.S_ISREG(os.fstat(descriptor).st_mode)
+            return os.fdopen(os.dup(descriptor), "rb") if is_regular else None
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        finally:
+            if descriptor is not None:
+                os.close(descriptor)
+
+
+def entries_of(path: Path, name: str, note: Callable[[str], None]) -> Iterator[BackupEntry]:
+    """List the file or folder at `path` as `name`, without links, hidden files and caches."""
+    root = path.resolve()
+    pending: list[tuple[str, ...]] = [()]
+    while pending:
+        below = pending.pop()
+        stored = PurePosixPath(name, *below)
+        if stored.name.startswith(".") or stored.name in _SKIPPED_NAMES:
+            continue
+        if len(stored.parts) > LEVELS_MAX:
+            note(f"{'/'.join(stored.parts[:3])}: skipped files that are nested too deeply")
+            continue
+        found = root.joinpath(*below)
+        try:
+            mode = found.lstat().st_mode
+            if stat.S_ISDIR(mode):
+                children = sorted((child.name for child in found.iterdir()), reverse=True)
+                pending += ((*below, child) for child in children)
+        except FileNotFoundError:  # the node keeps running, and may delete files
+            continue
+        if stat.S_ISDIR(mode) or stat.S_ISREG(mode):
+            yield BackupEntry(str(stored), root, below, stat.S_ISDIR(mode))
+
+
+def pieces_of(entry: BackupEntry) -> Iterator[Piece]:
+    """Read `entry`. A file that has disappeared has no pieces."""
+    if entry.is_folder:
+        yield Piece(PieceKind.FOLDER, entry.name)
+    elif file := entry.open():
+        with file:
+            found = os.fstat(file.fileno())
+            offset = 0
+            # Stop at the first size, so that a file that keeps growing cannot prolong the backup.
+            while data := file.read(min(DATA_BYTES_MAX, found.st_size - offset)):
+                yield Piece(PieceKind.DATA, entry.name, offset, data=data)
+                offset += len(data)
+            yield Piece(PieceKind.END, entry.name, offset, found.st_mtime_ns)
+
+
+def write_pieces(file: IO[bytes], pieces: Iterable[Piece]) -> None:
+    for piece in pieces:
+        name = os.fsencode(piece.name)
+        header = _HEADER.pack(
+            piece.kind, len(name), piece.offset, piece.modified_ns, len(piece.data)
+        )
+        file.write(header + name + piece.data)
+
+
+def read_pieces(file: IO[bytes], source: str) -> Iterator[Piece]:
+    """Parse what `write_pieces` wrote. Raises UsageError, which names `source`."""
+    invalid = UsageError(f"{source}: invalid backup: it has a malformed entry")
+    while header := file.read(_HEADER.size):
+        if len(header) != _HEADER.size:
+            raise invalid
+        kind, name_bytes, offset, modified_ns, data_bytes = _HEADER.unpack(header)
+        if kind > max(PieceKind) or data_bytes > DATA_BYTES_MAX or offset > _OFFSET_MAX:
+            raise invalid
+        name = file.read(name_bytes)
+        data = file.read(data_bytes)
+        if (len(name), len(data)) != (name_bytes, data_bytes):
+            raise invalid
+        yield Piece(PieceKind(kind), os.fsdecode(name), offset, modified_ns, data)
+
+
+def read_tar(file: IO[bytes], source: str) -> Iterator[Piece]:
+    """Parse the tar archive in a backup of format 1. Raises UsageError, which names `source`."""
+    with tarfile.open(fileobj=file, mode="r|") as archive:
+        for member in archive:
+            if member.isdir():
+                yield Piece(PieceKind.FOLDER, member.name)
+                continue
+            content = archive.extractfile(member) if member.isreg() else None
+            if content is None:
+                raise _unsafe(source, member.name)
+            offset = 0
+            while data := content.read(DATA_BYTES_MAX):
+                yield Piece(PieceKind.DATA, member.name, offset, data=data)
+                offset += len(data)
+            yield Piece(PieceKind.END, member.name, offset, int(member.mtime) * 10**9)
+
+
+def unpack(pieces: Iterable[Piece], folder: Path, source: str) -> None:
+    """Apply `pieces` to `folder`, which must contain no links. Nothing is flushed to disk.
+
+    Raises:
+        UsageError: A piece names a path outside the folder.
+    """
+    for piece in pieces:
+        name = PurePosixPath(piece.name)
+        is_inside = not name.is_absolute() and ".." not in name.parts and "\0" not in piece.name
+        if not is_inside or not 0 < len(name.parts) <= _LEVELS_READ_MAX:
+            raise _unsafe(source, piece.name)
+        try:
+            _apply(piece, folder / name)
+        except (FileExistsError, NotADirectoryError, IsADirectoryError) as failure:
+            raise _unsafe(source, piece.name) from failure
+
+
+def _apply(piece: Piece, path: Path) -> None:
+    if piece.kind is PieceKind.FOLDER:
+        make_private_directory(path)
+    elif piece.kind is PieceKind.DELETED:
+        if path.is_dir():
+            shutil.rmtree(path)
+        elif path.exists():
+            path.unlink()
+    else:
+        if not path.parent.is_dir():
+            make_private_directory(path.parent)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
+        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
+            if piece.kind is PieceKind.DATA:
+                file.seek(piece.offset)
+                file.write(piece.data)
+            else:
+                file.truncate(piece.offset)
+                os.utime(file.fileno(), ns=(piece.modified_ns, piece.modified_ns))
+
+
+def _unsafe(source: str, name: str) -> UsageError:
+    return UsageError(f"{source}: invalid backup: unsafe archive entry {name[:200]!r}")
