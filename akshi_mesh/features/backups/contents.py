@@ -1,8 +1,12 @@
 """The file `backup.json`, in which a backup describes itself."""
 
+import hashlib
 import json
+import os
+import re
 from dataclasses import asdict, dataclass
-from pathlib import Path
+from itertools import pairwise
+from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
 from akshi_mesh.errors import UsageError
@@ -10,6 +14,40 @@ from identity.device_records import TIME_MS_MAX
 
 FILE_NAME: Final = "backup.json"
 FILE_BYTES_MAX: Final = 1 << 20
+# The folder in a backup that holds the saved folders. No other name in a backup is hidden.
+FOLDERS: Final = ".folders"
+FOLDERS_MAX: Final = 256  # the owner reads one line for each at a restore
+_PATH_CHARS_MAX: Final = 4096  # PATH_MAX on Linux
+_STORED: Final = re.compile(re.escape(FOLDERS) + "/[0-9a-z]{1,64}")
+
+
+@dataclass(frozen=True, slots=True)
+class SavedFolder:
+    """A folder that agents may write, and whose files are in a backup.
+
+    Attributes:
+        path: The folder's old absolute path, without `.` or `..`. Escape it before printing it.
+        stored: The relative path of its files in the unpacked backup.
+    """
+
+    path: str
+    stored: str
+
+    @classmethod
+    def of(cls, path: str) -> Self:
+        """Choose a stored name that is the same in every backup, which keeps differences small."""
+        return cls(path, f"{FOLDERS}/{hashlib.sha256(os.fsencode(path)).hexdigest()[:16]}")
+
+    @property
+    def is_valid(self) -> bool:
+        parts = self.path.split("/")
+        return (
+            1 < len(self.path) <= _PATH_CHARS_MAX
+            and not parts[0]
+            and not {"", ".", ".."}.intersection(parts[1:])
+            and _is_path(self.path)
+            and _STORED.fullmatch(self.stored) is not None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,11 +57,13 @@ class BackupContents:
     Attributes:
         home: The path of the home that was backed up.
         without_database: The agents whose databases are missing from the backup.
+        folders: The saved folders. None of them is inside another.
     """
 
     home: str
     made_ms: int
     without_database: tuple[str, ...] = ()
+    folders: tuple[SavedFolder, ...] = ()
 
     def write(self, folder: Path) -> Path:
         path = folder / FILE_NAME
@@ -43,6 +83,34 @@ class BackupContents:
         match fields:
             case {"home": str(home), "made_ms": int(made_ms)} if 0 <= made_ms <= TIME_MS_MAX:
                 busy = fields.get("without_database", [])
-                if isinstance(busy, list) and "\0" not in home:
-                    return cls(home, made_ms, tuple(map(str, busy)))
+                saved = _parse_folders(fields.get("folders", []), folder)
+                if isinstance(busy, list) and _is_path(home) and saved is not None:
+                    return cls(home, made_ms, tuple(map(str, busy)), saved)
         raise UsageError(f"invalid backup: its {FILE_NAME} is missing or malformed")
+
+
+def _parse_folders(listed: object, unpacked: Path) -> tuple[SavedFolder, ...] | None:
+    """Return the folders in `listed`, or None if any is invalid, missing, repeated or nested."""
+    if not isinstance(listed, list) or len(listed) > FOLDERS_MAX:
+        return None
+    folders: list[SavedFolder] = []
+    for fields in listed:
+        match fields:
+            case {"path": str(path), "stored": str(stored)}:
+                folders.append(SavedFolder(path, stored))
+            case _:
+                return None
+    if not all(folder.is_valid and (unpacked / folder.stored).is_dir() for folder in folders):
+        return None
+    paths = sorted(PurePosixPath(folder.path).parts for folder in folders)
+    is_nested = any(second[: len(first)] == first for first, second in pairwise(paths))
+    if is_nested or len({folder.stored for folder in folders}) < len(folders):
+        return None
+    return tuple(folders)
+
+
+def _is_path(text: str) -> bool:
+    try:
+        return b"\0" not in os.fsencode(text)
+    except UnicodeEncodeError:
+        return False

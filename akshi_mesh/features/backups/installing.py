@@ -10,7 +10,7 @@ import secrets
 import shlex
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -35,9 +35,16 @@ class RestoreOptions:
 
     Attributes:
         keeps_chats: Whether the owner still has the phones of the messenger chats.
+        in_place: Whether folders return to their old paths, instead of `restored/` in the home.
+        device: The device's petname, for folders that go to `~/akshi-restored/DEVICE`.
+        confirm: Called with one printable line for each folder's destination, before anything is
+            written outside the staging folder. It raises to abort the restore.
     """
 
     keeps_chats: bool = False
+    in_place: bool = False
+    device: str = ""
+    confirm: Callable[[Sequence[str]], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)
