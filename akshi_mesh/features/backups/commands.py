@@ -6,7 +6,7 @@ from typing import Annotated
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.parameters import Argument
+from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 
@@ -37,7 +37,14 @@ def backup(
 
 
 def restore(
-    session: Session, file: Annotated[Path, Argument("FILE", help="A file created by `backup`.")]
+    session: Session,
+    file: Annotated[Path, Argument("FILE", help="A file created by `backup`.")],
+    in_place: Annotated[
+        bool, Option("--in-place", help="Return agents' folders to their old paths, where safe.")
+    ] = False,
+    keep_chats: Annotated[
+        bool, Option("--keep-chats", help="Keep chats paired, if you still have the phone.")
+    ] = False,
 ) -> None:
     """Restore a node from a backup. The original node must never run again, on any machine.
 
@@ -50,6 +57,7 @@ def restore(
     from akshi_mesh.features.backups.installing import RestoreOptions
     from akshi_mesh.features.backups.report import report_restore
 
-    report_restore(session, read_backup(session.home, file, RestoreOptions()))
+    options = RestoreOptions(keeps_chats=keep_chats, in_place=in_place)
+    report_restore(session, read_backup(session.home, file, options))
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")
