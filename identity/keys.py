@@ -106,6 +106,7 @@ class SignedFormat(enum.Enum):
     PACKAGE = b"akshi.package/"  # docs/spec/package.md
     INVITATION = b"akshi.invitation/"  # docs/spec/handshake.md: proves knowledge of the secret
     DEVICES = b"akshi.devices/"  # docs/spec/devices.md
+    GENERATION = b"akshi.generation/"  # docs/spec/generations.md
     COPY = b"akshi.copy/"  # docs/spec/copies.md: a device signs a part of its copy
     COPY_PERMIT = b"akshi.copy-permit/"  # docs/spec/copies.md: the owner turns copies on
 

@@ -268,6 +268,10 @@ class Home:
         return self.security / "revocation.cbor"
 
     @property
+    def generations_path(self) -> Path:
+        return self.security / "generations.cbor"
+
+    @property
     def run_path(self) -> Path:
         return self.path / "run"
 
