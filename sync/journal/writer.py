@@ -8,7 +8,7 @@ A task's entries stay private ("staged") until the task succeeds. New entries ar
     append ──────────────────────────────────────┘
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -88,14 +88,41 @@ class JournalWriter:
         Raises:
             JournalError: the name or the entry is invalid, or the log of this author is full.
         """
-        nonce = self._random.randbytes(NONCE_BYTES)
+        return self.append_batch(
+            journal, author, tag=tag, texts=[text], originator=originator, now=now
+        )[0]
+
+    def append_batch(
+        self,
+        journal: str,
+        author: bytes,
+        *,
+        tag: str,
+        texts: Sequence[str],
+        originator: str,
+        now: Moment,
+    ) -> list[str]:
+        """Store one entry per text as `append` does, and return their IDs.
+
+        After a JournalError, the caller must roll back the transaction.
+        """
         check_name(journal)
         assert self._authors(author) is not None, "only local authors can append"
         self._check_epochs(journal, author)
-        entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text, None)
-        self.store.append(journal, author, entry)
         self.may_have_unsealed = True
-        return entry.id
+        ids: list[str] = []
+        for text in texts:
+            nonce = self._random.randbytes(NONCE_BYTES)
+            entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text, None)
+            try:
+                self.store.append(journal, author, entry)
+            except JournalError as failure:
+                if len(texts) == 1:
+                    raise
+                where = f"text {len(ids) + 1} of {len(texts)}"
+                raise JournalError(f"the batch was refused at {where}: {failure}") from failure
+            ids.append(entry.id)
+        return ids
 
     def stage(
         self,

@@ -129,3 +129,17 @@ def test_full_quota_is_reported_and_raising_it_resumes_sync() -> None:
             config.write_text(config.read_text().replace("journal_mb = 1", "journal_mb = 2"))
             bob.start()
             world.wait_until(lambda: (journal(bob, "notes") or {}).get("entries") == 70, "the rest")
+
+
+def test_append_lines_writes_up_to_a_bad_line_and_says_so(nodes: tuple[Node, Node]) -> None:
+    ada, _ = nodes
+    command = ("journal", "append", "log", "-", "--lines")
+    saved = ("größe\r\n" * 1_200 + "\x01" * 15_000 + "\r\n") + ("\x02" * 15_000 + "\r\n") * 4
+    done = ada.type(*command, stdin=saved.encode("utf-16"))
+    assert (done.code, done.out) == (0, "log: 1205 entries written\n")
+    failed = ada.type(*command, stdin=b"one\n\ntwo\ncaf\xe9\nthree\n")
+    assert failed.code == 2
+    assert "line 4 is not utf-8" in failed.err
+    assert "wrote 2 entries, up to line 3" in failed.err
+    assert (journal(ada, "log") or {})["entries"] == 1_207
+    assert ada.type("journal", "append", "log", "file.txt", "--lines").code == 2

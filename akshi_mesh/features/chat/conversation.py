@@ -21,6 +21,7 @@ from akshi_mesh.cli.conversations import (
     shown_name,
     title_of,
 )
+from akshi_mesh.cli.lines import lines_of
 from akshi_mesh.cli.preview import print_post
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
@@ -28,7 +29,6 @@ from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageEr
 from akshi_mesh.features.chat import operations
 from akshi_mesh.features.chat.clipboard import copy_from_answer
 from akshi_mesh.features.chat.confirmations import ConfirmationPrinter
-from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.posts import PostPrinter
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks

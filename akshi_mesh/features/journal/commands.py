@@ -14,6 +14,7 @@ import click
 
 from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.output import progress
@@ -21,6 +22,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.journal import operations
+from akshi_mesh.features.journal.batches import batches_of
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
@@ -35,7 +37,7 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 
 
 def register(app: CommandGroup) -> None:
-    operation_command(app, operations.append, lambda entry: output.print_lines(entry["id"]))
+    command(app, "append")(append)
     command(app, "read")(read)
     command(app, "search")(search)
     command(app, "verify")(verify)
@@ -47,6 +49,46 @@ def register(app: CommandGroup) -> None:
     command(app, "proof")(proof)
     command(app, "drop")(drop)
     app.rename("drop", "remove")
+
+
+def append(
+    session: Session,
+    journal: Name,
+    text: Annotated[str, Argument("TEXT", help="Text of the entry, or - for standard input.")],
+    *,
+    tag: Annotated[str, Option(help="Tag for finding the entry later.")] = "",
+    lines: Annotated[
+        bool, Option("--lines", help="Write one entry per non-blank line of standard input.")
+    ] = False,
+) -> None:
+    """Write one entry as this node, or one for each line of input.
+
+    Example: akshi-node journal append notes "the kettle is in the shed"
+    """
+    if not lines:
+        entry = session.call(operations.append, journal, given_text(text), tag=tag)
+        session.answer(entry, text=entry["id"])
+    elif text == "-":
+        _append_lines(session, journal, tag)
+    else:
+        raise UsageError("--lines reads standard input, so TEXT must be -")
+
+
+def _append_lines(session: Session, journal: str, tag: str) -> None:
+    """Append standard input in batches. After a failure, say how much of it was written."""
+    entries = 0
+    last_line = 0
+    try:
+        for batch in batches_of(sys.stdin.buffer):
+            session.call(operations.append_batch, journal, batch.texts, tag=tag)
+            entries += len(batch.texts)
+            last_line = batch.last_line
+    except BaseException:
+        if entries:
+            output.note(f"wrote {output.plural(entries, 'entry')}, up to line {last_line}")
+        raise
+    text = f"{journal}: {output.plural(entries, 'entry')} written"
+    session.answer({"journal": journal, "entries": entries}, text=text)
 
 
 def drop(

@@ -1,5 +1,6 @@
 """Read, search and verify journals, and write entries."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
 
 PATIENT_S = 3_600.0  # timeout for operations that read every entry
+APPENDED_MAX: Final = 500  # entries per batch, which occupy the event loop for about 20 ms
 
 
 class EntryInfo(TypedDict):
@@ -39,6 +41,13 @@ class EntryInfo(TypedDict):
     originator_name: str
     task_id: str | None
     score: float | None
+
+
+class AppendedEntries(TypedDict):
+    """The IDs of the entries that a batch added to a journal, in the order of their texts."""
+
+    journal: str
+    ids: list[str]
 
 
 class Note(TypedDict):
@@ -185,6 +194,21 @@ async def append(
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
     return journals.append(journal, text, tag=tag)
+
+
+@operations.changes()
+async def append_batch(
+    journals: "JournalService", journal: str, texts: Sequence[str], *, tag: str = ""
+) -> AppendedEntries:
+    """Write up to 500 entries as this node, in one transaction: either all are written, or none.
+
+    The request may have at most 256 KiB.
+    """
+    if len(texts) > APPENDED_MAX:
+        raise BadRequest(
+            f"the batch has {len(texts):,} entries; split it into batches of at most {APPENDED_MAX}"
+        )
+    return {"journal": journal, "ids": journals.append_batch(journal, texts, tag=tag)}
 
 
 @operations.reads(offline=True)

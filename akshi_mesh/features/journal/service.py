@@ -303,15 +303,22 @@ class JournalService:
 
     def append(self, journal: str, text: str, *, tag: str) -> EntryInfo:
         """Write one entry as this node. The node must be running."""
+        assert self.mesh is not None, "the node runs"
+        self.append_batch(journal, [text], tag=tag)
+        last = JournalView(self.database).last_of(journal, self.mesh.me)
+        return self.reader().entry(journal, last)
+
+    def append_batch(self, journal: str, texts: Sequence[str], *, tag: str) -> list[str]:
+        """Write entries as this node in one transaction, and return their IDs."""
         mesh = self.mesh
         now = self.clock()
-        assert mesh is not None
+        assert mesh is not None, "the node runs"
         with mesh.transaction():
-            mesh.journals.append(
-                journal, mesh.me, tag=tag, text=text, originator=str(Did(mesh.me)), now=now
+            ids = mesh.journals.append_batch(
+                journal, mesh.me, tag=tag, texts=texts, originator=str(Did(mesh.me)), now=now
             )
             mesh.after_commit(mesh.journals.flush(now))
-        return self.reader().entry(journal, JournalView(self.database).last_of(journal, mesh.me))
+        return ids
 
     async def read(self, journal: str, *, after: str | None, limit: int) -> EntryPage:
         """Return a page of entries; the last page has notes about missing ones."""

@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from akshi_mesh.cli.lines import lines_of
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.chat.world import Terminal, two_nodes, wait_listed

@@ -14,6 +14,7 @@ from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.home import Home
+from sync.errors import JournalError
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.world import journal_service, journal_with
 
@@ -126,3 +127,29 @@ def test_home_that_never_ran_has_no_journals(tmp_path: Path, has_store: bool) ->
     for operation in (operations.verify, operations.proofs):
         with pytest.raises(NotFound):
             ask(operation, journal="notes")
+
+
+async def test_append_batch_writes_entries_in_order() -> None:
+    service = journal_service()
+    texts = [f"line {number}" for number in range(operations.APPENDED_MAX)]
+    done = await operations.append_batch.run(service, OWNER, {"journal": "notes", "texts": texts})
+    page = await service.read("notes", after=None, limit=1_000)
+    assert [entry["text"] for entry in page["entries"]] == texts
+    assert [entry["id"] for entry in page["entries"]] == done["ids"]
+
+
+@pytest.mark.parametrize(
+    ("texts", "why"),
+    [
+        (["fine", "x" * 17_000, "fine"], "text 2 of 3"),
+        (["fine", "\ud800"], "text 2 of 2"),
+        (["fine"] * 501, "at most 500"),
+    ],
+)
+async def test_refused_batch_writes_nothing(texts: list[str], why: str) -> None:
+    service = journal_service()
+    with pytest.raises((JournalError, BadRequest), match=why):
+        await operations.append_batch.run(service, OWNER, {"journal": "notes", "texts": texts})
+    service.append("notes", "later", tag="")
+    page = await service.read("notes", after=None, limit=10)
+    assert [entry["text"] for entry in page["entries"]] == ["later"]

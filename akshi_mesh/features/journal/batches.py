@@ -1,0 +1,61 @@
+"""Split the lines of standard input into batches for `journal append --lines`."""
+
+import json
+import select
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import BinaryIO, Final
+
+from akshi_mesh.cli.lines import numbered_lines
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.journal.operations import APPENDED_MAX
+
+LINE_BYTES_MAX: Final = 16_000  # leaves room for the other fields of a 16 KiB entry
+# One more line adds at most 96 KB of JSON, so a batch stays below the API's 256 KiB.
+FULL_JSON_BYTES: Final = 128 * 1024
+_TOO_LONG: Final = f"an entry holds at most {LINE_BYTES_MAX:,} bytes"
+
+
+@dataclass(slots=True)
+class LineBatch:
+    """The texts for one call, and the number of the input line that the last one came from."""
+
+    texts: list[str] = field(default_factory=list)
+    last_line: int = 0
+    json_bytes: int = 0
+
+
+def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
+    """Yield the non-blank lines of `stream` in batches. A pause in the input also ends a batch.
+
+    Raises:
+        UsageError: a line is too long or is not text. All earlier lines have been yielded.
+    """
+    batch = LineBatch()
+    try:
+        for number, line in numbered_lines(stream, if_too_long=_TOO_LONG):
+            _check(number, line)
+            batch.texts.append(line)
+            batch.last_line = number
+            batch.json_bytes += len(json.dumps(line))
+            is_full = len(batch.texts) == APPENDED_MAX or batch.json_bytes >= FULL_JSON_BYTES
+            if is_full or not _has_input(stream):
+                yield batch
+                batch = LineBatch()
+    except UsageError:
+        if batch.texts:
+            yield batch
+        raise
+    if batch.texts:
+        yield batch
+
+
+def _check(number: int, line: str) -> None:
+    if "\0" in line:  # a binary file, or UTF-16 without a byte order mark
+        raise UsageError(f"input line {number} is not text; save the input as utf-8")
+    if len(line.encode()) > LINE_BYTES_MAX:
+        raise UsageError(f"line {number} is too long; {_TOO_LONG}")
+
+
+def _has_input(stream: BinaryIO) -> bool:
+    return stream.seekable() or bool(select.select([stream], [], [], 0)[0])

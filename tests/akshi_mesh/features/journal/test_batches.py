@@ -1,0 +1,58 @@
+"""Standard input is split into batches that the API accepts."""
+
+import io
+import json
+import os
+import random
+
+import pytest
+
+from akshi_mesh.api.server import BODY_BYTES_MAX
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.journal.batches import LINE_BYTES_MAX, batches_of
+from akshi_mesh.features.journal.operations import APPENDED_MAX
+
+
+def texts_of(data: bytes) -> list[str]:
+    return [text for batch in batches_of(io.BytesIO(data)) for text in batch.texts]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+def test_batches_read_text_as_editors_save_it(encoding: str, ending: str) -> None:
+    saved = ending.join(["größe", "", "  a\tb\u2028c", " ", "\u0a0a no final newline"])
+    assert texts_of(saved.encode(encoding)) == ["größe", "  a\tb\u2028c", "\u0a0a no final newline"]
+
+
+@pytest.mark.parametrize("line", ["a", "\x01" * LINE_BYTES_MAX, "😀" * 300], ids=len)
+def test_batches_fit_the_api(line: str) -> None:
+    batches = list(batches_of(io.BytesIO(f"{line}\n".encode() * 600)))
+    assert sum(len(batch.texts) for batch in batches) == 600
+    assert max(len(batch.texts) for batch in batches) <= APPENDED_MAX
+    assert max(len(json.dumps(batch.texts)) for batch in batches) < BODY_BYTES_MAX - 4_096
+
+
+@pytest.mark.parametrize("bad", [b"caf\xe9", b"a\0b\0", b"x" * 16_001, b"x" * 3_000_000], ids=len)
+def test_batches_yield_all_lines_before_a_bad_one(bad: bytes) -> None:
+    batches = batches_of(io.BytesIO(b"one\n\n" + bad + b"\nlast\n"))
+    assert next(batches).texts == ["one"]
+    with pytest.raises(UsageError, match="line 3 "):
+        next(batches)
+
+
+def test_pause_in_a_pipe_ends_a_batch() -> None:
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:
+        sink.write(b"first\n")
+        assert next(batches_of(source)).texts == ["first"]
+
+
+def test_any_input_yields_lines_or_a_usage_error() -> None:
+    chance = random.Random(1)
+    pieces = [b"\n", b"\r", b"a", b"\0", b"\xff\xfe", b"\xef\xbb\xbf", b"\xc3\xa9", b"\xd8"]
+    for _ in range(2_000):
+        try:
+            texts = texts_of(b"".join(chance.choices(pieces, k=chance.randrange(8))))
+        except UsageError:
+            continue
+        assert all(text.strip() and "\n" not in text for text in texts)
