@@ -42,11 +42,11 @@ from identity.keys import Did
 from sandbox.pacing.rate import TokenBucket, charge
 from sandbox.pacing.signal import Signal
 from sync.engine import SyncEngine, TakenMessages
-from sync.errors import DatabaseDamaged, StorageUnavailable, StoreUnreadable
+from sync.errors import DatabaseDamaged, StorageUnavailable, StoreFull, StoreUnreadable
 from sync.hook import Hook
 from sync.journal.messages import ForkFound
 from sync.messages import ENVELOPE, HELLO, SYNC, unpack_hello
-from sync.support import Feature
+from sync.support import Feature, WriteFailure
 from sync.tasks.events import StartAttempt
 
 log = structlog.get_logger()
@@ -180,6 +180,7 @@ class MessageRouter:
             self._engine.touch()
             log.info("store.well", why="the node can write to its disk again")
             self.error = None
+            self._engine.report_write_failure(None)
             self._writable.set()
         if trio.current_time() >= self._engine.deadline:
             self._engine.wake()
@@ -223,6 +224,8 @@ class MessageRouter:
         if self.error is None:
             self._writable = trio.Event()
         self.error = failure
+        is_full = isinstance(failure, StoreFull)
+        self._engine.report_write_failure(WriteFailure.DISK_FULL if is_full else WriteFailure.OTHER)
         self._work.notify()  # `run` then tries the disk again
 
     # --- LinkSink ---------------------------------------------------------------------------------

@@ -53,7 +53,15 @@ from sync.messages import (
 )
 from sync.peer_clocks import PeerClocks
 from sync.storage.database import Database
-from sync.support import FEATURE_NAMES, RELEASE, SCHEMA, Announces, Feature, PeerSupport
+from sync.support import (
+    FEATURE_NAMES,
+    RELEASE,
+    SCHEMA,
+    Announces,
+    Feature,
+    PeerSupport,
+    WriteFailure,
+)
 from sync.tasks import events as task_events
 from sync.tasks.engine import TaskEngine
 from sync.tasks.mail import needs_link
@@ -198,6 +206,8 @@ class SyncEngine:
         self.hello = self._pack_hello(FEATURE_NAMES)  # for mail; on a link, it also has the time
         self._announced_for: Mapping[bytes, Announces] = {}
         self._agent_names: Mapping[bytes, frozenset[str]] = {}
+        self._write_failure: WriteFailure | None = None
+        self.write_failures: dict[bytes, WriteFailure] = {}  # as reported by connected peers
         self._database = database
         self._output = output
         self._clock = clock
@@ -340,14 +350,24 @@ class SyncEngine:
         for peer in filter(self.tasks.is_linked, changed):
             self._greet(peer)
 
+    def report_write_failure(self, failure: WriteFailure | None) -> None:
+        """Tell connected peers why this node accepts no messages, or that it does again."""
+        if failure is not self._write_failure:
+            self._write_failure = failure
+            for peer in self.clocks.greeted - {self.me}:
+                self._greet(peer)
+
     def _greet(self, peer: bytes) -> None:
         announces = self._announced_for.get(peer)
         names = FEATURE_NAMES | {announces.value} if announces else FEATURE_NAMES
         names |= self._agent_names.get(peer, frozenset())
+        if self._write_failure:
+            names |= {self._write_failure.value}
         self._output.send(peer, HELLO, self._pack_hello(names, wall_ms=self._clock().wall_ms))
 
     def link_down(self, peer: bytes) -> None:
         self.clocks.link_down(peer)
+        self.write_failures.pop(peer, None)
         self._answers.pop(peer, None)
         self._held.drop(peer)
         self.handle_task_event(LinkDown(peer))
@@ -486,6 +506,10 @@ class SyncEngine:
             if hello.wall_ms is not None:
                 self.clocks.heard(peer, hello.wall_ms)
                 self.clocks.greeted.add(peer)
+            self.write_failures.pop(peer, None)
+            for failure in WriteFailure:
+                if failure.value in hello.features:
+                    self.write_failures[peer] = failure
             about = (_HelloArrived(peer, hello), task_events.PeerHello(peer, hello.epoch))
             return about if hello.reads_mutual else (*about, journal_events.OlderPeer(peer))
         return ()

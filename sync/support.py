@@ -84,6 +84,13 @@ class Announces(Enum):
     OWN_CHATS = "announces-own-chats"  # the node has a messenger for an agent of the peer
 
 
+class WriteFailure(Enum):
+    """Why a node accepts no messages. Its hellos have this name for as long as that lasts."""
+
+    DISK_FULL = "disk-full"
+    OTHER = "cannot-write"
+
+
 class PeerSupport:
     """The release and protocol features of every peer that has ever connected.
 

@@ -22,6 +22,11 @@ class TaskCounts(TypedDict):
     refused: int
 
 
+PeerCondition = Literal[
+    "up_to_date", "behind", "connected", "blocked", "offline", "unreachable", "idle"
+]
+
+
 class PeerInfo(TypedDict):
     """A trusted or connected peer.
 
@@ -36,6 +41,17 @@ class PeerInfo(TypedDict):
         lacks: Features that the peer is too old to support. `upgrade` is the hint for that.
         clock_ahead_ms: The peer's clock offset, or 0 unless it is large enough to block tasks.
         device_role: The peer's role in the owner's device group, or empty.
+        condition: The state to show to the owner. A linked peer is `up_to_date` or `behind`,
+            `connected` if there are no journals to compare, or `blocked` if work does not get
+            through. Without a link, it is `offline` if it may simply be off, `unreachable` if
+            something else is wrong, or `idle` if no link is needed.
+        cause: A code for `why`: `silent`, `refused`, `unanswered`, `address`, `disk`, `clock` or
+            `other`. Empty if there is no problem.
+        remedy: The likeliest of the fixes in `hint`.
+        seen_ms: When the peer was last connected, or null if it never was.
+        entries_behind: The entries of shared journals that the peer has not confirmed, as of
+            `compared_ms`. Null if no journal has been compared since this node started.
+        unaccepted: Journals that this node offers and the peer has not accepted.
     """
 
     did: str
@@ -59,6 +75,13 @@ class PeerInfo(TypedDict):
     upgrade: str
     clock_ahead_ms: NotRequired[int]
     device_role: NotRequired[str]
+    condition: NotRequired[PeerCondition]
+    cause: NotRequired[str]
+    remedy: NotRequired[str]
+    seen_ms: NotRequired[int | None]
+    entries_behind: NotRequired[int | None]
+    compared_ms: NotRequired[int | None]
+    unaccepted: NotRequired[list[str]]
 
 
 class AgentInfo(TypedDict):

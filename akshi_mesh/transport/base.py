@@ -15,6 +15,7 @@ from typing import Final, Literal, NoReturn, Protocol, TypeAlias
 import trio
 
 from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.errors import DialFailed
 from akshi_mesh.transport.wire import RecordReader, RecordWriter
 
 # Marks a first message as a request to a fleet's registrar (docs/spec/registrar.md).
@@ -246,6 +247,9 @@ class LinkInfo:
         next_try_s: the time until the next dial, if one is planned.
         is_direct_over_iroh: True if packets currently go directly to the peer, even though
             `address` names an iroh relay.
+        failure: the error behind `last_failure`, if the transport found the problem.
+        cause: a code for the problem, which `Links.explain` may set.
+        remedy: the likeliest fix, if `hint` has several.
     """
 
     peer: bytes
@@ -261,3 +265,6 @@ class LinkInfo:
     round_trip_s: float | None = None
     next_try_s: float | None = None
     is_direct_over_iroh: bool = False
+    failure: DialFailed | None = None
+    cause: str = ""
+    remedy: str | None = None

@@ -86,11 +86,11 @@ class Dialer:
         for address in addresses:
             try:
                 return await self.transports[address.scheme].dial(peer, address)
-            except NoAddressAnswers as failure:
-                # A refusal from the peer is more informative than a dead address.
-                why = failure if isinstance(why, NoAddressAnswers) else why
             except DialFailed as failure:
-                why = failure
+                failure.address = str(address)
+                # A refusal from the peer is more informative than a dead address.
+                if isinstance(why, NoAddressAnswers) or not isinstance(failure, NoAddressAnswers):
+                    why = failure
         raise why
 
     def _choose_relays(self, peer: bytes) -> list[bytes]:

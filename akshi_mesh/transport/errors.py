@@ -51,6 +51,7 @@ class DialFailed(AkshiError):
         pause_s: the minimum pause before the next attempt.
         topic: the kind of failure, by default its message. Consecutive failures with the same topic
             are logged only once.
+        address: the address that was dialed, or empty if the attempt was not direct.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class DialFailed(AkshiError):
         super().__init__(why, hint=hint)
         self.pause_s = pause_s
         self.topic = topic or why
+        self.address = ""
 
 
 class NotReached(DialFailed):
@@ -85,6 +87,10 @@ class HostUnreachable(NoAddressAnswers):
     def __init__(self, why: str, *, hint: str, is_private: bool) -> None:
         super().__init__(why, hint=hint)
         self.is_private = is_private
+
+
+class PortClosed(NoAddressAnswers):
+    """A machine at the peer's address is on, but nothing listens on the port."""
 
 
 class Unanswered(NotReached):

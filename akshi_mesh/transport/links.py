@@ -168,6 +168,7 @@ class Links:
     Attributes:
         may_dial: returns True if a key is trusted, or may prove in the handshake that it is.
         hint_if_moved: returns the hint for a previously connected peer that is now unreachable.
+        explain: adds what higher layers know to the state of a link.
         listener: accepts connections, once `run` has started with an address.
         streams: opens and accepts byte streams inside the links.
     """
@@ -197,6 +198,7 @@ class Links:
         self._is_trusted = is_trusted
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
         self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
+        self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
@@ -555,7 +557,7 @@ class Links:
             state = "up"
         elif self._policy.is_dialling(peer):
             state = "dialling"
-        return LinkInfo(
+        link = LinkInfo(
             peer=peer,
             state=state,
             address=live.address if live else None,
@@ -569,7 +571,9 @@ class Links:
             is_direct_over_iroh=bool(live and live.over_iroh and live.over_iroh.is_direct),
             round_trip_s=live.link.round_trip_s if live else None,
             next_try_s=None if next_dial is None else max(0.0, next_dial - now),
+            failure=failure,
         )
+        return self.explain(link)
 
     # --- incoming ---------------------------------------------------------------------------------
 

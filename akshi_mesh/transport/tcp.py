@@ -30,6 +30,7 @@ from akshi_mesh.transport.errors import (
     AddressMissing,
     HostUnreachable,
     NoAddressAnswers,
+    PortClosed,
 )
 from identity.errors import AkshiError
 from sandbox.formats.hints import RunOn
@@ -227,7 +228,8 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
         wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
         older = "" if address.is_local else f" (before release 0.4: {wildcard})"
         hint = f"{RunOn.OTHER_MACHINE} akshi-node run; {again}{older}"
-    elif why == os.strerror(errno.ENETUNREACH).lower():
+        return PortClosed(f"{address}: {why}", hint=hint)
+    if why == os.strerror(errno.ENETUNREACH).lower():
         hint = f"connect this machine to its network; {ELSEWHERE}"
     return NoAddressAnswers(f"{address}: {why}", hint=hint)
 

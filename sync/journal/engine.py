@@ -39,6 +39,7 @@ from sync.journal.messages import (
     Received,
     Row,
 )
+from sync.journal.progress import Backlog
 from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
 from sync.journal.receiver import (
     Diverges,
@@ -52,7 +53,9 @@ from sync.journal.receiver import (
 from sync.journal.retention import JournalRetention
 from sync.journal.sharing import (
     CHANGED_MAX,
+    FIRST_LOG,
     KNOWN_MAX,
+    LAST_LOG,
     JournalLink,
     LinkBudget,
     Sharing,
@@ -73,6 +76,8 @@ SOON_S: Final = 0.2  # delay before reconciling after a full link drains
 # With many logs, wait this long per row instead. Reading a row takes about 1% of that.
 SOON_ROW_S: Final = 0.001
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
+ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
+FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
 
 
 class JournalEngine(JournalWriter):
@@ -109,6 +114,7 @@ class JournalEngine(JournalWriter):
         self._receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
         self.retention = JournalRetention(store, quotas)
         self._wants = Wants()
+        self._former: dict[bytes, JournalLink] = {}  # for `backlog`; the oldest comes first
         self._search = ForkSearch(store, network=network)
         self._deadline: float | None = None  # cached, since it is read after every commit
 
@@ -133,6 +139,8 @@ class JournalEngine(JournalWriter):
                     self._next_reconcile(now),
                     LinkBudget(now.mono_s),
                 )
+                if former := self._former.pop(peer, None):
+                    link.progress = former.progress
                 self._sharing.links[peer] = link
                 return [self._sharing.send_names(link)]
             case LinkDown(peer):
@@ -176,7 +184,7 @@ class JournalEngine(JournalWriter):
                 elif link.theirs is None:
                     effects.append(self._sharing.send_names(link))
                 else:
-                    effects += [self._digest_for(link), *self._ask_for_holes(link)]
+                    effects += [self._periodic_digest(link, now), *self._ask_for_holes(link)]
         return effects + self._ask(now)
 
     def flush(self, now: Moment) -> list[Effect]:
@@ -218,6 +226,27 @@ class JournalEngine(JournalWriter):
         link = self._sharing.links.get(peer)
         return link is not None and self._sharing.is_level(link, journal)
 
+    def backlog(self, peer: bytes) -> Backlog:
+        """Return how far behind `peer` is, which is also known after its link has closed."""
+        link = self._sharing.links.get(peer) or self._former.get(peer)
+        if link is None or link.theirs is None:
+            return Backlog()
+        unaccepted = tuple(name for name in link.mine if name not in link.theirs)
+        if not link.shared or link.progress.compared_ms is None:
+            return Backlog(unaccepted=unaccepted)
+        rows = self._sharing.rows_within(link, FIRST_LOG, LAST_LOG)
+        return Backlog(link.progress.unconfirmed(rows), link.progress.compared_ms, unaccepted)
+
+    def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
+        """Ask a connected `peer` to confirm its entries now, unless it was just asked."""
+        link = self._sharing.links.get(peer)
+        if link is None or not link.reads_members or self._wants.is_asking(peer):
+            return []
+        asked_at = link.progress.asked_at
+        if asked_at is not None and now.mono_s - asked_at < ASK_AGAIN_S:
+            return []
+        return [self._periodic_digest(link, now)]
+
     def offered(self, journal: str) -> dict[bytes, bool]:
         """Return the connected peers, and whether each one shares `journal` with this node."""
         return {
@@ -252,7 +281,11 @@ class JournalEngine(JournalWriter):
     # --- links --------------------------------------------------------------------------------
 
     def _drop(self, peer: bytes) -> None:
-        self._sharing.links.pop(peer, None)
+        link = self._sharing.links.pop(peer, None)
+        if link is not None and link.progress.compared_ms is not None:
+            self._former[peer] = replace(link, known={}, pushed={}, answered={}, announced=set())
+            if len(self._former) > FORMER_LINKS_MAX:
+                del self._former[next(iter(self._former))]
         self._sharing.tree.forget()
         self._wants.lost(peer)
         self._search.lost(peer)
@@ -264,6 +297,8 @@ class JournalEngine(JournalWriter):
             link.mine = self._sharing.names(link.peer, link.theirs or ())
             link.asked_holes = 0
             effects.append(self._sharing.send_names(link))  # refused authors may be admitted now
+        for link in self._former.values():
+            link.mine = self._sharing.names(link.peer, link.theirs or ())
         return effects
 
     def _ask_level(self, peer: bytes) -> list[Effect]:
@@ -307,8 +342,10 @@ class JournalEngine(JournalWriter):
             case messages.Have():
                 return self._on_have(link, message, now)
             case messages.Want():
+                link.progress.confirm(message.log, message.start, now.wall_ms)
                 return self._on_want(link, message)
             case messages.Entries():
+                link.progress.received(message.log, message.end, now.wall_ms)
                 return self._on_entries(link, message, now) + self._fill_hole(link, message)
             case messages.Probe(log_id, index):
                 return self._on_probe(link, log_id, index)
@@ -341,6 +378,18 @@ class JournalEngine(JournalWriter):
     def _digest_for(self, link: JournalLink) -> Effect:
         return link.send_effect(messages.Digest(digest(self._sharing.rows(link))))
 
+    def _periodic_digest(self, link: JournalLink, now: Moment) -> Effect:
+        """Build a digest, which requests a response if the peer has unconfirmed entries.
+
+        A peer does not otherwise respond to a digest that matches its own.
+        """
+        rows = self._sharing.rows(link)
+        mine = digest(rows)
+        if not (link.reads_members and link.progress.unconfirmed(rows)):
+            return link.send_effect(messages.Digest(mine))
+        link.progress.ask(mine, rows, now.mono_s)
+        return link.send_effect(messages.Digest(mine, wants_answer=True))
+
     def _on_digest(self, link: JournalLink, theirs: messages.Digest, now: Moment) -> list[Effect]:
         if not link.may_look(link.rows):
             return []
@@ -348,12 +397,14 @@ class JournalEngine(JournalWriter):
         mine = digest(rows)
         if mine == theirs.digest:
             link.is_level = True
+            link.progress.confirm_all(rows, now.wall_ms)
             if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
                 for row in rows:
                     link.note_size(row.log, row.size)
             # The peer's digest makes ours unnecessary: idle links cost one message per period.
             link.reconcile_at = self._next_reconcile(now)
             return [link.send_effect(messages.Digest(mine))] if theirs.wants_answer else []
+        link.progress.answered(theirs.digest, now.wall_ms)
         # Only the side with the lower key sends its rows, to avoid exchanging them twice.
         if self._me > link.peer:
             return [link.send_effect(messages.Digest(mine))]
@@ -366,10 +417,13 @@ class JournalEngine(JournalWriter):
         same: set[Row] = set()
         for row in have.rows:
             link.note_size(row.log, row.size)
+            link.progress.confirm(row.log, row.size, now.wall_ms)
         if have.bounds is not None:
             mine = self._sharing.rows_within(link, *have.bounds)
             link.budget.looked += len(mine)
             same = set(have.rows).intersection(mine)
+            for absent in {row.log for row in mine} - {row.log for row in have.rows}:
+                link.progress.confirm(absent, 0, now.wall_ms)
             ahead = tuple(rows_to_send(mine, have))
             if ahead:
                 effects.append(link.send_effect(messages.Have(ahead, None)))

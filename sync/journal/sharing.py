@@ -26,6 +26,7 @@ from sync.journal.messages import (
     Row,
     SendSync,
 )
+from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore, Log, LogState
@@ -360,6 +361,7 @@ class JournalLink:
     only_mine: frozenset[str] = frozenset()
     only_theirs: frozenset[str] = frozenset()
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
+    progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
 
     # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
     refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused

@@ -109,6 +109,7 @@ async def whoami(node: "NodeService") -> str:
 @operations.reads()
 async def peers(node: "NodeService") -> list[PeerInfo]:
     """List the node's peers and the state of each link."""
+    await node.peers.compare()
     return node.peers.all()
 
 

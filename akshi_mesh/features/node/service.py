@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from importlib import metadata
@@ -32,6 +33,7 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
+from akshi_mesh.features.node.peer_state import condition_of, explain
 from akshi_mesh.features.node.reload import ConfigReload
 from akshi_mesh.features.node.shutdown import NodeShutdown
 from akshi_mesh.process.crash import crash_warnings, last_crash
@@ -73,6 +75,8 @@ _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
 }
 FOUND_BY: Final[tuple[Literal["lan", "peers"], ...]] = ("lan", "peers")
 REACH_S: Final = 15.0  # LAN discovery and mutual peers are queried every 10 s
+CONFIRM_S: Final = 0.3  # how long `peers` waits for peers to confirm new entries
+CONFIRM_POLL_S: Final = 0.03
 HELD_SHOWN_MAX: Final = 20  # paused tasks that `status` lists individually
 TABLES = ()
 log = structlog.get_logger()
@@ -97,6 +101,7 @@ class Peers:
         name_of: Callable[[bytes], str],
         has_discovery: Callable[[], bool],
         device_role: Callable[[bytes], str] = lambda _peer: "",
+        seen_ms: Callable[[bytes], int | None] = lambda _peer: None,
     ) -> None:
         self._links = links
         self._addresses = addresses
@@ -106,12 +111,30 @@ class Peers:
         self._name_of = name_of
         self._has_discovery = has_discovery
         self._device_role = device_role
+        self._seen_ms = seen_ms
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
         links = {link.peer: link for link in self._links.links()}
         known = {trusted.public_key for trusted in self._trust.store} | set(links)
         return [self._info(key, links.get(key)) for key in sorted(known, key=self._name_of)]
+
+    async def compare(self) -> None:
+        """Ask the peers that seem to be behind to confirm their entries, and wait briefly."""
+        mesh = self._mesh
+
+        def is_behind(key: bytes) -> bool:
+            return self._links.is_linked(key) and bool(mesh.journals.backlog(key).entries)
+
+        asked = []
+        for key in filter(is_behind, mesh.journals.announced()):
+            with suppress(StorageUnavailable), mesh.transaction():
+                if effects := mesh.journals.ask_progress(key, self._clock()):
+                    mesh.after_commit(effects)
+                    asked.append(key)
+        with trio.move_on_after(CONFIRM_S):
+            while any(map(is_behind, asked)):  # noqa: ASYNC110 - a confirmation has no event
+                await trio.sleep(CONFIRM_POLL_S)
 
     def own_membership(self) -> OwnMembership | None:
         fleets = self._trust.store.fleets
@@ -151,8 +174,9 @@ class Peers:
             try:
                 await self._links.reach(key)
             except DialFailed as failure:
-                why = str(failure)
-                hint = failure.hint or hint
+                link = self._links.info(key)
+                why = link.last_failure or str(failure)
+                hint = link.hint or failure.hint or hint
             else:
                 self._links.keep(key)
                 info = next(known for known in self.all() if known["did"] == str(wanted.peer))
@@ -164,7 +188,8 @@ class Peers:
         trusted = self._trust.store.get(key)
         name = self._trust.name_of(key)
         trip_s = link.round_trip_s if link else None
-        why, hint = self._why_down(key, link)
+        cause, why, hint = self._why_down(key, link)
+        backlog = self._mesh.journals.backlog(key)
         address = self._address(key, link, trusted)
         sources = self._addresses.sources_of(key, address) if address else set()
         lacks = [feature.wire_name for feature in self._mesh.support.lacking(key)]
@@ -190,6 +215,13 @@ class Peers:
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
             "device_role": self._device_role(key),
+            "condition": condition_of(link, cause=cause, entries_behind=backlog.entries),
+            "cause": cause,
+            "remedy": (link.remedy if link and hint else None) or hint,
+            "seen_ms": self._seen_ms(key),
+            "entries_behind": backlog.entries,
+            "compared_ms": backlog.compared_ms,
+            "unaccepted": list(backlog.unaccepted),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
@@ -211,20 +243,20 @@ class Peers:
             return str(known[0])
         return (trusted.address if trusted else None) or (link.address if link else None)
 
-    def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[str, str]:
-        """Return why a link is down or unhealthy, and a hint. Both may be empty."""
+    def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[str, str, str]:
+        """Return why a link is down or unhealthy, as (code, reason, hint). All may be empty."""
         is_up = link is not None and link.state == "up"
         is_on_file = self._trust.store.is_on_file(key)
         if not is_up and not (self._trust.is_trusted if is_on_file else self._trust.may_dial)(key):
-            return "the trust has expired", ""
-        if link is not None and link.last_failure:
-            return link.last_failure, link.hint or ""  # a live link can stall or share its key
+            return "other", "the trust has expired", ""
+        if link is not None and link.last_failure:  # a live link can stall or share its key
+            return link.cause or "other", link.last_failure, link.hint or ""
         if ahead_ms := self._mesh.clocks.ahead_ms(key):
-            return clocks_differ(self._name_of(key), ahead_ms), CLOCK_HINT
+            return "clock", clocks_differ(self._name_of(key), ahead_ms), CLOCK_HINT
         if is_up or self._links.brokers.urls or self._addresses.addresses(key, trio.current_time()):
-            return "", ""
+            return "", "", ""
         failure = no_address(str(Did(self._mesh.me)))
-        return str(failure), failure.hint or ""
+        return "silent", str(failure), failure.hint or ""
 
 
 def task_counts(mesh: SyncEngine, peer: bytes | None) -> TaskCounts:
@@ -493,6 +525,7 @@ def build(
         name_of=node.name_of,
         has_discovery=node.hooks.has_discovery,
         device_role=node.hooks.device_role,
+        seen_ms=node.hooks.last_seen_ms,
     )
     service = NodeService(
         node.home,
@@ -521,6 +554,7 @@ def build(
     )
     node.follow(use)
     node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
+    node.links.explain.fill(partial(explain, node))
     return service
 
 

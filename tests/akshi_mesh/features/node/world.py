@@ -45,6 +45,9 @@ class FixedPeers:
             }
         ]
 
+    async def compare(self) -> None:
+        pass
+
     async def dial(self, peer: str) -> shapes.PeerAdded:
         raise Denied(f"not trusted: {peer}", hint=f"akshi-node trust add {peer}")
 
