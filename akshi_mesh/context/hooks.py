@@ -426,6 +426,12 @@ class HomeHooks:
         self.on_backup: list[Callable[[Database, Database], None]] = []
         # Called with a backup's database before it is put in place. May return notes for the owner.
         self.on_restore: list[Callable[[Database], Sequence[str] | None]] = []
+        # The same for the messenger chats, with the unpacked home and whether they stay paired.
+        self.restore_chats: Hook[[Database, Home, bool], list[str]] = Hook()
+        # Called with a backup's database, and the old and new path of a folder that agents write.
+        self.on_folder_moved: list[Callable[[Database, str, str], None]] = []
+        # Returns the names of the model routes whose server is on the node's own machine.
+        self.local_routes: Hook[[Config], list[str]] = Hook()
 
 
 @cache

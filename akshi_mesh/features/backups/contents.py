@@ -4,7 +4,7 @@ import hashlib
 import json
 import os
 import re
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
@@ -58,12 +58,14 @@ class BackupContents:
         home: The path of the home that was backed up.
         without_database: The agents whose databases are missing from the backup.
         folders: The saved folders. None of them is inside another.
+        spellings: The absolute path of each grant that runtime.toml spells differently.
     """
 
     home: str
     made_ms: int
     without_database: tuple[str, ...] = ()
     folders: tuple[SavedFolder, ...] = ()
+    spellings: dict[str, str] = field(default_factory=dict)
 
     def write(self, folder: Path) -> Path:
         path = folder / FILE_NAME
@@ -84,8 +86,10 @@ class BackupContents:
             case {"home": str(home), "made_ms": int(made_ms)} if 0 <= made_ms <= TIME_MS_MAX:
                 busy = fields.get("without_database", [])
                 saved = _parse_folders(fields.get("folders", []), folder)
-                if isinstance(busy, list) and _is_path(home) and saved is not None:
-                    return cls(home, made_ms, tuple(map(str, busy)), saved)
+                spellings = fields.get("spellings", {})
+                is_valid = isinstance(busy, list) and _is_path(home) and _are_paths(spellings)
+                if is_valid and saved is not None:
+                    return cls(home, made_ms, tuple(map(str, busy)), saved, spellings)
         raise UsageError(f"invalid backup: its {FILE_NAME} is missing or malformed")
 
 
@@ -107,6 +111,12 @@ def _parse_folders(listed: object, unpacked: Path) -> tuple[SavedFolder, ...] | 
     if is_nested or len({folder.stored for folder in folders}) < len(folders):
         return None
     return tuple(folders)
+
+
+def _are_paths(spellings: object) -> bool:
+    return isinstance(spellings, dict) and all(
+        isinstance(path, str) and _is_path(text + path) for text, path in spellings.items()
+    )
 
 
 def _is_path(text: str) -> bool:

@@ -10,15 +10,21 @@ import secrets
 import shlex
 import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 
 from akshi_mesh.cli import output
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.load import placed
 from akshi_mesh.context.hooks import home_hooks
-from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups.contents import BackupContents
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.backups import placing
+from akshi_mesh.features.backups.contents import FOLDERS, BackupContents, SavedFolder
+from akshi_mesh.features.backups.folder_grants import repoint
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
@@ -48,6 +54,14 @@ class RestoreOptions:
 
 
 @dataclass(frozen=True, slots=True)
+class RestoredFolder:
+    """A folder that agents may write. Its files are at `path`, and agents use `granted_path`."""
+
+    path: str
+    granted_path: str
+
+
+@dataclass(frozen=True, slots=True)
 class Restored:
     """The result of restoring a backup.
 
@@ -63,6 +77,7 @@ class Restored:
     tasks_held: int
     without_database: tuple[str, ...]
     notes: tuple[str, ...] = ()
+    folders: tuple[RestoredFolder, ...] = ()
 
 
 def refuse_node(home: Home) -> None:
@@ -81,7 +96,7 @@ def staging(home: Home) -> Iterator[Home]:
         shutil.rmtree(staged, ignore_errors=True)  # left over from a killed restore
         make_private_directory(staged)
         if home.path in made:  # an existing directory may be part of a git repository
-            (staged / ".gitignore").write_text("*\n")
+            (home.path / ".gitignore").write_text("*\n")
         try:
             yield Home(staged)
         finally:
@@ -89,7 +104,7 @@ def staging(home: Home) -> Iterator[Home]:
     home.create()
 
 
-def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:  # noqa: ARG001
+def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
     """Move the backup that was unpacked into `staged` to `home`. Call this inside `staging`.
 
     Raises:
@@ -97,37 +112,111 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:  # n
         UsageError: The backup is invalid.
     """
     contents = BackupContents.take(staged.path)
-    waiting, notes = _prepare_restored_state(staged, contents)
+    _refuse_running_original(staged, contents)
+    in_home = staged.path / placing.IN_HOME
+    if (staged.path / home.staged_path.name).exists() or (contents.folders and in_home.is_file()):
+        raise UsageError("invalid backup: it has a file with a reserved name")
+    folders, notes = _restore_folders(home, staged, contents, options)
+    moves = {
+        saved.path: folder.granted_path
+        for saved, folder in zip(contents.folders, folders, strict=True)
+    }
+    notes += _repoint_grants(home, staged, contents, moves)
+    waiting = _prepare_database(staged, contents, options, moves, notes)
     _move_files(staged.path, home.path)
     did = str(did_of(home))
     busy = contents.without_database
-    return Restored(did, str(home.path), contents.made_ms, waiting, busy, tuple(notes))
+    return Restored(
+        did, str(home.path), contents.made_ms, waiting, busy, tuple(notes), tuple(folders)
+    )
 
 
-def _prepare_restored_state(staged: Home, contents: BackupContents) -> tuple[int, list[str]]:
-    """Pause unfinished tasks and run the restore hooks; return the number of tasks, and the notes.
-
-    Raises:
-        Refused: The original node is running on this machine.
-    """
+def _refuse_running_original(staged: Home, contents: BackupContents) -> None:
     did = did_of(staged)
     old = Home(Path(contents.home))
-    if old.exists and old.is_held() and did_of(old) == did:
-        raise Refused(
-            f"cannot restore the backup: the original node is still running at {old.path}",
-            hint=f"akshi-node stop --home {shlex.quote(contents.home)}",
-        )
+    with suppress(PermissionError):  # the old path is in another user's directory
+        if old.exists and old.is_held() and did_of(old) == did:
+            raise Refused(
+                f"cannot restore the backup: the original node is still running at {old.path}",
+                hint=f"akshi-node stop --home {shlex.quote(contents.home)}",
+            )
+
+
+def _restore_folders(
+    home: Home, staged: Home, contents: BackupContents, options: RestoreOptions
+) -> tuple[list[RestoredFolder], list[str]]:
+    """Put the saved folders where `options` say. Return them in order, and notes for the owner."""
+    confirm = options.confirm or (lambda _lines: None)
+    if options.in_place:
+        device = options.device or "node"
+        plan = placing.place(contents.folders, staged.path, home.path, device, confirm)
+        paths = [str(placement.destination) for placement in plan]
+        folders = [RestoredFolder(path, path) for path in paths]
+        notes = [str(placement) for placement in plan]
+    else:
+        plan = placing.plan_in_home(contents.folders, staged.path, home.path)
+        confirm([str(placement) for placement in plan])
+        for placement in plan:
+            make_private_directory(staged.path / placing.IN_HOME)
+            placing.fill(
+                placement.source, staged.path / placement.destination.relative_to(home.path)
+            )
+        folders = [
+            RestoredFolder(str(placement.destination), _granted_path(placement.folder, contents))
+            for placement in plan
+        ]
+        notes = []
+    shutil.rmtree(staged.path / FOLDERS, ignore_errors=True)
+    return folders, notes
+
+
+def _granted_path(folder: SavedFolder, contents: BackupContents) -> str:
+    """Return the folder's old path. If it was granted as `~/PATH`, that follows the user."""
+    for text, path in contents.spellings.items():
+        if path == folder.path and text.startswith("~/"):
+            return placed(text, base=Path("/"))
+    return folder.path
+
+
+def _repoint_grants(
+    home: Home, staged: Home, contents: BackupContents, moves: Mapping[str, str]
+) -> list[str]:
+    """Point runtime.toml to the folders' new paths. Return a note if that is not possible."""
+    if not moves or not staged.config_path.is_file():
+        return []
+    try:
+        edit = ConfigEdit(staged.config_path)
+        repoint(edit, contents.spellings, moves, home.path)
+    except UsageError as failure:
+        return [escape_text(f"set the folders' paths in runtime.toml yourself: {failure}")]
+    staged.config_path.write_text(edit.text)
+    return []
+
+
+def _prepare_database(
+    staged: Home,
+    contents: BackupContents,
+    options: RestoreOptions,
+    moves: Mapping[str, str],
+    notes: list[str],
+) -> int:
+    """Run the restore hooks, which add to `notes`. Pause the unfinished tasks, and count them."""
     if not staged.database_path.exists():
-        return 0, []
+        return 0
+    hooks = home_hooks()
     path = str(staged.database_path)
     with closing(Database.open(path, schemas=(*TASKS, *SCHEMA), durability="power")) as database:
         made = f"as it was at {output.when(contents.made_ms)}"
         log = AuditLog(database, draw=secrets.token_bytes, wall_ms=wall_ms)
-        log.note(AuditEvent.NODE, subject=str(did), code="restored", detail=made)
-        notes: list[str] = []
-        for on_restore in home_hooks().on_restore:
+        log.note(AuditEvent.NODE, subject=str(did_of(staged)), code="restored", detail=made)
+        notes += hooks.restore_chats(database, staged, options.keeps_chats)
+        for on_restore in hooks.on_restore:
             notes += on_restore(database) or ()
-        return RunningTasks(database).hold_unfinished(f"the node was restored, {made}"), notes
+        with database.transaction():
+            for on_folder_moved, (old, new) in product(hooks.on_folder_moved, moves.items()):
+                with suppress(UnicodeEncodeError):  # the database cannot have such a path
+                    on_folder_moved(database, old, new)
+        return RunningTasks(database).hold_unfinished(f"the node was restored, {made}")
 
 
 def _move_files(staged: Path, home: Path) -> None:
@@ -139,7 +228,8 @@ def _move_files(staged: Path, home: Path) -> None:
     for folder, _, files in os.walk(staged):
         for name in (*files, "."):
             flush_path(Path(folder, name))
-    names = sorted(path.name for path in staged.iterdir())
+    # The home may be a directory that other programs use, so a backup cannot add hidden files.
+    names = sorted(path.name for path in staged.iterdir() if not path.name.startswith("."))
     for name in sorted(names, key=lambda name: name == "security"):
         if os.path.lexists(home / name):
             (home / name).rename(home / f"{name}.before-{stamp}")

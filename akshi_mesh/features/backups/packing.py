@@ -1,31 +1,51 @@
 """List the files that a backup of a running node contains, in a consistent state.
 
-A backup has the home without its machine-specific lock, API token and cache, and the agents' code.
+A backup has the home without its machine-specific lock, API token and cache, the agents' code,
+and the folders that agents may write.
 """
 
 import os
 import shutil
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from io import BytesIO
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from akshi_mesh.context.hooks import home_hooks
-from akshi_mesh.features.backups.contents import BackupContents
-from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
+from akshi_mesh.features.backups import folders
+from akshi_mesh.features.backups.contents import FOLDERS, FOLDERS_MAX, BackupContents, SavedFolder
+from akshi_mesh.features.backups.pieces import BackupEntry, entries_of, pieces_of, unpack
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
+    from akshi_mesh.config.edit import ConfigEdit
     from akshi_mesh.config.model import Config
 
 PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
 COPIES_MAX: Final = 10  # attempts to copy a database that its agent keeps changing
 STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
+LEFT_OUT_MAX: Final = 20  # sentences
+_ENCODER_KEY: Final = ("embeddings", "model_path")
+
+
+@dataclass(frozen=True, slots=True)
+class _OptionalEntry(BackupEntry):
+    """A file that an agent controls. If it has become unreadable, the backup goes on without it."""
+
+    note: Callable[[str], None] = field(kw_only=True, compare=False)
+
+    def open(self) -> IO[bytes] | None:
+        try:
+            return BackupEntry.open(self)
+        except OSError as failure:
+            self.note(f"the backup could not read {str(self.path)[-200:]!r}: {failure.strerror}")
+            return None
 
 
 @dataclass(slots=True)
@@ -37,6 +57,8 @@ class HomeSnapshot:
         without_database: The agents whose databases kept changing, and are missing.
         left_out: What the owner would expect in the backup, but is missing, as sentences.
         notes: What is never backed up, as sentences.
+        live_databases: Without `copies_databases`, the entries of agents' and messengers' databases
+            and their logs, which must not change while they are read.
     """
 
     scratch: Path
@@ -45,10 +67,29 @@ class HomeSnapshot:
     without_database: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    live_databases: list[BackupEntry] = field(default_factory=list)
+
+    def leave_out(self, sentence: str) -> None:
+        if len(self.left_out) < LEFT_OUT_MAX:
+            self.left_out.append(sentence)
+        elif len(self.left_out) == LEFT_OUT_MAX:
+            self.left_out.append("more is missing from the backup than is listed here")
+
+    def add_limited(self, folder: Path, name: str, listing: folders.FolderListing) -> None:
+        """Add `folder` as `name`, with as many of the files in `listing` as fit."""
+        files, sentences = folders.choose_files(folder, listing)
+        root = folder.resolve()
+        self.entries.append(BackupEntry(name, root, is_folder=True))
+        for file in files:
+            stored = "/".join((name, *file.below))
+            entry = _OptionalEntry(stored, root, file.below, file.is_directory, note=self.leave_out)
+            self.entries.append(entry)
+        for sentence in sentences:
+            self.leave_out(sentence)
 
     def add(self, path: Path, name: str) -> None:
         """Add the file or folder at `path` as `name`, if it exists."""
-        self.entries += entries_of(path, name, self.left_out.append)
+        self.entries += entries_of(path, name, self.leave_out)
 
 
 @contextmanager
@@ -66,10 +107,7 @@ def take_snapshot(
     with TemporaryDirectory(dir=home.cache_path, prefix="backup-") as folder:
         snapshot = HomeSnapshot(Path(folder), wall_ms())
         _add_databases(home, snapshot, copies_databases)
-        if config.source:
-            copy = snapshot.scratch / home.config_path.name
-            copy.write_text(_add_agents(home, config, snapshot))
-            snapshot.add(copy, copy.name)
+        spellings = _add_config(home, config, snapshot) if config.source else {}
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
         portable = home_hooks().portable_secrets(home, snapshot.scratch, snapshot.left_out.append)
@@ -83,12 +121,91 @@ def take_snapshot(
             snapshot.add(path, path.name)
         if any(home.workspaces_path.glob("[!.]*/*")):
             snapshot.notes.append("workspaces are not backed up; save any patches that you need")
-        contents = BackupContents(
-            str(home.path), snapshot.made_ms, tuple(snapshot.without_database)
-        )
+        _add_accounts(home, snapshot, copies_databases)
+        saved = _add_folders(home, config, snapshot)
+        busy = tuple(snapshot.without_database)
+        contents = BackupContents(str(home.path), snapshot.made_ms, busy, saved, spellings)
         described = contents.write(snapshot.scratch)
         snapshot.add(described, described.name)
         yield snapshot
+
+
+def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[SavedFolder, ...]:
+    """Add the folders that agents may write. A folder inside another is saved as part of that."""
+    saved: list[SavedFolder] = []
+    for path in folders.writable_folders(config):
+        folder = SavedFolder.of(str(path))
+        outer = next((other.path for other in saved if path.is_relative_to(other.path)), None)
+        why = ""
+        if not os.path.isdir(path):  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
+            why = "it is missing, or is not a folder"
+        elif path.resolve().is_relative_to(home.path.resolve()):
+            why = "it is in the node's home"
+        elif outer is not None:
+            if path.is_symlink() or any(map(folders.is_skipped, path.relative_to(outer).parts)):
+                why = f"it is a link or a hidden folder in {outer}"
+        elif not folder.is_valid or len(saved) == FOLDERS_MAX:
+            why = f"a backup has up to {FOLDERS_MAX} folders, and never the root directory"
+        else:
+            snapshot.add_limited(path, folder.stored, folders.list_folder(path, home.path))
+            saved.append(folder)
+        if why:
+            snapshot.leave_out(f"the backup leaves out {path}: {why}")
+    if saved:
+        snapshot.notes.append("hidden files and links in agents' folders are not backed up")
+    return tuple(saved)
+
+
+def _add_accounts(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -> None:
+    """Add the directory of each Delta Chat core, which is untrusted and may be running."""
+    for folder in sorted(home.channels_path.glob("*/accounts")):
+        name = str(folder.parent.relative_to(home.path))
+        listing = folders.list_folder(folder.parent, home.path)
+        # The account matters more than its attachments, so the size limit does not apply to it.
+        paths = {file: PurePosixPath(*file.below) for file in listing.files}
+        databases = [file for file, path in paths.items() if path.match("accounts/*/dc.db")]
+        listing.files = [
+            file
+            for file, path in paths.items()
+            if path.match("accounts/accounts.toml") or path.match("accounts/*/dc.db-blobs/*")
+        ]
+        snapshot.add_limited(folder.parent, name, listing)
+        for file in databases[:1]:  # a core has one account
+            entries = [
+                BackupEntry(
+                    f"{name}/{paths[file]}{suffix}",
+                    folder.parent,
+                    (*file.below[:-1], f"dc.db{suffix}"),
+                )
+                for suffix in ("", "-wal")
+            ]
+            if not copies_databases:
+                snapshot.entries += entries
+                snapshot.live_databases += entries
+            elif not _copy_account(entries, snapshot):
+                snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
+
+
+def _copy_account(entries: list[BackupEntry], snapshot: HomeSnapshot) -> bool:
+    """Add a database and its WAL as `copy_database` would, but without following any link."""
+    database, log = entries
+
+    def state() -> tuple[int, bytes]:
+        with log.open() or BytesIO() as file:
+            return database.path.lstat().st_mtime_ns, file.read(32)
+
+    for _ in range(COPIES_MAX):
+        with suppress(PermissionError, FileNotFoundError):
+            before = state()
+            for entry in entries:
+                unpack(pieces_of(entry), snapshot.scratch, entry.name)
+            if state() == before:
+                for entry in entries:
+                    snapshot.add(snapshot.scratch / entry.name, entry.name)
+                return True
+        for entry in entries:
+            (snapshot.scratch / entry.name).unlink(missing_ok=True)
+    return False
 
 
 def _add_databases(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -> None:
@@ -113,6 +230,8 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -
             snapshot.without_database.append(path.stem)
         for file in files:
             snapshot.add(file, f"agents/{file.name}")
+            if not copies_databases:
+                snapshot.live_databases.append(BackupEntry(f"agents/{file.name}", file))
     for kept in marks:
         # A marker without its database would be reported as data loss.
         if kept.stem not in snapshot.without_database:
@@ -184,14 +303,27 @@ def copy_database(path: Path, folder: Path) -> list[Path]:
     return []
 
 
-def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot) -> str:
-    """Add each agent's files to the backup, and return runtime.toml with its paths adjusted."""
+def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[str, str]:
+    """Add runtime.toml and the agents' files. Return the result of `relative_grants`."""
     from akshi_mesh.config.edit import ConfigEdit
+    from akshi_mesh.features.backups.folder_grants import relative_grants
+
+    edit = ConfigEdit(Path(config.source or ""))
+    _add_agents(home, config, snapshot, edit)
+    encoder = Path(edit.get(_ENCODER_KEY, ""))
+    if encoder.is_relative_to(home.encoders_path):  # the restored home may have another path
+        edit.set(_ENCODER_KEY, str(encoder.relative_to(home.path)))
+    copy = snapshot.scratch / home.config_path.name
+    copy.write_text(edit.text)
+    snapshot.add(copy, copy.name)
+    return relative_grants(edit)
+
+
+def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "ConfigEdit") -> None:
+    """Add each agent's files to the backup, and adjust their paths in `edit`."""
     from sandbox.runtimes.python.source import LIBRARIES
 
-    source = Path(config.source or "")
-    folder = source.parent.resolve()
-    edit = ConfigEdit(source)
+    folder = edit.path.parent.resolve()
     added: set[str] = set()
     for spec in config.agents:
         path = Path(spec.path)
@@ -211,7 +343,11 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot) -> str:
             snapshot.notes.append(
                 f"agent {spec.name}: only its sources are backed up; back up {path} separately"
             )
-        elif path.is_relative_to(folder) and path != folder:
+        elif (
+            path.is_relative_to(folder)
+            and path != folder
+            and not path.is_relative_to(folder / FOLDERS)
+        ):
             name = str(path.relative_to(folder))
         else:
             name = f"{PROGRAMS}/{spec.name}/{path.name}"
@@ -224,4 +360,3 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot) -> str:
             if target_path not in added:
                 snapshot.add(found, target_path)
                 added.add(target_path)
-    return edit.text

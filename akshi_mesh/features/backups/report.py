@@ -2,15 +2,20 @@
 
 import shlex
 import time
+from pathlib import Path
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.features.backups.installing import Restored
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.backups.installing import Restored, RestoredFolder
+from akshi_mesh.features.backups.placing import why_occupied, why_unsafe
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.presentation.escape import escape_text
 
 
 def report_restore(session: Session, made: Restored) -> None:
@@ -25,10 +30,36 @@ def report_restore(session: Session, made: Restored) -> None:
         )
     for note in made.notes:
         output.note(note)
+    for folder in made.folders:
+        if folder.path != folder.granted_path:
+            _explain_move(folder, Path(made.home))
     for agent in made.without_database:
         output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
     output.note("secrets and budgets were also reset to their state at backup time")
+    try:
+        config = session.last_config()
+    except UsageError as failure:  # such as a model directory that this machine lacks
+        output.note(f"the node cannot start until you correct its configuration: {failure}")
+        output.note("then check its trust entries, grants and tokens, which are as they were")
+        return
+    if routes := home_hooks().local_routes(config):
+        output.note(
+            f"these models were served by the old machine itself: {', '.join(routes)}; on another "
+            "machine, install their servers or change their routes, and run: akshi-node doctor"
+        )
     _list_restored_permissions(session)
+
+
+def _explain_move(folder: RestoredFolder, home: Path) -> None:
+    """Say how to move a folder out of the home, where agents cannot use it."""
+    target = Path(folder.granted_path)
+    where = escape_text(f"agents use {target}, and the backup's files are in {folder.path}")
+    if why_unsafe(target, home) or why_occupied(target):
+        output.note(f"{where}; copy any that you need")
+    else:
+        output.note(f"{where}; to put them back:")
+        quoted = shlex.quote(str(target))
+        output.hint(f"mkdir -p {quoted} && cp -Rp {shlex.quote(f'{folder.path}/.')} {quoted}")
 
 
 def _list_restored_permissions(session: Session) -> None:

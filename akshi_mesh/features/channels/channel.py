@@ -43,6 +43,10 @@ TYPING_S: Final = 4.0  # Telegram shows "typing" for five seconds
 POLLED_MS: Final = 600_000  # how often an idle channel records that it was online
 REPORT_MS: Final = 3_600_000  # the same failure is logged at most this often
 CANDIDATE_WAIT_S: Final = 5.0
+SKIPPED: Final = (
+    "Skipped your messages from before the restore, because they may have been answered already. "
+    "Send them again if they still matter."
+)
 log = structlog.get_logger()
 
 
@@ -232,8 +236,11 @@ class RunningChannel:
                         f"This node was offline for {hours} hours. Messages are kept for only a "
                         "day, so older ones may be missing. Send them again if they still matter.",
                     )
+                restored_ms = self._store.skipped_before_ms()
                 for event in events:
-                    if self._store.by_key(f"owner {event.key}") is None:
+                    if 0 < event.at_ms < restored_ms:
+                        self.outbox.say(f"skipped {now_ms // 60_000}", SKIPPED)
+                    elif self._store.by_key(f"owner {event.key}") is None:
                         self._store.receive(asdict(event))
                 self._store.update(cursor=cursor, polled_ms=now_ms)
             self._inbox.received.notify()

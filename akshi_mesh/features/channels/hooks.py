@@ -1,4 +1,4 @@
-"""Report channels in `doctor`, offer one in `chat`, and unpair them when a backup is restored."""
+"""Report channels in `doctor`, offer one in `chat`, and reset them when a backup is restored."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ if TYPE_CHECKING:
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.process.home import Home
     from sync.storage.database import Database
 
 
 def fill(hooks: HomeHooks) -> None:
-    hooks.on_restore.append(_unpair_all)
+    hooks.restore_chats.fill(_restore_chats)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
@@ -28,26 +29,10 @@ def _offer_messenger(session: Session) -> None:
     offer_messenger(session)
 
 
-def _unpair_all(database: Database) -> list[str]:
-    """Unpair every chat, because its phone may have been lost since the backup was made."""
-    from akshi_mesh.cli.output import plural
-    from akshi_mesh.features.channels.service import pairing_command
-    from akshi_mesh.features.channels.store import ChannelStore, all_channels
+def _restore_chats(database: Database, home: Home, keeps_chats: bool) -> list[str]:
+    from akshi_mesh.features.channels.restore import restore_chats
 
-    notes = []
-    for row in all_channels(database):
-        store = ChannelStore(database, row.name)
-        if row.owner:
-            unsent = store.count_unsent()
-            dropped = f", and dropped {plural(unsent, 'unsent message')}" if unsent else ""
-            notes.append(
-                f"unpaired the channel {row.name}{dropped}; to pair it again, start the node and "
-                f"run: {pairing_command(row, row.agent)}"
-            )
-        with database.transaction():
-            store.clear()
-            store.update(owner="", owner_name="")
-    return notes
+    return restore_chats(database, home, keeps_chats)
 
 
 def _findings(session: Session) -> list[Finding]:

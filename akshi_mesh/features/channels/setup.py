@@ -54,7 +54,9 @@ class ChannelSetup:
         target = self._find_agent(agent)
         row = ChannelRow(name, messenger, target, is_trusted, is_conversational=is_conversational)
         async with self._adding:
-            await self._free_name(row)
+            old = await self._free_name(row)
+            if old.awaits_new_pairing:
+                row = replace(row, post_number=old.post_number, polled_ms=old.polled_ms)
             try:
                 wanted = replace(row, api_url=api_url or kind.api_url)
                 row = await kind.set_up(self.node, wanted, credential.strip())
@@ -66,6 +68,8 @@ class ChannelSetup:
             except BaseException as failure:
                 with trio.CancelScope(shield=True):
                     await self.service.erase(row)
+                if old.awaits_new_pairing:
+                    ChannelStore(self.node.database, name).save(old)
                 cause = first_of(failure) if isinstance(failure, Exception) else None
                 if isinstance(cause, MessengerFailed):
                     raise BadRequest(str(cause), hint=cause.hint) from None
@@ -81,13 +85,14 @@ class ChannelSetup:
             raise NotFound(why, hint="to list the agents: akshi-node chat")
         return found
 
-    async def _free_name(self, new: ChannelRow) -> None:
-        """Delete whatever an interrupted setup has left under the name of a new channel."""
+    async def _free_name(self, new: ChannelRow) -> ChannelRow:
+        """Delete and return the unpaired channel that has the name of `new`, or return `new`."""
         old = next((row for row in all_channels(self.node.database) if row.name == new.name), new)
         if old.owner:
             hint = f"choose another --name, or run: akshi-node channels remove {old.name}"
             raise BadRequest(f"the channel {old.name} already exists", hint=hint)
         await self.service.erase(old)
+        return old
 
     def pairing_of(self, name: str) -> ChatPairing:
         channel = self.manager.running.get(name)
@@ -111,12 +116,9 @@ class ChannelSetup:
             self.node.audit.note(
                 AuditEvent.TRUST, subject=name, code="channel-paired", detail=detail
             )
-            store.update(
-                owner=user,
-                owner_name=candidate.name,
-                polled_ms=wall_ms(),
-                post_number=self.node.hooks.posts().last_number(),
-            )
+            if not store.row.awaits_new_pairing:
+                store.update(post_number=self.node.hooks.posts().last_number())
+            store.update(owner=user, owner_name=candidate.name, polled_ms=wall_ms())
             channel.outbox.say(
                 "paired", f"This chat is connected to {agent}.\n{help_for(store.row)}"
             )

@@ -92,6 +92,11 @@ class ChannelRow:
         """The name of the secret that holds the bot token."""
         return f"channel-{self.name}"
 
+    @property
+    def awaits_new_pairing(self) -> bool:
+        """Whether a restore has unpaired the chat, which is still owed the later posts."""
+        return not self.owner and self.polled_ms > 0
+
 
 class ChatRoute(NamedTuple):
     """Where a message goes: into a conversation, perhaps as the reply to a task's question.
@@ -134,6 +139,7 @@ class KnownMessage(NamedTuple):
 
 
 _COLUMNS: Final = ", ".join(column.name for column in fields(ChannelRow))
+_SKIP_KEY: Final = "skip before"
 _KNOWN: Final = """SELECT context_id, approval, message_id, key FROM channel_messages
     WHERE channel = ?"""
 
@@ -183,11 +189,28 @@ class ChannelStore:
         self.clear()
         self._write("DELETE FROM channels WHERE name = ?", self.name)
 
+    def last_delivered_post(self) -> int:
+        """Return the number up to which every post has left the outbox."""
+        sql = """SELECT min(posts.number) - 1 FROM channel_messages JOIN posts
+            ON content ->> 'post' = lower(hex(posts.id)) WHERE channel = ? AND content NOT NULL"""
+        number = (
+            self.database.value(sql, (self.name,)) if self.database.has_table("posts") else None
+        )
+        return self.row.post_number if number is None else int(number)
+
     # --- the inbox --------------------------------------------------------------------------------
 
     def receive(self, event: Mapping[str, Any]) -> None:
         sql = "INSERT INTO channel_inbox (channel, event) VALUES (?, ?)"
         self._write(sql, self.name, json.dumps(event))
+
+    def skip_events_before(self, at_ms: int) -> None:
+        """Record that earlier events must not be handled. The record itself is not a message."""
+        self.remember(_SKIP_KEY, at_ms, "")
+
+    def skipped_before_ms(self) -> int:
+        record = self.by_key(_SKIP_KEY)
+        return (record and record.message_id) or 0
 
     def inbox(self, limit: int, *, is_routed: bool = False) -> list[InboxEntry]:
         """Return the oldest events that have no route yet, or the oldest that have one."""

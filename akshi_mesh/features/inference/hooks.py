@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.model_findings.fill(_findings)
+    hooks.local_routes.fill(_local_routes)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
@@ -31,6 +32,17 @@ def _offer_models(session: Session) -> None:
     from akshi_mesh.features.inference.followed.dialog import offer_models
 
     offer_models(session)
+
+
+def _local_routes(config: Config) -> list[str]:
+    from akshi_mesh.features.inference.config import TRANSCRIPTION, RouterConfig
+    from akshi_mesh.features.inference.routes import is_loopback
+
+    section = config.section(RouterConfig)
+    urls = {route.name: route.url for route in section.routes if route.node is None}
+    if section.transcription:
+        urls[TRANSCRIPTION] = section.transcription.url
+    return [name for name, url in urls.items() if is_loopback(url)]
 
 
 def _findings(config: Config) -> list[Finding]:

@@ -15,10 +15,10 @@ from akshi_mesh.features.channels.approvals import ChatApprovals, obstacle_to_an
 from akshi_mesh.features.channels.channel import RunningChannel
 from akshi_mesh.features.channels.deltachat import DeltaChat
 from akshi_mesh.features.channels.deltachat_core import DeltaChatCore
-from akshi_mesh.features.channels.hooks import fill
 from akshi_mesh.features.channels.messenger import ChatEvent, ContentRejected, MessengerFailed
 from akshi_mesh.features.channels.store import SCHEMA, ChannelRow, ChannelStore
 from akshi_mesh.features.channels.telegram import Telegram, events_of
+from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import MEMORY, Database
 
@@ -74,16 +74,13 @@ def test_core_cannot_make_the_node_read_other_files(tmp_path, name):
         core.read_file(f"{directory}/{name}", 5)
 
 
-def test_restored_backup_has_no_paired_chat_and_no_queued_messages():
-    hooks = SimpleNamespace(on_restore=[])
-    fill(hooks)
-    assert hooks.on_restore[0] in home_hooks().on_restore
+def test_restored_backup_has_no_paired_chat_and_no_queued_messages(tmp_path):
     with closing(Database.open(MEMORY, schemas=SCHEMA)) as database:
         store = ChannelStore(database, "telegram")
         store.save(ChannelRow("telegram", "telegram", "did/agent", is_trusted=True, owner="1"))
         store.receive({"text": "again"})
         store.enqueue("answer", {"text": "Done"})
-        (note,) = hooks.on_restore[0](database)
+        (note,) = home_hooks().restore_chats(database, Home(tmp_path), False)
         assert "1 unsent message" in note
         assert (store.row.owner, store.inbox(1)) == ("", [])
 

@@ -1,0 +1,54 @@
+"""Find the paths that runtime.toml grants to agents, and point them to a folder's new place."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.load import placed
+from akshi_mesh.config.toml_text import KeyPath
+
+
+def relative_grants(edit: ConfigEdit) -> dict[str, str]:
+    """Return the absolute path of each grant whose meaning may differ on another machine."""
+    written = [text for _, text, is_grant in _paths(edit.values) if is_grant]
+    paths = {text: placed(text, base=edit.path.absolute().parent) for text in written}
+    return {text: path for text, path in paths.items() if text != path}
+
+
+def repoint(
+    edit: ConfigEdit, spellings: Mapping[str, str], moves: Mapping[str, str], home: Path
+) -> None:
+    """Change each path in a folder that `moves` maps to a new path.
+
+    `spellings` is the result of `relative_grants` on the old machine. The file will be in `home`.
+    """
+    for key_path, text, is_grant in list(_paths(edit.values)):
+        old = Path(spellings.get(text, text) if is_grant else text)
+        for folder, destination in moves.items():
+            if old.is_relative_to(folder):
+                new = str(Path(destination, old.relative_to(folder)))
+                if new not in (text, placed(text, base=home)):
+                    edit.set(key_path, new)
+
+
+def _paths(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str, bool]]:
+    """Yield each string that may be a path, with its key, and whether it is certainly a grant."""
+    for key_path, text in _strings(values, ()):
+        match key_path:
+            case (
+                ("agents", _, "filesystem", "allowed" | "writable", _)
+                | ("agents", _, "read", _)
+                | ("agents", _, "mcp_servers", _, "read" | "write", _)
+            ):
+                yield key_path, text, True
+            case ("agents", _, "mcp_servers", _, "argv" | "env", _):
+                yield key_path, text, False
+
+
+def _strings(value: object, key_path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
+    if isinstance(value, str) and "\0" not in value:
+        yield key_path, value
+    elif isinstance(value, dict | list) and len(key_path) < 6:
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _strings(item, (*key_path, key))

@@ -1,0 +1,226 @@
+"""Decide where a backup's folders go, and put them there.
+
+A thief may have written the backup, so it never chooses a path at which files could replace the
+owner's, or could be picked up as another program's settings.
+"""
+
+import filecmp
+import os
+import shutil
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from akshi_mesh.errors import Refused
+from akshi_mesh.features.backups.contents import SavedFolder
+from akshi_mesh.features.backups.folders import list_folder
+from akshi_mesh.presentation.escape import escape_text, is_harmful
+from identity.files import flush_path, make_private_directory
+
+IN_HOME: Final = "restored"
+FALLBACK: Final = "akshi-restored"  # in the user's home directory
+_PARTIAL: Final = ".akshi-restoring"  # in a destination, while its files are being copied
+_NAME_BYTES_MAX: Final = 240  # leaves room for a number, within NAME_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class FolderPlacement:
+    """Where the files of `folder`, which are unpacked at `source`, will be.
+
+    Attributes:
+        why: Why the destination is not the old path, or an empty string.
+        is_there: Whether the destination already has exactly these files.
+    """
+
+    folder: SavedFolder
+    source: Path
+    destination: Path
+    why: str = ""
+    is_there: bool = False
+
+    def __str__(self) -> str:
+        if self.is_there:
+            return escape_text(f"{self.destination} already has the backup's files")
+        if not self.why:
+            return escape_text(f"{self.destination} gets its files back")
+        return escape_text(f"{self.destination} gets the files of {self.folder.path}, {self.why}")
+
+
+def why_unsafe(path: Path, home: Path) -> str:
+    """Return why no backup may write to the absolute `path`, as a clause, or an empty string."""
+    if any(map(is_harmful, str(path))):
+        return "which has unprintable characters"
+    if any(part.startswith(".") for part in path.parts):
+        return "which is hidden"
+    if Path(os.path.realpath(path)) != path:
+        return "which leads through a link"
+    return "which overlaps the node's home" if _overlaps(path, [home.resolve()]) else ""
+
+
+def plan_in_home(folders: Iterable[SavedFolder], staged: Path, home: Path) -> list[FolderPlacement]:
+    """Give each folder its own name in `IN_HOME`."""
+    plan: list[FolderPlacement] = []
+    for folder in folders:
+        taken = {placement.destination.name for placement in plan}
+        name = next(
+            name
+            for name in _numbered(_safe_name(folder))
+            if name not in taken and not os.path.lexists(staged / IN_HOME / name)
+        )
+        why = "which is left as it is"
+        plan.append(FolderPlacement(folder, staged / folder.stored, home / IN_HOME / name, why))
+    return plan
+
+
+def place(
+    folders: Sequence[SavedFolder],
+    staged: Path,
+    home: Path,
+    device: str,
+    confirm: Callable[[Sequence[str]], None],
+) -> list[FolderPlacement]:
+    """Copy each folder to its old path if that is safe, or else below `FALLBACK`.
+
+    Nothing is written to a path that `confirm` has not been shown.
+    """
+    failed: set[str] = set()  # the old paths that turned out to be impossible to create
+    shown = None
+    while True:
+        plan = _plan(folders, staged, home, device, failed)
+        if plan != shown:  # the disk may change while the owner reads, so plan again afterwards
+            confirm([str(placement) for placement in plan])
+            shown = plan
+            continue
+        failures = {placement.folder.path for placement in plan if not _create(placement)}
+        if not failures:
+            break
+        failed |= failures
+    for placement in plan:
+        if not placement.is_there:
+            fill(placement.source, placement.destination)
+    return plan
+
+
+def _plan(
+    folders: Sequence[SavedFolder], staged: Path, home: Path, device: str, failed: Collection[str]
+) -> list[FolderPlacement]:
+    fallback = Path(os.path.realpath(Path.home() / FALLBACK))
+    plan: list[FolderPlacement] = []
+    for folder in folders:
+        source = staged / folder.stored
+        path = Path(folder.path)
+        if not _overlaps(path, [home.resolve()]) and _has_same_files(path, source, home):
+            plan.append(FolderPlacement(folder, source, path, is_there=True))
+            continue
+        why = why_unsafe(path, home) or why_occupied(path)
+        if not why and folder.path in failed:
+            why = "which cannot be created"
+        if not why and _overlaps(path, [fallback]):
+            why = f"which overlaps {FALLBACK}"
+        if why:
+            if fallback.is_relative_to(home.resolve()):
+                raise Refused(
+                    f"cannot restore folders to {fallback}, which is in the node's home",
+                    hint="choose another home: --home DIR or AKSHI_HOME_DIR",
+                )
+            taken = [home.resolve(), *(placement.destination for placement in plan)]
+            path = _free_path(fallback, device, _safe_name(folder), taken)
+        plan.append(FolderPlacement(folder, source, path, why))
+    return plan
+
+
+def why_occupied(path: Path) -> str:
+    """Return an empty string if `path` is absent or empty, and writable. Otherwise say why not."""
+    try:
+        nearest = next(parent for parent in (path, *path.parents) if os.path.lexists(parent))
+        if nearest == path and any(child.name != _PARTIAL for child in path.iterdir()):
+            return "which is not empty"
+        if nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK):
+            return ""
+    except OSError:
+        pass
+    return "which cannot be created"
+
+
+def _free_path(fallback: Path, device: str, name: str, taken: Sequence[Path]) -> Path:
+    """Return an unused `fallback/DEVICE/name`. The name stays, because labels refer to it."""
+    # A folder that stays where it is may be an ancestor of every candidate.
+    taken = [path for path in taken if not fallback.is_relative_to(path)]
+    for parent in (fallback / numbered for numbered in _numbered(device)):
+        path = parent / name
+        is_usable = not os.path.lexists(parent) or (parent.is_dir() and not parent.is_symlink())
+        is_free = not os.path.lexists(path) or not (path.is_symlink() or why_occupied(path))
+        if is_usable and is_free and not _overlaps(path, taken):
+            return path
+    raise AssertionError("there is always another number")
+
+
+def _numbered(name: str) -> Iterable[str]:
+    return (name if number == 1 else f"{name}.{number}" for number in count(1))
+
+
+def _safe_name(folder: SavedFolder) -> str:
+    """Return the folder's last component, changed only if it is hidden, unprintable or too long."""
+    name = "".join("_" if is_harmful(letter) else letter for letter in Path(folder.path).name)
+    name = name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
+    return f"_{name[1:]}" if name.startswith(".") else name
+
+
+def _overlaps(path: Path, others: Iterable[Path]) -> bool:
+    return any(path.is_relative_to(other) or other.is_relative_to(path) for other in others)
+
+
+def _has_same_files(path: Path, source: Path, home: Path) -> bool:
+    """Return whether `path` has the files of `source` and no others, as after a killed restore."""
+    if not os.path.isdir(path):  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
+        return False
+    present, wanted = (
+        sorted("/".join(file.below) for file in listing.files if not file.is_directory)
+        for listing in (list_folder(path, home), list_folder(source))
+    )
+    if not wanted or present != wanted:
+        return False
+    return filecmp.cmpfiles(path, source, wanted, shallow=False)[0] == wanted
+
+
+def _create(placement: FolderPlacement) -> bool:
+    """Create the destination. Return False if that fails, and it is the folder's old path."""
+    try:
+        for made in make_private_directory(placement.destination):
+            flush_path(made.parent)
+    except OSError:
+        if placement.why:
+            raise
+        return False
+    return True
+
+
+def fill(source: Path, destination: Path) -> None:
+    """Copy the visible files to the empty destination, without their permissions.
+
+    The files become visible only once all are on disk, so a killed restore can use the destination
+    again. They wait inside the destination, because it may be a mount point.
+    """
+    destination.mkdir(mode=0o700, exist_ok=True)
+    partial = destination / _PARTIAL
+    shutil.rmtree(partial, ignore_errors=True)
+    partial.mkdir(mode=0o700)  # this fails for a link, which `rmtree` leaves alone
+    try:
+        listing = list_folder(source)
+        for file in listing.files:
+            target = partial.joinpath(*file.below)
+            if file.is_directory:
+                target.mkdir(mode=0o700)
+            else:
+                target.touch(mode=0o600, exist_ok=False)
+                shutil.copyfile(source.joinpath(*file.below), target)
+                os.utime(target, ns=(file.modified_ns, file.modified_ns))
+        for file in listing.files:
+            flush_path(partial.joinpath(*file.below))
+        for child in sorted(partial.iterdir()):
+            child.rename(destination / child.name)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)
+    flush_path(destination)
