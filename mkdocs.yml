@@ -175,6 +175,7 @@ nav:
           - docs/spec/iroh.md
           - docs/spec/mail.md
           - docs/spec/devices.md
+          - docs/spec/copies.md
           - docs/spec/fleet.md
           - docs/spec/registrar.md
           - docs/spec/pools.md

@@ -21,6 +21,7 @@ from bench import (
     assistant_cost,
     assistant_tools,
     chat_wait,
+    copies,
     distance,
     documents,
     first_answer,
@@ -107,6 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *reminders.PROMISES,
                 *transfers.PROMISES,
                 *week.PROMISES,
+                *copies.promises(options.long),
             )
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:

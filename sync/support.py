@@ -67,6 +67,7 @@ class Feature(Enum):
     PRIVATE_FACTS = ("private-facts", "store an approved fact as private on request")
     CHAT_COMMANDS = ("chat-commands", "answer the commands of a chat on another device")
     ATTENDED = ("attended", "tell that you are looking at a chat")
+    COPIES = ("copies", "hold the sealed copies of your other devices")
     STREAMS = ("streams", "share its models, or forward a port")
 
     def __init__(self, wire_name: str, ability: str) -> None:

@@ -77,6 +77,7 @@ WAYS = {
     ),
     "audit records": "~audit/service.py",
     "answers to chat commands": "",  # a stream carries them
+    "sealed copies": "~backups/making.py",
     "reviews of removed devices": "~devices/review.py",
     "traces and the log": "~telemetry/service.py",
     "deployments": "",  # likewise
@@ -90,7 +91,7 @@ WAYS = {
     ),
     "checks and logins": (
         "~inference/listing.py ~inference/needs.py ~mcp/login/* ~node/network_checks.py"
-        " akshi_mesh/process/late_address.py"
+        " akshi_mesh/process/late_address.py ~backups/free_ports.py"
     ),
     "downloads": (
         "~advisories/fetch.py ~agents/authoring/confined_pip.py ~agents/packages/download.py"

@@ -231,6 +231,13 @@ class CrashInfo(TypedDict):
     why: str
 
 
+class LastCopy(TypedDict):
+    """The node's newest sealed copy that is on another machine, and who has verified it."""
+
+    made_ms: int
+    holders: list[str]
+
+
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
@@ -265,6 +272,7 @@ class NodeStatus(TypedDict):
     unread_posts: NotRequired[int]
     schedules: NotRequired[int]
     last_crash: NotRequired[CrashInfo | None]
+    last_copy: NotRequired[LastCopy | None]
     warnings: list[str]
 
 

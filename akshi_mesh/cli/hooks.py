@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.session import Session
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
+    from identity.keys import SigningKey
 
 
 class CommandHooks:
@@ -69,6 +70,14 @@ class CommandHooks:
         self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook()
         # Returns the `doctor` findings about the node's messengers.
         self.channel_findings: Hook[[Session], Sequence[Finding]] = Hook()
+        # Returns the `doctor` findings about the node's backups.
+        self.backup_findings: Hook[[Session], Sequence[Finding]] = Hook()
+        # Asks for the recovery code of the node's sealed copies. Returns None if it makes none.
+        self.recovery_key_of_copies: Hook[[Session], SigningKey | None] = Hook()
+        # Says how to turn copies on, after the node has founded, extended or joined a group.
+        self.note_copies: Hook[[Session], None] = Hook()
+        # Says if a copy on this node could bring back the device with this DID.
+        self.note_held_copy: Hook[[Session, str], None] = Hook()
         # Finds and adds a default model, unless the node has one. Raises if none was added.
         self.offer_first_model: Hook[[Session], None] = Hook()
         # Asks for the settings of a first assistant, and adds it.

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from akshi_mesh.api.readiness import Lack
-    from akshi_mesh.api.shapes import AgentInfo, Finding
+    from akshi_mesh.api.shapes import AgentInfo, Finding, LastCopy
     from akshi_mesh.config.model import Config
     from akshi_mesh.context.posts import NoticeSink, Posts
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -135,6 +135,28 @@ class RemovedDevice(NamedTuple):
     key: bytes
     name: str
     is_lost: bool
+
+
+class StoredGroup(NamedTuple):
+    """The device group that a home has stored.
+
+    Attributes:
+        id: The public key of its recovery code, or None if the node is not a member.
+        members: The keys of the members, including this node.
+        removed: The keys that can never be members again.
+        names: The names of the current and former members.
+    """
+
+    id: bytes | None
+    members: Sequence[bytes]
+    full_devices: Sequence[bytes]
+    removed: frozenset[bytes]
+    names: Mapping[bytes, str]
+
+    def name_of(self, key: bytes) -> str:
+        from identity.keys import Did
+
+        return self.names.get(key) or str(Did(key))
 
 
 class GroupJoined(NamedTuple):
@@ -351,6 +373,8 @@ class NodeHooks:
         self.invited_peer: Hook[[bytes], bytes | None] = Hook()
         # Withdraws the invitation with this hexadecimal ID, and the trust that it created.
         self.undo_invitation: Hook[[str], object] = Hook()
+        # This node's newest sealed copy on another machine, if there is one.
+        self.last_copy: Hook[[], LastCopy | None] = Hook()
         # When a peer was last connected, or None.
         self.last_seen_ms: Hook[[bytes], int | None] = Hook()
 
@@ -390,6 +414,8 @@ class HomeHooks:
     def __init__(self) -> None:
         # Opens the trust store of a stopped node.
         self.trusted_nodes: Hook[[StoppedNode], TrustedNodes] = Hook()
+        # Reads the device group from its file. Raises IdentityError.
+        self.stored_group: Hook[[Home], StoredGroup] = Hook()
         # Revokes a key's grants on a stopped node. Returns whether it had any.
         self.withdraw_grants: Hook[[StoppedNode, bytes], bool] = Hook()
         # The secrets and proxy settings of a stopped node, for commands that make requests.

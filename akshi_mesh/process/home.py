@@ -8,6 +8,7 @@ $AKSHI_HOME_DIR, $XDG_DATA_HOME/akshi or ~/.local/share/akshi (mode 0700) contai
   kept-code/    agent code, including the versions that unfinished tasks started with
   packages/     agents installed from packages
   pinned-skills/ copies of the skills that were added to agents
+  copies/       sealed copies of this node, and of the owner's other devices
   node.db       tasks, journals and the audit log
   node.kept     marker: node.db has existed
   node.lost     marker: node.db went missing, and the owner has not acknowledged it
@@ -372,6 +373,11 @@ class Home:
     def channels_path(self) -> Path:
         """The directory with the accounts of Delta Chat channels."""
         return self.path / "channels"
+
+    @property
+    def copies_path(self) -> Path:
+        """The directory with this node's newest sealed copy, and those of other devices."""
+        return self.path / "copies"
 
     @property
     def reserve_path(self) -> Path:

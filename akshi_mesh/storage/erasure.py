@@ -32,10 +32,12 @@ class Erasure:
     Attributes:
         steps: Each deletes a feature's copies of whatever was deleted since the last round. They
             run in order.
+        requests: How many rounds were requested since the node started.
     """
 
     def __init__(self, database: Database) -> None:
         self.steps: list[Callable[[], Awaitable[None]]] = []
+        self.requests = 0
         self._database = database
         self._requested = Signal()
         self._awaited = Signal()
@@ -43,11 +45,12 @@ class Erasure:
 
     def finish_soon(self) -> None:
         """Request a round. It is safe to call this in the transaction that deletes something."""
+        self.requests += 1
         self._requested.notify()
 
     async def finish(self, wait_s: float = WAIT_S) -> None:
         """Start a round now, and wait up to `wait_s` for it. A longer round continues by itself."""
-        self._requested.notify()
+        self.finish_soon()
         self._awaited.notify()
         with trio.move_on_after(wait_s):
             await self._next_round.wait()
@@ -76,4 +79,4 @@ class Erasure:
             if await trio.to_thread.run_sync(self._database.empty_log):
                 return
             await trio.sleep(ATTEMPT_PAUSE_S)
-        self.finish_soon()
+        self._requested.notify()

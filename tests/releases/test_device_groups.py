@@ -84,3 +84,16 @@ def test_sponsor_warns_that_a_device_on_0_5_trusts_a_blocked_member(tmp_path):
 
         old.command("trust", "remove", "stolen")  # as the warning says
         assert states(old)["stolen"] == "blocked"
+
+
+def test_copies_skip_a_member_on_0_7_and_say_so(tmp_path):
+    old = new_node(tmp_path / "old", "59b397eb")
+    new = new_node(tmp_path / "new")
+    with old.running("--listen", "127.0.0.1:0"), new.running("--listen", "127.0.0.1:0"):
+        added = new.run("devices", "add", "old", "--own-name", "new")
+        old.command("join", "--accept", typed=added.stdout)
+        code = re.search(r"recovery code: (\S+)", added.stderr)[1]
+        turned_on = new.run("backup", "--automatic", "--yes", typed=code)
+        assert "cannot hold the sealed copies" in turned_on.stderr
+        assert (old.ask("new/echo", "ping"), new.ask("old/echo", "pong")) == ("ping", "pong")
+        assert not old.post("status")["refusals"]

@@ -18,8 +18,10 @@ from tests.testnet.pair import reserved_port
 pytestmark = pytest.mark.slow
 
 PAGE = Page.read(ROOT / "docs" / "tutorial" / "first-mesh.md")
-COMMANDS_MAX = 7
-PROMPT = re.compile(r"(?P<question>you>|.*(?:\]|other machine|agent read):) ?(?P<answer>.*)")
+COMMANDS_MAX = 8
+PROMPT = re.compile(
+    r"(?P<question>you>|.*(?:\]|other machine|agent read):|recovery code:$) ?(?P<answer>.*)"
+)
 FIRST_ROW = 80  # characters of a question that are certain to be on one row
 RENT = "The rent is 940 euros a month."
 
@@ -50,12 +52,14 @@ def unwrapped(text):
     return re.sub(r"[\s|]", "", text)
 
 
-def type_step(step, environment, invitation):
+def type_step(step, environment, invitation, code):
     """Run one command and answer its prompts as the page does. Return the screen's rows."""
     shown = [line for line in step.printed if line != "…"]
     with Terminal(*shlex.split(step.typed)[1:], env=environment) as terminal:
         for prompt in filter(None, map(PROMPT.fullmatch, shown)):
             answer = prompt["answer"].replace("akshi:…", invitation)
+            if prompt["question"] == "recovery code:":
+                answer = code
             if prompt["question"].startswith("Accept connections"):
                 answer = "n"  # the test stays on loopback
             terminal.say(answer, at=prompt["question"].partition("…")[0][:FIRST_ROW].strip())
@@ -88,11 +92,13 @@ def test_the_assistant_answers_from_the_documents_on_the_desktop():
         (directory / "d" / "Documents").mkdir()
         (directory / "d" / "Documents" / "lease.txt").write_text(RENT)
         on_desktop = PAGE.text.partition("## On the desktop")[2].partition("## Back on")[0]
-        invitation = ""
+        invitation = code = ""
         for step in PAGE.commands:
-            screen = type_step(step, desktop if step.typed in on_desktop else server, invitation)
+            machine = desktop if step.typed in on_desktop else server
+            screen = type_step(step, machine, invitation, code)
             if " devices add " in step.typed:
                 (wrapped,) = re.findall(r"^akshi:[0-9A-Za-z\n]+$", screen, re.M)
                 invitation = unwrapped(wrapped)
+                (code,) = re.findall(r"recovery code: (\S+)", screen)
         (note,) = (directory / "s" / "akshi-notes").iterdir()
         assert "milk" in note.read_text()

@@ -6,6 +6,8 @@ Format 1 has a tar archive in place of the pieces, and no folders.
 """
 
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -17,10 +19,11 @@ from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import encryption, installing, packing, pieces
+from akshi_mesh.features.backups.health import manual_backup_path
 from akshi_mesh.features.backups.installing import Restored, RestoreOptions
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
-from identity.files import replacing
+from identity.files import make_private_directory, replacing
 
 MAGIC: Final = b"akshi backup 2\n"
 SALT_BYTES: Final = 16
@@ -45,6 +48,9 @@ def write_backup(session: Session, file: Path) -> int:
         with encryption.encrypting(target.write, _key(passphrase, salt)) as content:
             read = map(pieces.pieces_of, snapshot.entries)
             pieces.write_pieces(content, chain.from_iterable(read))
+    with suppress(OSError):  # a backup may be the last thing that a failing disk allows
+        make_private_directory(session.home.copies_path)
+        manual_backup_path(session.home).touch(mode=0o600)
     for note in (*snapshot.notes, *snapshot.left_out):
         output.note(escape_text(note))
     if busy := snapshot.without_database:
@@ -63,19 +69,30 @@ def read_backup(home: Home, file: Path, options: RestoreOptions) -> Restored:
         UsageError: The file is not a valid backup, or the passphrase is wrong.
     """
     installing.refuse_node(home)
+    # The home is only created once the passphrase is known to be right.
+    with _reading(file) as content, installing.staging(home) as staged:
+        with output.progress("restoring the node"):
+            pieces.unpack(content, staged.path, str(file))
+        return installing.install(home, staged, options)
+
+
+def unpack_backup(file: Path, folder: Path) -> None:
+    """Write the files of the backup in `file` to the empty `folder`. Raises UsageError."""
+    with _reading(file) as content, output.progress("opening the backup"):
+        pieces.unpack(content, folder, str(file))
+
+
+@contextmanager
+def _reading(file: Path) -> Iterator[Iterator[pieces.Piece]]:
+    """Ask for the passphrase, check it, and yield the backup's pieces."""
     with file.open("rb") as source:
         read = _READERS.get(source.read(len(MAGIC)))
         if read is None:
             raise UsageError(f"{file}: not a backup that this release can read")
         key = _key(ask_backup(), source.read(SALT_BYTES).ljust(SALT_BYTES))
         why = "wrong passphrase, or the backup is corrupt"
-        with (
-            encryption.decrypting(source.read, key, name=str(file), if_unreadable=why) as content,
-            installing.staging(home) as staged,  # only once the passphrase is known to be right
-        ):
-            with output.progress("restoring the node"):
-                pieces.unpack(read(content, str(file)), staged.path, str(file))
-            return installing.install(home, staged, options)
+        with encryption.decrypting(source.read, key, name=str(file), if_unreadable=why) as content:
+            yield read(content, str(file))
 
 
 def _key(passphrase: str, salt: bytes) -> bytes:

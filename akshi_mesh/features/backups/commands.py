@@ -1,7 +1,8 @@
 """The commands `backup` and `restore`."""
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import click
 
@@ -10,6 +11,9 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 
+if TYPE_CHECKING:
+    from akshi_mesh.features.backups.choosing import ChosenCopy
+
 
 def register_root(app: click.Group) -> None:
     command(app, "backup")(backup)
@@ -17,16 +21,67 @@ def register_root(app: click.Group) -> None:
 
 
 def backup(
-    session: Session, file: Annotated[Path, Argument("FILE", help="Name for the new file.")]
+    session: Session,
+    file: Annotated[Path | None, Argument("FILE", help="Name for a new backup file.")] = None,
+    *,
+    automatic: Annotated[bool, Option(help="Keep sealed copies on your other devices.")] = False,
+    to: Annotated[
+        Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
+    ] = None,
+    now: Annotated[bool, Option(help="Make a copy, and wait until the holders have it.")] = False,
+    off: Annotated[bool, Option(help="Stop making copies.")] = False,
+    list_: Annotated[
+        bool, Option("--list", help="List this node's copies, and those that it holds.")
+    ] = False,
+    delete: Annotated[
+        str | None, Option(metavar="NAME", help="Delete the copies held for this device.")
+    ] = None,
+    take_over: Annotated[bool, Option(help="Revive this node after it has stood down.")] = False,
+    yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Back up the node to an encrypted file.
+    """Back up the node, automatically or to an encrypted file.
 
-    The backup contains keys, secrets, trust entries, journals, tasks and agents.
+    A backup has the node's key, secrets, trust entries, journals, tasks, agents and notes. The node
+    can keep running. A file needs a passphrase of your choice. Automatic copies are sealed to your
+    recovery code, which can also come from standard input.
 
-    The node can keep running. You choose a passphrase, which you will need to restore the backup.
-
-    Example: akshi-node backup monday.akshi
+    Example: akshi-node backup --automatic
     """
+    from akshi_mesh.features.backups import automatic as copies
+    from akshi_mesh.features.backups import listing
+
+    if to is not None and not automatic:
+        raise UsageError("--to only applies to --automatic; pass both, or neither")
+    modes = {"FILE": file is not None, "--automatic": automatic, "--now": now, "--off": off}
+    modes |= {"--list": list_, "--delete": delete is not None, "--take-over": take_over}
+    _require_one(modes, hint="akshi-node backup --automatic")
+    if file is not None:
+        _write_file(session, file)
+    elif automatic:
+        copies.turn_on(session, to, yes=yes)
+    elif now:
+        copies.copy_now(session)
+    elif off:
+        copies.turn_off(session)
+    elif delete is not None:
+        listing.delete_copies(session, delete, yes=yes)
+    elif take_over:
+        from akshi_mesh.features.backups.generations.take_over import take_over as revive
+
+        revive(session)
+    else:
+        listing.list_copies(session)
+
+
+def _require_one(choices: Mapping[str, bool], *, hint: str) -> None:
+    given = [name for name, is_given in choices.items() if is_given]
+    if not given:
+        raise UsageError(f"expected one of {', '.join(choices)}", hint=hint)
+    if len(given) > 1:
+        raise UsageError(f"{given[0]} cannot be combined with {given[1]}")
+
+
+def _write_file(session: Session, file: Path) -> None:
     from akshi_mesh.features.backups.backup_file import write_backup
 
     session.require_home()
@@ -38,26 +93,78 @@ def backup(
 
 def restore(
     session: Session,
-    file: Annotated[Path, Argument("FILE", help="A file created by `backup`.")],
-    in_place: Annotated[
-        bool, Option("--in-place", help="Return agents' folders to their old paths, where safe.")
+    file: Annotated[
+        Path | None, Argument("FILE", help="A backup file, or a folder with a sealed copy.")
+    ] = None,
+    *,
+    from_: Annotated[
+        str | None,
+        Option("--from", metavar="NAME", help="Use this node's copy of the device NAME."),
+    ] = None,
+    check: Annotated[bool, Option(help="Only verify that it opens; change nothing.")] = False,
+    data_only: Annotated[
+        bool, Option(help="Only add its facts, reminders and notes to this node's assistant.")
     ] = False,
-    keep_chats: Annotated[
-        bool, Option("--keep-chats", help="Keep chats paired, if you still have the phone.")
+    in_place: Annotated[
+        bool, Option(help="Return a backup file's folders to their old paths.")
+    ] = False,
+    keep_chats: Annotated[bool, Option(help="Keep messenger chats paired.")] = False,
+    yes: Annotated[
+        bool,
+        Option("--yes", help="Ask nothing: the device was not stolen, and the paths are fine."),
     ] = False,
 ) -> None:
-    """Restore a node from a backup. The original node must never run again, on any machine.
+    """Restore a node from a backup file or a sealed copy. The original must not run again.
+
+    --from restores another device into a second home on this machine. A copy needs the recovery
+    code, which can also come from standard input. For a stolen device, use --data-only.
 
     Tasks that were unfinished at backup time stay paused until you resume them, because they may
     have made progress since. One-time scheduled tasks that have fallen due since are held too.
 
-    Example: akshi-node restore monday.akshi
+    Example: akshi-node restore --from server
     """
+    from akshi_mesh.features.backups import choosing, inspecting, restoring
+
+    sources = {"FILE": file is not None, "--from": from_ is not None}
+    _require_one(sources, hint="akshi-node backup --list")
+    modes = {"--check": check, "--data-only": data_only}
+    modes["--in-place" if in_place else "--keep-chats"] = in_place or keep_chats
+    if any(modes.values()):
+        _require_one(modes, hint="")
+    if data_only:
+        session.require_home()
+    source: ChosenCopy | Path
+    if file is not None and not file.is_dir():
+        source = file
+    else:
+        source = choosing.choose_copy(session, file, from_, asks=data_only)
+    if check:
+        inspecting.check(session, source)
+    elif data_only:
+        _add_data(session, source, yes=yes)
+    elif isinstance(source, Path):
+        _restore_file(session, source, in_place=in_place, keeps_chats=keep_chats)
+    else:
+        restoring.restore_device(
+            session, source, is_second_home=from_ is not None, yes=yes, keeps_chats=keep_chats
+        )
+
+
+def _add_data(session: Session, source: "ChosenCopy | Path", *, yes: bool) -> None:
+    from akshi_mesh.features.backups.data_only import add_data
+    from akshi_mesh.features.backups.inspecting import opened
+
+    with opened(session, source) as backup:
+        add_data(session, backup.home, backup.contents, backup.did.public_key, backup.name, yes=yes)
+
+
+def _restore_file(session: Session, file: Path, *, in_place: bool, keeps_chats: bool) -> None:
     from akshi_mesh.features.backups.backup_file import read_backup
     from akshi_mesh.features.backups.installing import RestoreOptions
     from akshi_mesh.features.backups.report import report_restore
 
-    options = RestoreOptions(keeps_chats=keep_chats, in_place=in_place)
+    options = RestoreOptions(keeps_chats=keeps_chats, in_place=in_place)
     report_restore(session, read_backup(session.home, file, options))
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")

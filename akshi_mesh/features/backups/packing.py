@@ -94,17 +94,18 @@ class HomeSnapshot:
 
 @contextmanager
 def take_snapshot(
-    home: Home, config: "Config", *, copies_databases: bool = True
+    home: Home, config: "Config", *, copies_databases: bool = True, scratch_in: Path | None = None
 ) -> Iterator[HomeSnapshot]:
     """Yield the files of a backup.
 
     Without `copies_databases`, the databases are listed where they are, which spares the disk. The
-    caller must then make sure that they do not change until it has read them.
+    caller must then make sure that they do not change until it has read them. Temporary files go
+    to `scratch_in`, or else to the home's cache.
     """
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
             shutil.rmtree(old, ignore_errors=True)
-    with TemporaryDirectory(dir=home.cache_path, prefix="backup-") as folder:
+    with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
         snapshot = HomeSnapshot(Path(folder), wall_ms())
         _add_databases(home, snapshot, copies_databases)
         spellings = _add_config(home, config, snapshot) if config.source else {}

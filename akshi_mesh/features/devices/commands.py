@@ -21,7 +21,7 @@ from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.device_records import DeviceRole, DeviceRoster, GroupDevice, SignedStatement
-from identity.keys import Did
+from identity.keys import Did, SigningKey
 from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
 from identity.trust import is_petname
 from sandbox.formats.hints import RunOn
@@ -119,7 +119,11 @@ def _admit(
     host_only: bool,
 ) -> None:
     """Let `name` join: with an invitation that expires at `until_ms`, or else as a paired peer."""
-    code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))  # only used with a founder
+    key = command_hooks().recovery_key_of_copies(session) if founder else None
+    code = ""
+    if key is None:  # only used with a founder
+        code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))
+        key = recovery_key(code)
     made = None
     if until_ms is not None:  # first, so that no group is created if this node cannot be reached
         made = session.call(
@@ -127,10 +131,10 @@ def _admit(
             name=name,
             addresses=addresses,
             until_ms=until_ms,
-            group=identity.group or str(recovery_key(code).did),
+            group=identity.group or str(key.did),
         )
     if founder:
-        _create_group(session, founder, code)
+        _create_group(session, founder, key, code)
     done = session.call(
         operations.add,
         name,
@@ -138,6 +142,8 @@ def _admit(
         host_only=host_only,
         addresses=addresses,
     )
+    if not session.as_json:
+        command_hooks().note_copies(session)
     if made:
         command_hooks().print_invitation(session, made)
         return
@@ -175,14 +181,17 @@ def _founder(identity: GroupIdentity, name: str | None, *, other: str) -> GroupD
     return GroupDevice(me, name, DeviceRole.FULL, me, wall_ms())
 
 
-def _create_group(session: Session, founder: GroupDevice, code: str) -> None:
-    key = recovery_key(code)
+def _create_group(session: Session, founder: GroupDevice, key: SigningKey, code: str) -> None:
+    """Found the group. `code` is empty if the owner already has the recovery code of `key`."""
     roster = SignedStatement.sign(DeviceRoster((founder,)), key.public_key, key)
     session.call(operations.create, str(key.did), roster.encode())
     # Standard output is for the invitation, which often ends up in a file or on another device.
     output.note(f"created your device group, in which this device is named {founder.name}")
-    output.note(f"recovery code: {code}")
-    output.note("write it on paper now: it is shown only once, and you need it to remove a device")
+    if code:
+        output.note(f"recovery code: {code}")
+        output.note(
+            "write it on paper now: it is shown only once, and you need it to remove a device"
+        )
 
 
 def list_(session: Session) -> None:

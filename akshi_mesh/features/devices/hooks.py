@@ -8,12 +8,31 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
+    from akshi_mesh.context.hooks import HomeHooks, StoredGroup
+    from akshi_mesh.process.home import Home
+
+
+def fill(hooks: HomeHooks) -> None:
+    hooks.stored_group.fill(_stored_group)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
     hooks.device_findings.fill(_findings)
     hooks.note_restricted_device.fill(_note_restricted)
     hooks.has_other_devices.fill(_has_other_devices)
+
+
+def _stored_group(home: Home) -> StoredGroup:
+    from akshi_mesh.context.hooks import StoredGroup
+    from akshi_mesh.features.devices.state import FILE_NAME, GroupState
+    from akshi_mesh.process.home import did_of
+
+    state = GroupState(home.security / FILE_NAME, me=did_of(home).public_key)
+    members = state.members()
+    names = {key: device.name for key, device in (*members.items(), *state.known.items())}
+    full_devices = [key for key, device in members.items() if device.is_full]
+    group_id = state.group.id if state.group and members else None
+    return StoredGroup(group_id, list(members), full_devices, state.removed, names)
 
 
 def _has_other_devices(session: Session) -> bool:

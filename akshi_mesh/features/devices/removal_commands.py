@@ -8,6 +8,7 @@ from typing import Annotated, Final
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
@@ -83,6 +84,8 @@ def _agree(
         retired = not click.confirm(question, default=True, err=True)
     if retired:
         plan = session.call(operations.plan_removal, names, keep=keep, retired=True)
+        for device in plan.removed:
+            command_hooks().note_held_copy(session, device.did)
     _print_plan(plan)
     if plan.dropped and not yes:
         why = "a thief could have added the devices marked 'drop'"

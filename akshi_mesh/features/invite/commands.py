@@ -236,6 +236,7 @@ def join(
         if asks:
             command_hooks().offer_models(session)
         if not session.as_json:
+            command_hooks().note_copies(session)
             _print_device_steps(joined, was_asked=asks)
         return
     if accept or start:

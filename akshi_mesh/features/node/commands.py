@@ -161,6 +161,7 @@ def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
         ("loop   ", _describe_stalls(now["loop"])),
         # The key is missing if the node is still running an older release.
         *([("disk   ", _disk(now["disk"]))] if now.get("disk") else []),
+        *([("backup ", output.describe_last_copy(last))] if (last := now.get("last_copy")) else []),
         *(
             [("log    ", f"{dropped} lines were dropped because stderr was blocked or unwritable")]
             if dropped

@@ -36,6 +36,7 @@ _REMEDIES: Final = {
     "audit log": "; set [audit] keep, then: akshi-node audit export DIRECTORY",
     "journals": "; set keep in [[journals]], or: akshi-node journal remove JOURNAL",
     "tasks": "; set [tasks] keep",
+    "sealed copies": "; see them with: akshi-node backup --list",
     "copy before an upgrade": "; delete node.db.format-* once the upgrade works",
 }
 _REUSABLE: Final = "free in node.db"
@@ -111,14 +112,17 @@ class DiskUse:
         for folder, _, names in os.walk(self._home.path):
             for path in (Path(folder, name) for name in names):
                 if path != self._home.database_path:
-                    with suppress(OSError):
-                        found[self._part_of(path)] += path.lstat().st_blocks * _BLOCK_BYTES
+                    with suppress(OSError, ZeroDivisionError):
+                        info = path.lstat()  # sealed copies share files through hard links
+                        found[self._part_of(path)] += info.st_blocks * _BLOCK_BYTES // info.st_nlink
         return found
 
     def _part_of(self, path: Path) -> str:
         home = self._home
         if path.is_relative_to(home.databases_path):
             return "databases of agents"
+        if path.is_relative_to(home.copies_path):
+            return "sealed copies"
         if path.is_relative_to(home.cache_path):
             return "search index" if path.name.startswith("search-") else "cache"
         if path.name.startswith(f"{home.database_path.name}.format-"):

@@ -135,6 +135,8 @@ def _findings(session: Session) -> "Iterator[Finding]":
             yield from command_hooks().device_findings(session)
         with suppress(OperatorError, AkshiError, OSError):
             yield from command_hooks().channel_findings(session)
+        with suppress(OperatorError, AkshiError, OSError):
+            yield from command_hooks().backup_findings(session)
 
 
 def _labels(session: Session, config: "Config") -> "Iterator[Finding]":

@@ -374,6 +374,7 @@ class NodeService:
             "unread_posts": self._hooks.posts().count_unread(),
             "schedules": self._hooks.schedule_count(),
             "last_crash": self._last_crash,
+            "last_copy": self._hooks.last_copy(),
             "warnings": [*self._warnings(), *self._own_warnings()],
         }
 

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
+from akshi_mesh.cli.output import describe_last_copy
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
@@ -163,6 +164,8 @@ def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[He
         yield Health("fine", "/machine", "Agents run in a jail")
     else:
         yield Health("warn", "/machine", "No jail", f": {sandbox['why']}")
+    if last := view.node.get("last_copy"):
+        yield Health("fine", "/machine", "Backed up", f": {describe_last_copy(last)}")
     if spent.halted:
         yield Health("bad", "/spending", "Payments are stopped")
     elif spent.agents:

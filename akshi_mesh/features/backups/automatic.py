@@ -1,0 +1,161 @@
+"""Turn automatic copies on and off, and make one now."""
+
+import os
+import secrets
+import shlex
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.recovery import read_recovery_key
+from akshi_mesh.cli.session import Session
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.backups import folders, operations, store
+from akshi_mesh.features.backups.health import TURN_ON
+from akshi_mesh.features.backups.operations import CopyResult
+from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
+from akshi_mesh.process.home import did_of
+from identity.errors import IdentityError
+from identity.keys import Did, SigningKey
+from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
+from identity.trust_entries import is_petname
+
+MARKER_TEXT: Final = "Sealed copies of Akshi nodes. To restore one: akshi-node restore FOLDER\n"
+WHAT_IT_OPENS: Final = (
+    "a copy has this node's key, secrets, chats, facts, reminders and notes; only your recovery "
+    "code opens it, and whoever has that code and a copy has all of them"
+)
+
+
+def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
+    """Ask for the recovery code, store the settings, and make the first copy."""
+    session.require_home()
+    home = session.home
+    group = home_hooks().stored_group(home)
+    before = _settings_if_readable(session)
+    folder = str(_check_folder(session, to)) if to else before.folder if before else ""
+    me = did_of(home).public_key
+    if group.id is not None and me not in group.full_devices and not folder:
+        why = "your other devices hold no copies of a host-only device"
+        raise UsageError(why, hint=f"{TURN_ON} --to FOLDER")
+    output.note(WHAT_IT_OPENS)
+    places = [group.names[key] for key in group.members if key != me]
+    places += [folder] if folder else []
+    if not yes:
+        if not sys.stdin.isatty():
+            raise UsageError("to agree without a terminal, add --yes")
+        where = ", ".join(places) or "the devices that you add"
+        click.confirm(f"Keep sealed copies of this node on {where}?", abort=True, err=True)
+    expected = group.id or (before.permit.recovery if before else None)
+    code = "" if expected else format_recovery_code(secrets.token_bytes(SECRET_BYTES))
+    recovery = read_recovery_key(str(Did(expected))) if expected else recovery_key(code)
+    if to:
+        Path(folder).mkdir(mode=0o700, exist_ok=True)
+        Path(folder, store.MARKER).write_text(MARKER_TEXT)
+    name = group.names.get(me) or _host_name()
+    CopySettings(1, CopyPermit.sign(recovery, me, name), folder).save(home)
+    if code:
+        output.note(f"recovery code: {code}")
+        output.note("write it on paper now: it is shown only once, and nothing else opens a copy")
+    if not home.is_held():
+        session.answer(CopyResult(is_on=True), text="copies begin when the node starts")
+        output.hint("akshi-node run --detach")
+    elif not _copy(session) and not places:
+        output.hint(f"add a device, or name a folder on another disk: {TURN_ON} --to FOLDER")
+
+
+def _host_name() -> str:
+    hostname = socket.gethostname().partition(".")[0]
+    return hostname if is_petname(hostname) else "first"
+
+
+def _settings_if_readable(session: Session) -> CopySettings | None:
+    try:
+        return CopySettings.load(session.home)
+    except IdentityError:  # `doctor` reports the file, and turning copies on replaces it
+        return None
+
+
+def _check_folder(session: Session, typed: Path) -> Path:
+    """Return the folder's real path. Raise UsageError if it is no safe place for copies."""
+    folder = Path(os.path.realpath(typed))
+    if not (folder.is_dir() or (folder.parent.is_dir() and not folder.exists())):
+        raise UsageError(f"{typed}: no such folder", hint="mount the disk, or create the folder")
+    if str(folder).encode(errors="replace").decode() != str(folder):
+        raise UsageError("the folder's path is not valid UTF-8", hint="choose another folder")
+    hint = "choose a folder on another disk"
+    if folder.is_relative_to(session.home.path):
+        raise UsageError(f"{typed} is inside the node's home", hint=hint)
+    config = session.last_config()
+    readable = [path for spec in config.agents for path in (*spec.filesystem_allowed, *spec.read)]
+    for used in (*folders.writable_folders(config), *readable):
+        if folder.is_relative_to(os.path.realpath(used)):
+            raise UsageError(f"{typed} is inside {used}, which an agent uses", hint=hint)
+    existing = folder if folder.exists() else folder.parent
+    if existing.stat().st_dev == session.home.path.stat().st_dev:
+        output.note(
+            f"{folder} is on the same disk as the node, so it only helps if another program "
+            "copies it elsewhere"
+        )
+    return folder
+
+
+def turn_off(session: Session) -> None:
+    session.require_home()
+    CopySettings.path_in(session.home).unlink(missing_ok=True)
+    if session.home.is_held():
+        session.call(operations.copy)
+    session.answer(CopyResult(is_on=False), text="this node makes no more copies")
+    me = shlex.quote(str(did_of(session.home)))
+    output.note(f"existing copies stay; on each holder, delete them with `backup --delete {me}`")
+
+
+def copy_now(session: Session) -> None:
+    if not _copy(session):
+        raise CommandFailed("no device or folder has the copy", hint="akshi-node doctor")
+
+
+def _copy(session: Session) -> bool:
+    """Make and send a copy, print the result, and return whether any destination has it."""
+    with output.progress("copying the node"):
+        result = session.call(operations.copy)
+    if not result.is_on:
+        raise UsageError("automatic copies are off", hint=TURN_ON)
+    holders = [delivery.holder for delivery in result.deliveries if delivery.has_copy]
+    made = output.when(result.made_ms)
+    session.answer(result, text=[f"{holder} has the copy of {made}" for holder in holders])
+    for delivery in result.deliveries:
+        if not delivery.has_copy:
+            output.note(f"could not copy to {delivery.holder}: {delivery.why}")
+        elif delivery.is_same_machine:
+            output.note(f"{delivery.holder} is on this machine, so its copy does not count")
+    for sentence in result.left_out:
+        output.note(f"the copy is incomplete: {sentence}")
+    return bool(holders)
+
+
+def recovery_key_of_copies(session: Session) -> SigningKey | None:
+    """Ask for the code that this node's copies are sealed to. Return None if it makes none."""
+    settings = _settings_if_readable(session)
+    if settings is None:
+        return None
+    output.note(
+        "your device group will use the recovery code of this node's copies; if you have lost "
+        "it, first run: akshi-node backup --off"
+    )
+    return read_recovery_key(str(Did(settings.permit.recovery)))
+
+
+def note_copies(session: Session) -> None:
+    """After the device group has changed, say how to turn copies on, if they are not."""
+    settings = _settings_if_readable(session)
+    if settings is None:
+        output.hint(f"to keep copies of this node on your other devices: {TURN_ON}")
+    elif home_hooks().stored_group(session.home).id not in (None, settings.permit.recovery):
+        output.note("this node has stopped making copies, because the group has another code")
+        output.hint(TURN_ON)

@@ -1,0 +1,96 @@
+"""Find the sealed copy that `restore` was asked for, and what this machine knows about it."""
+
+import os
+import shlex
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.backups import sealed, store
+from akshi_mesh.features.backups.listing import held_devices
+from akshi_mesh.features.backups.sealed import CopyPart
+from akshi_mesh.features.backups.store import StoredCopy
+from akshi_mesh.process.home import Home
+from identity.keys import Did
+
+
+@dataclass(frozen=True, slots=True)
+class ChosenCopy:
+    """A copy whose signatures have been verified.
+
+    Attributes:
+        witnesses: The nodes on this machine, which may know more about the copy's device.
+    """
+
+    path: Path
+    parts: list[CopyPart]
+    witnesses: list[Home]
+
+    @property
+    def device(self) -> bytes:
+        return self.parts[0].device
+
+    def note_time(self) -> None:
+        """Show when the copy was made, and any newer copy on this machine."""
+        output.note(f"the copy was made at {output.when(self.parts[-1].made_ms)}")
+        held = (store.folder_of(store.held_folder(home), self.device) for home in self.witnesses)
+        copies = [copy for folder in {self.path.parent, *held} for copy in store.copies_in(folder)]
+        own_ms = store.received_ms_of(self.path) or self.parts[-1].made_ms
+        newest = max(copies, key=lambda copy: copy.received_ms, default=None)
+        if newest and newest.received_ms > own_ms:
+            output.note(f"a newer copy arrived at {output.when(newest.received_ms)}: {newest.path}")
+
+
+def choose_copy(session: Session, path: Path | None, who: str | None, *, asks: bool) -> ChosenCopy:
+    """Find and verify the copy at `path`, or else a held copy of the device `who`.
+
+    Where there are several, the newest is used, unless `asks` leaves the choice to the owner.
+    """
+    if path is None:
+        session.require_home()
+        devices = held_devices(session.home, home_hooks().stored_group(session.home), who or "")
+        root = store.held_folder(session.home)
+        folders = [store.folder_of(root, key) for key in (devices if asks else devices[:1])]
+        path = _select([copy for folder in folders for copy in store.copies_in(folder)], asks)
+    elif copies := _copies_below(path):
+        path = _select(copies, asks)
+    path = path.resolve()
+    with output.progress("verifying the copy"):
+        parts = sealed.verify_copy(path)
+    if who is not None and store.folder_of(path.parents[1], parts[0].device) != path.parent:
+        raise sealed.InvalidCopy(path, f"it was signed by {Did(parts[0].device)}, not by {who}")
+    homes = [session.home, Home.find(None, os.environ)]
+    holders = (Home(parent, session.home.runtime_dir) for parent in path.parents)
+    homes += (home for home in holders if path.is_relative_to(store.held_folder(home)))
+    return ChosenCopy(path, parts, [home for home in dict.fromkeys(homes) if home.exists])
+
+
+def _copies_below(path: Path) -> list[StoredCopy]:
+    """Return the copies in `path`, if it is a device's folder or the folder of `--to`."""
+    folders = [store.folder_of(path, device) for device in store.devices_in(path)]
+    if len(folders) > 1:
+        names = ", ".join(shlex.quote(str(folder)) for folder in folders)
+        raise UsageError(f"{path} has copies of several devices", hint=f"choose one of {names}")
+    return store.copies_in(folders[0] if folders else path)
+
+
+def _select(copies: list[StoredCopy], asks: bool) -> Path:
+    copies = sorted(copies, key=lambda copy: -copy.received_ms)
+    if not asks or len(copies) == 1:
+        return copies[0].path
+    why = "a copy that arrived after the loss may be a thief's"
+    if not sys.stdin.isatty():
+        hint = "pass the path of an earlier one, from: akshi-node backup --list --json"
+        raise UsageError(why, hint=hint)
+    output.note(why)
+    for number, copy in enumerate(copies, 1):
+        output.note(f"{number}. arrived at {output.when(copy.received_ms)}")
+    question = "Which is the last one from before the loss?"
+    chosen: int = click.prompt(question, type=click.IntRange(1, len(copies)), err=True)
+    return copies[chosen - 1].path

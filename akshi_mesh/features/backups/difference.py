@@ -1,0 +1,97 @@
+"""Find the blocks that have changed since a full copy.
+
+The node cannot open its own copies, so it keeps an index of the full one: a hash of each block.
+The hashes are read from the disk as needed, so memory does not grow with the databases.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+
+from akshi_mesh.features.backups.pieces import BackupEntry, Piece, PieceKind, pieces_of
+
+BLOCK_BYTES: Final = 4_096  # SQLite's page size
+HASH_BYTES: Final = 16
+_HASHES: Final = "hashes"
+_FILES: Final = "files.json"
+
+
+class _IndexedFile(NamedTuple):
+    """A file of the full copy. Its hashes are at the offsets from `start` to `end`."""
+
+    size_bytes: int
+    modified_ns: int
+    start: int
+    end: int
+
+
+def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Piece]:
+    """Yield the pieces of a full copy, and write its index into the folder `index`."""
+    files: dict[str, _IndexedFile | None] = {}  # None for a folder
+    with (index / _HASHES).open("wb") as hashes:
+        for entry in entries:
+            start = hashes.tell()
+            for piece in pieces_of(entry):
+                hashes.writelines(map(_hash, _blocks(piece.data)))
+                if piece.kind is PieceKind.FOLDER:
+                    files[entry.name] = None
+                elif piece.kind is PieceKind.END:
+                    end = hashes.tell()
+                    files[entry.name] = _IndexedFile(piece.offset, piece.modified_ns, start, end)
+                yield piece
+    (index / _FILES).write_text(json.dumps(files))
+
+
+def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Piece]:
+    """Yield the pieces that turn the full copy with this `index` into `entries`."""
+    stored = json.loads((index / _FILES).read_bytes())
+    files = {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
+    is_folder = {entry.name: entry.is_folder for entry in entries}
+    for name, old in list(files.items()):
+        if is_folder.get(name) != (old is None):  # deleted, or changed between file and folder
+            del files[name]
+            yield Piece(PieceKind.DELETED, name)
+    with (index / _HASHES).open("rb") as hashes:
+        for entry in entries:
+            if entry.name not in files:
+                yield from pieces_of(entry)
+            elif (old := files[entry.name]) and not _is_untouched(entry, old):
+                yield from _changes(entry, old, hashes)
+
+
+def _is_untouched(entry: BackupEntry, old: _IndexedFile) -> bool:
+    with suppress(OSError):
+        found = entry.path.lstat()
+        return (found.st_size, found.st_mtime_ns) == (old.size_bytes, old.modified_ns)
+    return False
+
+
+def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[Piece]:
+    def is_changed(block: bytes) -> bool:
+        """Compare the file's next block with the index."""
+        return hashes.tell() >= old.end or hashes.read(HASH_BYTES) != _hash(block)
+
+    hashes.seek(old.start)
+    last = Piece(PieceKind.DELETED, entry.name)  # unless the file can still be read
+    for piece in pieces_of(entry):
+        if piece.kind is PieceKind.END:
+            last = piece
+        offset = piece.offset
+        for differs, blocks in groupby(_blocks(piece.data), is_changed):
+            data = b"".join(blocks)
+            if differs:
+                yield Piece(PieceKind.DATA, entry.name, offset, data=data)
+            offset += len(data)
+    yield last
+
+
+def _blocks(data: bytes) -> Iterator[bytes]:
+    return (data[start : start + BLOCK_BYTES] for start in range(0, len(data), BLOCK_BYTES))
+
+
+def _hash(block: bytes) -> bytes:
+    return hashlib.blake2b(block, digest_size=HASH_BYTES).digest()

@@ -1,0 +1,92 @@
+"""Say what is wrong with a node's backups, for `status`, `doctor` and the dashboard."""
+
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from akshi_mesh.cli.output import duration, when
+from akshi_mesh.features.backups.progress import FOLDER, CopyProgress
+from akshi_mesh.features.backups.retention import DAY_MS
+from akshi_mesh.process.home import Home
+from sandbox.builtin import ASSISTANT
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import LastCopy
+    from sandbox.agent_spec import AgentSpec
+
+BEHIND_MS: Final = 3_600_000  # far longer than a change takes to reach a holder that is on
+MANUAL_MS: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
+TURN_ON: Final = "akshi-node backup --automatic"
+
+
+class BackupProblem(NamedTuple):
+    why: str
+    remedy: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.why}: {self.remedy}" if self.remedy else self.why
+
+
+def manual_backup_path(home: Home) -> Path:
+    """Return the empty file whose time is that of the last `backup FILE`."""
+    return home.copies_path / "last-backup"
+
+
+def problems_without_copies(
+    home: Home, agents: Iterable["AgentSpec"], now_ms: int
+) -> Iterator[BackupProblem]:
+    """Warn if the node has an assistant, and no recent backup file."""
+    if not any(spec.builtin == ASSISTANT for spec in agents):
+        return
+    try:
+        age_ms = now_ms - manual_backup_path(home).stat().st_mtime * 1_000
+    except OSError:
+        yield BackupProblem("the assistant's facts, reminders and chats have no backup", TURN_ON)
+        return
+    if age_ms > MANUAL_MS:
+        yield BackupProblem(f"the last backup is {duration(age_ms / 1_000)} old", TURN_ON)
+
+
+class CopyHealth(NamedTuple):
+    """The state of a node that makes copies. `name_of` returns a device's name."""
+
+    progress: CopyProgress
+    name_of: Callable[[bytes], str]
+
+    def holder_name(self, key: bytes) -> str:
+        return self.progress.settings.folder if key == FOLDER else self.name_of(key)
+
+    def last_copy(self) -> "LastCopy | None":
+        made_ms = self.progress.safe_ms
+        holders = [
+            self.holder_name(holder.key)
+            for holder in self.progress.holders
+            if holder.made_ms == made_ms and not holder.is_same_machine
+        ]
+        return {"made_ms": made_ms, "holders": sorted(holders)} if made_ms else None
+
+    def problems(self, now_ms: int) -> Iterator[BackupProblem]:
+        progress = self.progress
+        if progress.error:
+            yield BackupProblem(f"no new copies are made: {progress.error}")
+        if not progress.safe_ms:
+            yield self._no_copy()
+        elif progress.behind_ms and now_ms - progress.behind_ms > BEHIND_MS:
+            why = f"no other machine has a copy that is newer than {when(progress.safe_ms)}"
+            yield BackupProblem(why, "turn a device on, then run akshi-node backup --now")
+        for holder in progress.holders:
+            if holder.error:
+                yield BackupProblem(
+                    f"could not copy to {self.holder_name(holder.key)}: {holder.error}"
+                )
+        for sentence in progress.left_out:
+            yield BackupProblem(f"the copies are incomplete: {sentence}")
+
+    def _no_copy(self) -> BackupProblem:
+        why = "no other machine has a copy of this node"
+        holders = self.progress.holders
+        if any(not holder.is_same_machine for holder in holders) or not self.progress.parts:
+            return BackupProblem(f"{why} yet", "akshi-node backup --now")
+        if names := ", ".join(self.name_of(holder.key) for holder in holders):
+            why += f" (on this machine: {names})"
+        return BackupProblem(why, f"add a device, or run {TURN_ON} --to FOLDER")

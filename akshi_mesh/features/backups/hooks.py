@@ -1,0 +1,42 @@
+"""Report backups in `doctor`, and take part in the commands that change the device group."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.cli.hooks import CommandHooks
+    from akshi_mesh.cli.session import Session
+    from identity.keys import SigningKey
+
+
+def fill_commands(hooks: CommandHooks) -> None:
+    hooks.backup_findings.fill(_findings)
+    hooks.recovery_key_of_copies.fill(_recovery_key_of_copies)
+    hooks.note_copies.fill(_note_copies)
+    hooks.note_held_copy.fill(_note_held_copy)
+
+
+def _findings(session: Session) -> list[Finding]:
+    from akshi_mesh.features.backups.listing import findings
+
+    return findings(session)
+
+
+def _recovery_key_of_copies(session: Session) -> SigningKey | None:
+    from akshi_mesh.features.backups.automatic import recovery_key_of_copies
+
+    return recovery_key_of_copies(session)
+
+
+def _note_copies(session: Session) -> None:
+    from akshi_mesh.features.backups.automatic import note_copies
+
+    note_copies(session)
+
+
+def _note_held_copy(session: Session, did: str) -> None:
+    from akshi_mesh.features.backups.listing import note_held_copy
+
+    note_held_copy(session, did)

@@ -1,0 +1,161 @@
+"""List and delete copies. This reads the files, so it also works on a stopped node."""
+
+import shlex
+import shutil
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.context.hooks import StoredGroup, home_hooks
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.backups import health, store
+from akshi_mesh.features.backups.health import TURN_ON, BackupProblem, CopyHealth
+from akshi_mesh.features.backups.progress import FOLDER, CopyProgress
+from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.process.home import Home, did_of
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import IdentityError
+from identity.keys import Did
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding
+
+
+@dataclass(frozen=True, slots=True)
+class CopyInfo:
+    """A copy of the device with this `did`.
+
+    Attributes:
+        holder: `self`, another device's name, or the owner's folder.
+        at_ms: When this machine stored it, or else when it was made.
+        path: Its folder, if that is on this machine.
+        is_frozen: Whether it never expires, because its device is no longer in the group.
+    """
+
+    device: str
+    did: str
+    holder: str
+    at_ms: int
+    size_bytes: int | None = None
+    path: str | None = None
+    is_frozen: bool = False
+
+
+def list_copies(session: Session) -> None:
+    session.require_home()
+    copies = sorted(_all_copies(session.home), key=lambda copy: -copy.at_ms)
+    session.rows(copies, _row, empty=f"no copies; to make them: {TURN_ON}")
+
+
+def _all_copies(home: Home) -> Iterator[CopyInfo]:
+    group = home_hooks().stored_group(home)
+    for device in store.devices_in(store.held_folder(home)):
+        folder = store.folder_of(store.held_folder(home), device)
+        is_frozen = device not in group.members
+        yield from _stored(folder, group.name_of(device), device, "self", is_frozen=is_frozen)
+    if settings := CopySettings.load(home):
+        me = did_of(home)
+        for holder in CopyProgress.load(home, settings).holders:
+            if holder.made_ms and holder.key != FOLDER:
+                yield CopyInfo("self", str(me), group.name_of(holder.key), holder.made_ms)
+        if settings.folder:
+            folder = store.folder_of(Path(settings.folder), me.public_key)
+            yield from _stored(folder, "self", me.public_key, settings.folder)
+
+
+def _stored(
+    folder: Path, name: str, device: bytes, holder: str, *, is_frozen: bool = False
+) -> Iterator[CopyInfo]:
+    for copy in store.copies_in(folder):
+        size_bytes = sum(path.stat().st_size for path in copy.files())
+        yield CopyInfo(
+            name, str(Did(device)), holder, copy.received_ms, size_bytes, str(copy.path), is_frozen
+        )
+
+
+def _row(copy: CopyInfo) -> Sequence[str]:
+    return (
+        output.when(copy.at_ms),
+        "this node" if copy.device == "self" else copy.device,
+        "held here" if copy.holder == "self" else f"on {copy.holder}",
+        "" if copy.size_bytes is None else output.size(copy.size_bytes),
+        "frozen" if copy.is_frozen else "",
+    )
+
+
+def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
+    """Return the devices with the name or DID `who` that `home` has copies of, members first.
+
+    There can be several, because a new device may take the name of a removed one.
+    """
+    root = store.held_folder(home)
+    held = [key for key in store.devices_in(root) if store.copies_in(store.folder_of(root, key))]
+    found = [key for key in held if who in (group.name_of(key), str(Did(key)))]
+    if not found:
+        names = ", ".join(sorted(map(group.name_of, held)))
+        others = f"; it holds those of {names}" if names else ""
+        raise UsageError(
+            f"this device holds no copy of {who}{others}",
+            hint="run this on a device that lists one in `backup --list`",
+        )
+    return sorted(found, key=lambda key: key not in group.members)
+
+
+def delete_copies(session: Session, who: str, *, yes: bool) -> None:
+    session.require_home()
+    group = home_hooks().stored_group(session.home)
+    device, *others = held_devices(session.home, group, who)
+    if others:
+        dids = ", ".join(str(Did(key)) for key in (device, *others))
+        raise UsageError(f"several devices have had the name {who}", hint=f"use a DID: {dids}")
+    folder = store.folder_of(store.held_folder(session.home), device)
+    count = len(store.copies_in(folder))
+    what = f"{output.plural(count, 'copy')} of {group.name_of(device)}"
+    if not yes:
+        if not sys.stdin.isatty():
+            raise UsageError(f"this would permanently delete {what}; to agree, add --yes")
+        click.confirm(f"Permanently delete {what}?", abort=True, err=True)
+    shutil.rmtree(folder)
+    session.answer({"did": str(Did(device)), "deleted": count}, text=f"deleted {what}")
+
+
+def note_held_copy(session: Session, did: str) -> None:
+    """Before a device is retired, say if a copy here could bring it back instead."""
+    device = Did.parse(did).public_key
+    if copies := store.copies_in(store.folder_of(store.held_folder(session.home), device)):
+        name = shlex.quote(home_hooks().stored_group(session.home).name_of(device))
+        output.note(
+            f"this device holds a copy of {name} from {output.when(copies[0].received_ms)}; to "
+            f"bring it back instead of removing it, run: akshi-node restore --from {name}"
+        )
+
+
+def findings(session: Session) -> "list[Finding]":
+    """Return the `doctor` findings about backups. None of them is a failure."""
+    home = session.home
+    found: list[Finding] = []
+    try:
+        settings = CopySettings.load(home)
+    except IdentityError as failure:
+        return [_warning(BackupProblem(f"{CopySettings.path_in(home)}: {failure}", TURN_ON))]
+    if settings is None:
+        problems = health.problems_without_copies(home, session.last_config().agents, wall_ms())
+    else:
+        name_of = home_hooks().stored_group(home).name_of
+        state = CopyHealth(CopyProgress.load(home, settings), name_of)
+        problems = state.problems(wall_ms())
+        if last := state.last_copy():
+            why = output.describe_last_copy(last)
+            found.append({"what": "backup", "ok": True, "why": why, "remedy": ""})
+    return [*found, *map(_warning, problems)]
+
+
+def _warning(problem: BackupProblem) -> "Finding":
+    remedy = problem.remedy or "correct that, then run akshi-node backup --now"
+    return {"what": "backup", "ok": True, "why": problem.why, "remedy": remedy, "is_warning": True}

@@ -1,0 +1,126 @@
+"""Make the next part of this node's copy, with the packer process."""
+
+import shutil
+import sys
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from akshi_mesh.errors import CommandFailed
+from akshi_mesh.features.backups import sealed
+from akshi_mesh.features.backups.progress import NEW_PART, MadePart, own_folder
+from akshi_mesh.features.backups.settings import CopyPermit
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.cbor import Record
+from identity.files import make_private_directory
+from sync.storage.database import Database
+from sync.support import RELEASE
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+
+PACK_S: Final = 3_600.0  # a home of ten years takes a minute on an idle machine
+SPARE_BYTES: Final = 64 << 20  # the node must still be able to write while the packer runs
+# -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
+_PACKER: Final = (sys.executable, "-P", "-m", "akshi_mesh.features.backups.packer")
+
+
+@dataclass(frozen=True, slots=True)
+class PackOrder(Record):
+    """What the packer process has to pack.
+
+    Attributes:
+        folder: An empty folder for the new part, and for the index of a full part.
+        base: The ID of the full part that the new one is a difference from, or `NO_BASE`.
+        pinned_ms: The time since which the file node.db is complete and cannot change, or 0.
+    """
+
+    release: str
+    home: str
+    config: str
+    permit: CopyPermit
+    folder: str
+    base: bytes
+    base_index: str
+    pinned_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class PackResult(Record):
+    id: bytes
+    made_ms: int
+    left_out: tuple[str, ...]
+
+
+async def make_part(
+    node: "NodeContext", permit: CopyPermit, base: MadePart | None
+) -> tuple[MadePart, tuple[str, ...]]:
+    """Make a difference from `base`, or else a full part. Also return what it leaves out.
+
+    Raises:
+        CommandFailed, OSError: The part could not be made.
+    """
+    home = node.home
+    needed_bytes = SPARE_BYTES + (0 if base else 2 * home.database_path.stat().st_size)
+    if shutil.disk_usage(home.path).free < needed_bytes:
+        raise OSError("the disk is nearly full")
+    make_private_directory(own_folder(home))
+    folder = Path(mkdtemp(dir=own_folder(home), prefix="new-"))
+    with ExitStack() as stack:
+        pinned_ms = 0
+        if base:  # a full part is made from a copy of the database, which checks its integrity
+            reader = stack.enter_context(closing(node.database.reader()))
+            pinned_ms = await trio.to_thread.run_sync(_pin, node.database, reader)
+        order = PackOrder(
+            RELEASE,
+            str(home.path),
+            node.config.source or "",
+            permit,
+            str(folder),
+            base.id if base else sealed.NO_BASE,
+            str(base.path_in(home).parent) if base else "",
+            pinned_ms,
+        )
+        result = await _run_packer(order)
+    return await trio.to_thread.run_sync(_finish, node, folder, result), result.left_out
+
+
+def _finish(node: "NodeContext", folder: Path, result: PackResult) -> MadePart:
+    sealed.sign_part(folder / NEW_PART, result.id, node.key)
+    part = MadePart(result.id, (folder / NEW_PART).stat().st_size, result.made_ms)
+    folder.rename(part.path_in(node.home).parent)
+    return part
+
+
+def _pin(database: Database, reader: Database) -> int:
+    """Keep the database's main file from changing until `reader` is closed.
+
+    A checkpoint never copies what an open read transaction cannot see. So if a checkpoint copies
+    the whole write-ahead log during one, the main file is that transaction's snapshot.
+
+    Returns:
+        The time at which the transaction began, or 0 if the node was too busy for this.
+    """
+    pinned_ms = wall_ms()
+    reader.execute("BEGIN")
+    reader.rows("SELECT count(*) FROM sqlite_schema")
+    if database.checkpoint():
+        return pinned_ms
+    reader.execute("ROLLBACK")
+    return 0
+
+
+async def _run_packer(order: PackOrder) -> PackResult:
+    with trio.move_on_after(PACK_S):
+        done = await trio.run_process(
+            _PACKER, stdin=order.encode(), capture_stdout=True, capture_stderr=True, check=False
+        )
+        if done.returncode == 0:
+            return PackResult.decode(done.stdout)
+        lines = done.stderr.decode(errors="replace").splitlines()
+        raise CommandFailed(lines[-1] if lines else f"the packer exited with {done.returncode}")
+    raise CommandFailed(f"packing took more than {PACK_S / 60:g} minutes")

@@ -1,0 +1,71 @@
+"""Make a sealed copy of the node, and list the copies that it holds.
+
+No operation turns copies on, because whoever chooses their recovery code can read the node's key.
+"""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.operation import Operations
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.backups.service import BackupsService
+
+COPY_S = 6 * 3_600.0  # a large home on a slow link
+
+
+@dataclass(frozen=True, slots=True)
+class CopyDelivery:
+    """Whether a device, or the owner's folder, has the newest copy.
+
+    Attributes:
+        why: why it does not have the copy, or empty.
+        is_same_machine: whether it would be lost together with this node.
+    """
+
+    holder: str
+    has_copy: bool
+    why: str = ""
+    is_same_machine: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CopyResult:
+    """The newest copy, and where it is. `is_on` is false if automatic copies are off.
+
+    Attributes:
+        size_bytes: the size of the part that was made last: a full copy, or a difference.
+        left_out: what the copy lacks, as sentences.
+    """
+
+    is_on: bool
+    made_ms: int = 0
+    size_bytes: int = 0
+    deliveries: tuple[CopyDelivery, ...] = ()
+    left_out: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class HeldCopy:
+    """The newest copy that this node holds of the device with this `did`."""
+
+    did: str
+    received_ms: int
+
+
+operations = Operations("backups")
+
+
+@operations.reads()
+async def held(backups: "BackupsService") -> list[HeldCopy]:
+    """List the newest copy that this node holds of each other device."""
+    return backups.holder.newest_copies()
+
+
+@operations.changes(timeout_s=COPY_S)
+async def copy(backups: "BackupsService") -> CopyResult:
+    """Reread the settings for copies, make a copy, and wait until each reachable holder has it.
+
+    Example: akshi-node backup --now
+    """
+    return await backups.copy_now()

@@ -1,0 +1,261 @@
+"""Decide when this node makes a copy, and keep each destination up to date."""
+
+from collections import defaultdict
+from collections.abc import Collection
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.backups import folders, making, sealed
+from akshi_mesh.features.backups.health import CopyHealth
+from akshi_mesh.features.backups.progress import FOLDER, CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.retention import DAY_MS
+from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.features.backups.store import PartOffer
+from akshi_mesh.features.backups.transfer import OutgoingCopy
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import AkshiError
+from sandbox.pacing.signal import Signal
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+
+log = structlog.get_logger()
+
+POLL_S: Final = 300.0  # a change is on a holder within 15 minutes, even if one attempt fails
+PAUSE_S: Final = 2.0  # between offers, since a device that keeps reconnecting causes them
+TELL_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
+FULL_MS: Final = 7 * DAY_MS  # differences grow, so a change after this long starts a new full copy
+ERASED_MS: Final = 23 * 3_600_000  # the same after an erasure; with the polling, within a day
+ERROR_CHARS_MAX: Final = 300
+OTHER_GROUP: Final = (
+    "this node has joined another device group; enter that group's recovery code: "
+    "akshi-node backup --automatic"
+)
+
+
+def usable_base(parts: tuple[MadePart, ...], now_ms: int, *, has_erased: bool) -> MadePart | None:
+    """Return the full part that the next difference can build on, or None if a new one is due."""
+    if not parts:
+        return None
+    full, *difference = parts
+    is_old = abs(now_ms - full.made_ms) >= (ERASED_MS if has_erased else FULL_MS)
+    is_outgrown = any(2 * part.size_bytes > full.size_bytes for part in difference)
+    return None if is_old or is_outgrown else full
+
+
+class CopySender:
+    """Makes this node's copies under one set of `settings`, and sends them.
+
+    Attributes:
+        destinations: The keys of the other devices, and `FOLDER` if the owner has named one.
+    """
+
+    def __init__(self, node: "NodeContext", settings: CopySettings) -> None:
+        self.settings = settings
+        self.progress = CopyProgress.load(node.home, settings)
+        self.destinations: Collection[bytes] = ()
+        self._node = node
+        # What the newest copy and its full part were made from. The owner may have changed or
+        # erased something while the node was stopped, so both count as outdated at first.
+        self._copied: tuple[int, bytes] | None = None
+        self._erasures: int | None = None
+        self._confirmed: set[bytes] = set()  # those that verified the newest copy on this link
+        self._making = trio.Lock()
+        self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
+        self._linked = Signal()
+        self._scope = trio.CancelScope()
+
+    @property
+    def health(self) -> CopyHealth:
+        return CopyHealth(self.progress, self._node.name_of)
+
+    async def run(self) -> None:
+        """Copy the node after each change, until `stop` is called."""
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._poll)
+                while True:
+                    with contained("copy.failed"):
+                        await self._find_destinations()
+                    for key in self._behind():
+                        nursery.start_soon(self.send, key)
+                    await trio.sleep(PAUSE_S)
+                    await self._linked.wait()
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def _poll(self) -> NoReturn:
+        while True:
+            await trio.sleep(POLL_S)
+            with contained("copy.failed"):
+                await self.make_if_changed()
+                self._tell_of_lasting_failure()
+            if self._behind():
+                self._linked.notify()
+
+    def _tell_of_lasting_failure(self) -> None:
+        progress = self.progress
+        since_ms = max(progress.behind_ms, progress.told_ms)
+        if progress.behind_ms and wall_ms() - since_ms >= TELL_MS:
+            days = (wall_ms() - progress.behind_ms) // DAY_MS
+            sentence = (
+                f"{self.settings.permit.name} has had no new backup for {days} days; "
+                "to see why, run there: akshi-node doctor"
+            )
+            self._node.hooks.announce_problem("backup", sentence)
+            self._update(told_ms=wall_ms())
+
+    def _update(self, **changes: Any) -> None:
+        """Change and store `progress`."""
+        changed = replace(self.progress, **changes)
+        if changed != self.progress and not self._scope.cancel_called:
+            self.progress = changed
+            with suppress(OSError):  # on a full disk, `status` still reports it
+                changed.save(self._node.home)
+
+    def link_up(self, peer: bytes) -> None:
+        if self._node.hooks.device_role(peer):
+            self._confirmed.discard(peer)
+            self._linked.notify()
+
+    async def _find_destinations(self) -> bool:
+        """Update `destinations`. Return False if the device group has another recovery code."""
+        node = self._node
+        group = await trio.to_thread.run_sync(home_hooks().stored_group, node.home)
+        is_ours = group.id in (None, self.settings.permit.recovery)
+        keys = [key for key in group.members if key != node.me and node.trust.has_entry(key)]
+        keys += [FOLDER] if self.settings.folder else []
+        self.destinations = keys if is_ours else ()
+        self._update(holders=tuple(state for state in self.progress.holders if state.key in keys))
+        return is_ours
+
+    async def make_if_changed(self) -> None:
+        """Make a new copy, unless the newest one is current. A failure goes into `progress`."""
+        async with self._making:
+            try:
+                if await self._find_destinations():
+                    await self._make_if_changed()
+                    self._update(error="")
+                else:
+                    self._fail(OTHER_GROUP)
+            except (OperatorError, AkshiError, OSError) as failure:
+                self._fail(str(failure))
+            await trio.to_thread.run_sync(self.progress.delete_other_parts, self._node.home)
+
+    def _fail(self, why: str) -> None:
+        why = self._node.cleaned(why)[:ERROR_CHARS_MAX]
+        if why != self.progress.error:
+            log.warning("copy.failed", why=why)
+        self._update(error=why, behind_ms=self.progress.behind_ms or wall_ms())
+
+    async def _make_if_changed(self) -> None:
+        node = self._node
+        files = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
+        state = (node.database.written, files)
+        erasures = node.erasure.requests
+        has_erased = erasures != self._erasures
+        base = usable_base(self.progress.parts, wall_ms(), has_erased=has_erased)
+        is_full_due = base is None and (has_erased or not self.progress.parts)
+        if state == self._copied and not is_full_due:
+            return
+        self._update(behind_ms=self.progress.behind_ms or wall_ms())
+        try:
+            part, left_out = await making.make_part(node, self.settings.permit, base)
+        except OperatorError:
+            await self._discard_if_damaged(is_suspect=True)
+            raise
+        self._copied = state
+        if base is None:
+            self._erasures = erasures
+        self._confirmed.clear()
+        self._update(parts=(base, part) if base else (part,), left_out=left_out)
+
+    def _behind(self) -> list[bytes]:
+        """Return the reachable destinations that may lack the newest copy, and are not busy."""
+        reachable = {FOLDER, *self._node.router.is_linked}
+        return [
+            key
+            for key in self.destinations
+            if key in reachable and key not in self._confirmed and not self._sending[key].locked()
+        ]
+
+    async def send(self, key: bytes) -> None:
+        """Bring one destination up to date. The outcome goes into `progress`."""
+        async with self._sending[key]:
+            parts = self.progress.parts
+            if not parts:
+                return
+            before = self.state_of(key)
+            with contained("copy.failed"):
+                after = await self._send(key, parts, before)
+                if after.error and after.error != before.error:
+                    name = self.health.holder_name(key)
+                    log.warning("copy.failed", why=after.error, holder=name)
+                others = (state for state in self.progress.holders if state.key != key)
+                self._update(holders=(*others, after))
+                if not after.error and after.made_ms == self.progress.made_ms:
+                    self._confirmed.add(key)
+                if self.progress.safe_ms == self.progress.made_ms and not self.progress.error:
+                    self._update(behind_ms=0, told_ms=0)
+
+    async def _send(
+        self, key: bytes, parts: tuple[MadePart, ...], before: HolderState
+    ) -> HolderState:
+        node = self._node
+        files = [(PartOffer(part.id, part.size_bytes), part.path_in(node.home)) for part in parts]
+        copy = None
+        try:
+            with ExitStack() as stack:
+                copy = OutgoingCopy(stack, files)
+                if key != FOLDER:
+                    return HolderState(key, parts[-1].made_ms, await copy.send_to(node, key))
+                folder = Path(self.settings.folder)
+                await trio.to_thread.run_sync(
+                    copy.store_in, folder, node.me, abandon_on_cancel=True
+                )
+                return HolderState(key, parts[-1].made_ms)
+        except (OperatorError, AkshiError, OSError, trio.TooSlowError) as failure:
+            why = str(failure) or "it stopped responding"
+        if copy is None or copy.is_missing:
+            await self._discard_if_damaged(is_suspect=False)
+        has_lost_it = copy is not None and copy.is_missing and before.made_ms == parts[-1].made_ms
+        if key != FOLDER and key not in node.router.is_linked:
+            why = ""  # a device may simply be off
+        made_ms = 0 if has_lost_it else before.made_ms
+        return replace(before, made_ms=made_ms, error=why[:ERROR_CHARS_MAX])
+
+    async def _discard_if_damaged(self, *, is_suspect: bool) -> None:
+        """After a failure, start over with a full copy if the local files may be the cause."""
+        parts = self.progress.parts
+        try:
+            for part in parts:
+                await trio.to_thread.run_sync(sealed.verify_part, part.path_in(self._node.home))
+        except (sealed.InvalidCopy, OSError):
+            is_suspect = True
+        if is_suspect and parts == self.progress.parts:
+            self._update(parts=())
+
+    def state_of(self, key: bytes) -> HolderState:
+        known = (state for state in self.progress.holders if state.key == key)
+        return next(known, HolderState(key))
+
+
+def _fingerprint(node: "NodeContext") -> bytes:
+    """Summarize the files that a copy contains, apart from the node's database."""
+    home = node.home
+    paths = [*home.security.iterdir(), *home.databases_path.glob("*.db")]
+    paths += [Path(node.config.source)] if node.config.source else []
+    times = []
+    for path in sorted(paths):
+        with suppress(FileNotFoundError):
+            times.append(path.stat().st_mtime_ns)
+    return folders.fingerprint(home, node.config) + repr(times).encode()

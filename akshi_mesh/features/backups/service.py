@@ -1,0 +1,125 @@
+"""Run this node's automatic copies, and hold those of the owner's other devices."""
+
+import shutil
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import trio
+
+from akshi_mesh.api.errors import Damaged
+from akshi_mesh.features.backups import health, transfer
+from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
+from akshi_mesh.features.backups.progress import own_folder
+from akshi_mesh.features.backups.sender import CopySender
+from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import IdentityError
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import LastCopy
+    from akshi_mesh.context.node_context import NodeContext
+
+TABLES: Final[tuple[str, ...]] = ()
+PRUNE_S: Final = 3_600.0  # the shortest time for which a held copy is kept is a day
+
+
+class BackupsService:
+    """Runs a `CopySender` for the current settings, and the holder."""
+
+    def __init__(self, node: "NodeContext") -> None:
+        self.holder = transfer.CopyHolder(node)
+        self._node = node
+        self._sender: CopySender | None = None
+        self._unreadable = ""  # why the settings could not be read
+        self._switching = trio.Lock()
+        self._nursery: trio.Nursery | None = None
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Make copies and delete expired ones, until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            await self._follow_settings()
+            task_status.started()
+            while True:
+                await trio.sleep(PRUNE_S)
+                with contained("copy.failed"):
+                    await self.holder.prune()
+
+    async def _follow_settings(self) -> None:
+        assert self._nursery is not None, "the service runs"
+        home = self._node.home
+        async with self._switching:
+            self._unreadable = ""
+            try:
+                settings = CopySettings.load(home)
+            except (IdentityError, OSError) as failure:
+                settings = None
+                self._unreadable = f"no copies are made: {CopySettings.path_in(home)}: {failure}"
+            if self._sender and self._sender.settings != settings:
+                self._sender.stop()
+                self._sender = None
+            if settings is None and own_folder(home).exists():
+                await trio.to_thread.run_sync(shutil.rmtree, own_folder(home), True)
+            elif settings is not None and self._sender is None:
+                self._sender = CopySender(self._node, settings)
+                self._nursery.start_soon(self._sender.run)
+
+    async def copy_now(self) -> CopyResult:
+        await self._follow_settings()
+        if self._unreadable:
+            raise Damaged(self._unreadable, hint=health.TURN_ON)
+        sender = self._sender
+        if sender is None:
+            return CopyResult(is_on=False)
+        await sender.make_if_changed()
+        if sender.progress.error:
+            raise Damaged(f"could not make a copy: {sender.progress.error}")
+        newest = sender.progress.parts[-1]
+        async with trio.open_nursery() as nursery:
+            for key in sender.destinations:
+                nursery.start_soon(sender.send, key)
+        deliveries = []
+        for state in map(sender.state_of, sender.destinations):
+            has_copy = state.made_ms >= newest.made_ms and not state.error
+            why = "" if has_copy else state.error or "it is offline"
+            name = sender.health.holder_name(state.key)
+            deliveries.append(CopyDelivery(name, has_copy, why, state.is_same_machine))
+        left_out = sender.progress.left_out
+        return CopyResult(True, newest.made_ms, newest.size_bytes, tuple(deliveries), left_out)
+
+    def last_copy(self) -> "LastCopy | None":
+        return self._sender.health.last_copy() if self._sender else None
+
+    def warnings(self) -> Iterator[str]:
+        node = self._node
+        if self._unreadable:
+            yield f"{self._unreadable}: {health.TURN_ON}"
+        elif self._sender:
+            yield from map(str, self._sender.health.problems(wall_ms()))
+        else:
+            agents = node.config.agents
+            yield from map(str, health.problems_without_copies(node.home, agents, wall_ms()))
+
+    def link_up(self, peer: bytes) -> None:
+        if self._sender:
+            self._sender.link_up(peer)
+
+    def link_room(self, peer: bytes) -> None:
+        """Do nothing: streams have their own flow control."""
+
+    def link_down(self, peer: bytes) -> None:
+        """Do nothing: a transfer fails together with its link."""
+
+
+def build(node: "NodeContext") -> BackupsService:
+    """Create the backup service, and accept the copies of the owner's other devices."""
+    service = BackupsService(node)
+    holder = service.holder
+    node.links.streams.serve(transfer.SERVICE, handle=holder.serve, check=holder.check)
+    node.observers.append(service)
+    node.warnings.append(service.warnings)
+    node.hooks.last_copy.fill(service.last_copy)
+    node.runs.append(service.run)
+    return service

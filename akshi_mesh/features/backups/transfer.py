@@ -1,0 +1,194 @@
+"""Send a copy to a holder or to the owner's folder, and receive the copies of other devices.
+
+Spec: docs/spec/copies.md §4.
+"""
+
+import hashlib
+import re
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from akshi_mesh.errors import Refused
+from akshi_mesh.features.backups import sealed, store
+from akshi_mesh.features.backups.config import BackupsConfig
+from akshi_mesh.features.backups.operations import HeldCopy
+from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
+from akshi_mesh.process.home import LockHolder
+from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
+from akshi_mesh.transport.streams.stream import LinkStream
+from identity.keys import Did
+from sync.support import Feature
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+
+SERVICE: Final = "copy"
+CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
+SILENCE_S: Final = 300.0  # for one chunk on a slow link, or to verify a large part on a slow disk
+RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
+MACHINE_BYTES: Final = 16
+_OFFSET: Final = struct.Struct(">Q")
+_PART_ID: Final = re.compile(f"[0-9a-f]{{{2 * sealed.ID_BYTES}}}")
+
+ResultT = TypeVar("ResultT")
+
+
+def machine_id() -> bytes:
+    """Return a value that the nodes and containers on one machine share until it restarts."""
+    here = LockHolder.here("node")
+    name = here.host if here.boot == "-" else here.boot
+    return hashlib.blake2b(name.encode(), digest_size=MACHINE_BYTES).digest()
+
+
+class OutgoingCopy:
+    """The open files of a copy, which stay readable if a newer copy replaces them meanwhile.
+
+    Attributes:
+        is_missing: Whether the destination turned out not to have the whole copy already.
+    """
+
+    def __init__(self, stack: ExitStack, parts: Sequence[tuple[PartOffer, Path]]) -> None:
+        self.is_missing = False
+        self._offers = [offer for offer, _ in parts]
+        self._files = [stack.enter_context(path.open("rb")) for _, path in parts]
+
+    async def send_to(self, node: "NodeContext", peer: bytes) -> bool:
+        """Send the copy until `peer` has verified it. Return whether it is on this machine.
+
+        Raises:
+            AkshiError: The peer is unreachable or too old, or has not accepted the copy.
+            trio.TooSlowError: The peer has stopped responding.
+        """
+        require = partial(node.mesh.support.require, peer, Feature.COPIES, name=node.name_of(peer))
+        parts = [[offer.id.hex(), offer.size_bytes] for offer in self._offers]
+        async with await node.links.streams.open(peer, SERVICE, {"parts": parts}) as stream:
+            require()  # only an open link tells what the peer runs now
+            answer = await _receive_exactly(stream, _OFFSET.size * len(parts))
+            for _, file in self._missing([offset for (offset,) in _OFFSET.iter_unpack(answer)]):
+                while data := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
+                    with trio.fail_after(SILENCE_S):
+                        await stream.send_all(data)
+            with trio.fail_after(SILENCE_S):
+                await stream.send_eof()
+            return await _receive_exactly(stream, MACHINE_BYTES) == machine_id()
+
+    def store_in(self, folder: Path, device: bytes) -> None:
+        """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
+        if not (folder / store.MARKER).is_file():
+            raise Refused(f"its file {store.MARKER} is missing; is the disk mounted?")
+        incoming = IncomingCopy(folder, device, self._offers)
+        for offer, file in self._missing(incoming.begin(wall_ms())):
+            while data := file.read(CHUNK_BYTES):
+                incoming.append(offer, data)
+        incoming.finish(wall_ms())
+
+    def _missing(self, offsets: Sequence[int]) -> list[tuple[PartOffer, IO[bytes]]]:
+        missing: list[tuple[PartOffer, IO[bytes]]] = []
+        for offer, file, offset in zip(self._offers, self._files, offsets, strict=True):
+            if offset < offer.size_bytes:
+                file.seek(offset)
+                missing.append((offer, file))
+        self.is_missing = bool(missing)
+        return missing
+
+
+class CopyHolder:
+    """Holds the copies of the owner's other devices."""
+
+    def __init__(self, node: "NodeContext") -> None:
+        self._node = node
+        self._root = store.held_folder(node.home)
+        self._busy: set[bytes] = set()  # the devices whose folders are being changed
+        self._thread = trio.CapacityLimiter(1)  # devices cannot use up the node's other threads
+
+    def check(self, stream: LinkStream) -> None:
+        """Raise StreamRefused unless the stream's peer may store copies here."""
+        if not self._node.hooks.is_unrestricted_device(stream.peer):
+            raise StreamRefused(
+                "it holds copies only of the unrestricted full devices of its group"
+            )
+
+    async def serve(self, stream: LinkStream) -> None:
+        """Receive one copy."""
+        offers = parse_offers(stream.request.get("parts"))
+        if stream.peer in self._busy:
+            raise StreamRefused("it is still busy with another copy of this device")
+        self._busy.add(stream.peer)
+        try:
+            await self._receive(stream, offers)
+        except sealed.InvalidCopy as failure:
+            raise StreamReset(f"the copy is invalid: {failure.why}") from None
+        except Refused as failure:
+            raise StreamReset(str(failure)) from None
+        except OSError as failure:
+            raise StreamReset(f"it could not store the copy: {failure.strerror}") from None
+        except trio.TooSlowError:
+            raise StreamReset("the transfer stalled") from None
+        finally:
+            self._busy.remove(stream.peer)
+
+    def newest_copies(self) -> list[HeldCopy]:
+        return [
+            HeldCopy(str(Did(device)), copy.received_ms)
+            for device in store.devices_in(self._root)
+            for copy in store.copies_in(store.folder_of(self._root, device))[:1]
+        ]
+
+    async def prune(self) -> None:
+        """Delete expired copies. Those of a removed or blocked device stay as they are."""
+        for device in store.devices_in(self._root):
+            if self._node.hooks.is_unrestricted_device(device) and device not in self._busy:
+                await self._in_thread(store.prune, store.folder_of(self._root, device), wall_ms())
+
+    async def _receive(self, stream: LinkStream, offers: Sequence[PartOffer]) -> None:
+        quota_bytes = self._node.config.section(BackupsConfig).quota_mb * 1_000_000
+        incoming = IncomingCopy(self._root, stream.peer, offers, reserve_bytes=RESERVE_BYTES)
+        offsets = await self._in_thread(incoming.begin, wall_ms(), quota_bytes)
+        with trio.fail_after(SILENCE_S):
+            await stream.send_all(b"".join(map(_OFFSET.pack, offsets)))
+        for offer, offset in zip(offers, offsets, strict=True):
+            for start in range(offset, offer.size_bytes, CHUNK_BYTES):
+                data = await _receive_exactly(stream, min(CHUNK_BYTES, offer.size_bytes - start))
+                await self._in_thread(incoming.append, offer, data)
+        with trio.fail_after(SILENCE_S):
+            if await stream.receive_some():
+                raise StreamReset("the copy is longer than announced")
+        await self._in_thread(incoming.finish, wall_ms())
+        with trio.fail_after(SILENCE_S):
+            await stream.send_all(machine_id())
+
+    async def _in_thread(self, work: Callable[..., ResultT], *arguments: Any) -> ResultT:
+        return await trio.to_thread.run_sync(work, *arguments, limiter=self._thread)
+
+
+def parse_offers(parts: object) -> list[PartOffer]:
+    """Parse the `parts` of a stream's request. Raises StreamRefused."""
+    offers = {}
+    if isinstance(parts, list) and 0 < len(parts) <= len(sealed.PART_NAMES):
+        for part in parts:
+            match part:
+                case [str(part_id), int(size)] if (
+                    _PART_ID.fullmatch(part_id) and 0 < size < 1 << 50
+                ):
+                    offers[part_id] = PartOffer(bytes.fromhex(part_id), size)
+        if len(offers) == len(parts):
+            return list(offers.values())
+    raise StreamRefused("the list of parts is malformed")
+
+
+async def _receive_exactly(stream: LinkStream, size: int) -> bytes:
+    data = bytearray()
+    with trio.fail_after(SILENCE_S):
+        while len(data) < size:
+            received = await stream.receive_some(size - len(data))
+            if not received:
+                raise StreamReset("the transfer ended early")
+            data += received
+    return bytes(data)

@@ -1,0 +1,194 @@
+"""When a node makes a copy, and what it says about failures. The node runs in this process."""
+
+from contextlib import asynccontextmanager, closing
+
+import pytest
+import trio
+
+from akshi_mesh.features.backups import health, making, sealed, sender, store
+from akshi_mesh.features.backups.progress import CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.retention import DAY_MS
+from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
+from akshi_mesh.process.home import did_of
+from bench.local_node import local_node, wait_until
+from sync.storage.database import Database
+from testnet.processes import NodeProcess
+from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
+
+pytestmark = pytest.mark.slow("processes")
+
+POLL_S = 0.02
+
+
+@pytest.fixture
+def made(monkeypatch):
+    """Shorten the sender's pauses, and record the order for each part that it makes."""
+    orders = []
+    run_packer = making._run_packer
+
+    async def recording(order):
+        orders.append(order)
+        return await run_packer(order)
+
+    monkeypatch.setattr(making, "_run_packer", recording)
+    monkeypatch.setattr(sender, "POLL_S", POLL_S)
+    monkeypatch.setattr(sender, "PAUSE_S", POLL_S)
+    return orders
+
+
+@pytest.fixture
+def skip(monkeypatch):
+    """Return a function that moves the sender's clock forward."""
+
+    def forward(step_ms):
+        wall_ms = sender.wall_ms
+        monkeypatch.setattr(sender, "wall_ms", lambda: wall_ms() + step_ms)
+
+    return forward
+
+
+@asynccontextmanager
+async def copying(tmp_path):
+    """Yield a node that copies itself to a folder, and a function that lists those copies."""
+    process = NodeProcess.create("server", tmp_path / "home", "")
+    (tmp_path / "usb").mkdir()
+    (tmp_path / "usb" / store.MARKER).touch()
+    device = did_of(process.home).public_key
+    permit = CopyPermit.sign(RECOVERY, device, "server")
+    CopySettings(1, permit, str(tmp_path / "usb")).save(process.home)
+    async with local_node(process) as node:
+        write(node, "CREATE TABLE diary (text)")
+        write(node, "INSERT INTO diary VALUES (randomblob(300000))")
+        await settled(node)
+        yield node, lambda: store.copies_in(store.folder_of(tmp_path / "usb", device))
+
+
+def write(node, sql):
+    with node.database.transaction():
+        node.database.execute(sql)
+
+
+async def settled(node, after_ms=0):
+    """Wait for a copy that is newer than `after_ms`, and return its time."""
+
+    def made_ms():
+        return (node.status()["last_copy"] or {}).get("made_ms", 0)
+
+    await wait_until(lambda: made_ms() > after_ms, poll_s=POLL_S)
+    return made_ms()
+
+
+def diary_of(copy, folder):
+    for part in sealed.verify_copy(copy.path):
+        sealed.unpack_part(part, RECOVERY, folder)
+    with closing(Database.read_only(str(folder / "node.db"), as_found=True)) as database:
+        assert database.check() == []
+        return [text for (text,) in database.rows("SELECT text FROM diary WHERE rowid > 1")]
+
+
+async def test_change_is_copied_as_a_difference_and_an_idle_node_makes_none(tmp_path, made, skip):
+    async with copying(tmp_path) as (node, copies):
+        before_ms = await settled(node)
+        made.clear()
+        write(node, "INSERT INTO diary VALUES ('new')")
+        await settled(node, before_ms)
+        assert diary_of(copies()[0], tmp_path / "out") == ["new"]
+        assert (copies()[0].path / "difference").stat().st_size < 30_000
+        skip(30 * DAY_MS)
+        await trio.sleep(20 * POLL_S)
+        assert [order.pinned_ms > 0 for order in made] == [True]
+        assert node.status()["warnings"] == []
+
+
+async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, monkeypatch):
+    run_packer = making._run_packer
+
+    async def after_more_writes(order):
+        monkeypatch.setattr(sender, "POLL_S", 1_000)
+        write(node, "INSERT INTO diary VALUES ('too late')")
+        await trio.to_thread.run_sync(node.database.checkpoint)
+        return await run_packer(order)
+
+    async with copying(tmp_path) as (node, copies):
+        before_ms = await settled(node)
+        monkeypatch.setattr(making, "_run_packer", after_more_writes)
+        write(node, "INSERT INTO diary VALUES ('in time')")
+        await settled(node, before_ms)
+        assert made[-1].pinned_ms
+        assert diary_of(copies()[0], tmp_path / "out") == ["in time"]
+
+
+async def test_erasure_leads_to_a_full_copy_within_a_day(tmp_path, made, skip):
+    async with copying(tmp_path) as (node, copies):
+        before_ms = await settled(node)
+        made.clear()
+        await node.erasure.finish()
+        skip(DAY_MS - 3_600_000)
+        await settled(node, before_ms)
+        assert made[0].base == sealed.NO_BASE
+        assert [path.name for path in copies()[0].files()] == ["full"]
+
+
+@pytest.mark.usefixtures("made")
+async def test_owner_is_told_once_after_three_days_of_failure(tmp_path, skip):
+    async with copying(tmp_path) as (node, _):
+        told = []
+        node.hooks.announce_problem = lambda _who, sentence: told.append(sentence)
+        before_ms = await settled(node)
+        (tmp_path / "usb").rename(tmp_path / "unmounted")
+        (tmp_path / "usb").mkdir()
+        write(node, "INSERT INTO diary VALUES ('new')")
+        await wait_until(lambda: "mounted?" in str(node.status()["warnings"]), poll_s=POLL_S)
+        skip(3 * DAY_MS - 600_000)
+        await trio.sleep(10 * POLL_S)
+        assert told == []
+        skip(600_000)
+        await wait_until(lambda: bool(told), poll_s=POLL_S)
+        await trio.sleep(10 * POLL_S)
+        assert len(told) == 1
+        assert "server has had no new backup for 3 days" in told[0]
+        assert list((tmp_path / "usb").iterdir()) == []
+
+        (tmp_path / "unmounted").rename(tmp_path / "usb")
+        await settled(node, before_ms)
+        assert node.status()["warnings"] == []
+
+
+@pytest.mark.usefixtures("made")
+@pytest.mark.parametrize("lost", ["part", "files.json"])
+async def test_damaged_local_files_lead_to_a_new_full_copy(tmp_path, lost):
+    async with copying(tmp_path) as (node, copies):
+        before_ms = await settled(node)
+        for copy in copies():
+            (copy.path / "full").write_bytes(b"rot")
+        for path in node.home.copies_path.glob(f"own/*/{lost}"):
+            path.write_bytes(b"")
+        write(node, "INSERT INTO diary VALUES ('new')")
+        await settled(node, before_ms)
+        assert diary_of(copies()[0], tmp_path / "out") == ["new"]
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "difference_bytes", "has_erased", "is_usable"),
+    [
+        (7 * DAY_MS - 1, 500, False, True),
+        (7 * DAY_MS, 1, False, False),
+        (-7 * DAY_MS, 1, False, False),
+        (1, 501, False, False),
+        (DAY_MS // 2, 1, True, True),
+    ],
+)
+def test_new_full_copy_is_due(age_ms, difference_bytes, has_erased, is_usable):
+    parts = (MadePart(b"f", 1_000, 10 * DAY_MS), MadePart(b"d", difference_bytes, 0))
+    base = sender.usable_base(parts, 10 * DAY_MS + age_ms, has_erased=has_erased)
+    assert base == (parts[0] if is_usable else None)
+
+
+@pytest.mark.parametrize("is_same_machine", [False, True])
+def test_copy_on_the_same_machine_does_not_count(is_same_machine):
+    settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
+    holders = (HolderState(b"laptop", 5, is_same_machine),)
+    progress = CopyProgress(1, settings, (MadePart(b"f", 1, 5),), holders=holders)
+    state = health.CopyHealth(progress, bytes.decode)
+    assert state.last_copy() == (None if is_same_machine else {"made_ms": 5, "holders": ["laptop"]})
+    assert len(list(state.problems(6))) == is_same_machine
