@@ -11,7 +11,7 @@ import pytest
 
 from akshi_mesh.features.backups import pieces
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import Home, shared_cache
 from identity.files import load_node_key
 from identity.recovery_code import format_recovery_code, recovery_key
 from testnet.broker import mesh_broker, running_broker
@@ -33,6 +33,7 @@ OTHER_CODE = format_recovery_code(bytes(16))
 @pytest.fixture
 def directory(monkeypatch):
     with world.directory() as directory:
+        monkeypatch.setenv("XDG_CACHE_HOME", str(shared_cache(os.environ).parent))
         monkeypatch.setenv("HOME", str(directory))
         monkeypatch.delenv("XDG_DATA_HOME", raising=False)
         yield directory
