@@ -1,5 +1,6 @@
-"""Show a peer in one row, for `status` and `peers`."""
+"""Put a peer's state into words, for `peers`, `status`, `doctor` and the dashboard."""
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from akshi_mesh.cli import output
@@ -12,10 +13,8 @@ _FOUND_BY = {"lan": "found on the local network", "peers": "reported by peers"}
 
 def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
     """Return a peer's table cells: name, address, queued tasks, state and offered journals."""
-    state = f"{peer['state']}: {peer['why']}" if peer["why"] else peer["state"]
-    if peer["round_trip_ms"] is not None:
-        state = f"{state}, {peer['round_trip_ms']:g} ms"
-    if peer["state"] != "linked" or peer["hint"]:
+    state = describe_peer(peer)
+    if peer["state"] != "linked" and not peer["hint"]:
         state = f"{state}; {_next_step(peer)}"
     if older := older_release(peer):
         state = f"{state}; {older}"
@@ -27,6 +26,54 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
     return (peer["name"] or peer["did"], address, waiting, state, offers)
 
 
+def describe_peer(peer: "PeerInfo") -> str:
+    """Describe a peer's condition, its cause, and whether the peer has this node's entries.
+
+    A node that still runs an older release reports only `state` and `why`.
+    """
+    condition = peer.get("condition")
+    state: str = peer["state"]
+    if condition in ("offline", "unreachable"):
+        seen_ms = peer.get("seen_ms")
+        since = f" since {output.when(seen_ms)}" if seen_ms else ", never connected"
+        state = f"{condition}{since}"
+    elif state == "linked" and peer["round_trip_ms"] is not None:
+        state = f"{state}, {peer['round_trip_ms']:g} ms"
+    if condition == "blocked":
+        state = f"{state}, but nothing gets through"
+    if peer["why"]:
+        state = f"{state}: {peer['why']}"
+    backlog = describe_backlog(peer)
+    if backlog and condition != "up_to_date":
+        backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
+    unaccepted = ", ".join(peer.get("unaccepted", ()))
+    return "; ".join(
+        filter(None, (state, backlog, unaccepted and f"has not accepted {unaccepted}"))
+    )
+
+
+def describe_backlog(peer: "PeerInfo") -> str:
+    """Say how many of this node's journal entries the peer lacks, or return "" if unknown."""
+    entries = peer.get("entries_behind")
+    if entries is None:
+        return ""
+    return f"behind by {output.plural(entries, 'entry')}" if entries else "up to date"
+
+
+def remedy_of(peer: "PeerInfo") -> str:
+    return peer.get("remedy") or peer["hint"]
+
+
+def print_remedies(peers: "Iterable[PeerInfo]") -> None:
+    """Print each remedy once, with the peers that it applies to."""
+    names: dict[str, list[str]] = {}
+    for peer in peers:
+        if remedy := remedy_of(peer):
+            names.setdefault(remedy, []).append(peer["name"] or peer["did"])
+    for remedy, affected in names.items():
+        output.print_lines(f"to fix {', '.join(affected)}: {output.with_home_options(remedy)}")
+
+
 def older_release(peer: "PeerInfo") -> str:
     """Describe the features that the peer's release is missing, or return an empty string."""
     lacks = peer.get("lacks")  # missing if the node is still running an older release
@@ -34,8 +81,6 @@ def older_release(peer: "PeerInfo") -> str:
 
 
 def _next_step(peer: "PeerInfo") -> str:
-    """Return a hint for reconnecting to `peer`, or state which side has to reconnect."""
-    if peer["hint"]:
-        return peer["hint"]
+    """State which side has to reconnect."""
     is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"
     return "this node keeps retrying" if is_ours else "waiting for the peer to connect"

@@ -55,8 +55,9 @@ ROOT_COMMANDS = {
 # \b: click does not wrap the paragraph that follows.
 HELP = """Run a node of a peer-to-peer mesh that hosts sandboxed AI agents.
 
-Nodes exchange signed tasks and sync signed journals with the peers that they trust. Agents may do
-only what you allow. To set up the built-in assistant and chat with it, run this in a terminal:
+Nodes exchange signed A2A (Agent2Agent) tasks and sync signed journals with the peers that they
+trust. Agents may do only what you allow. To set up the built-in assistant and chat with it, run
+this in a terminal:
 
 \b
   akshi-node chat

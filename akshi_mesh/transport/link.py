@@ -124,6 +124,7 @@ class Link:
         self._silence_s = 0.0  # the longest idle period since that ping
         self._measure_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=PINGS_KEPT)
+        self._pong: trio.Event | None = None  # only while `measure` waits
         self.is_broken = self.has_stalled = False
         self.bytes_sent = 0
         self.bytes_received = 0
@@ -203,6 +204,20 @@ class Link:
         self._received_at = min(self._received_at, now - SILENT_S + AWAKE_S)
         self._ping(now)
 
+    async def measure(self) -> float | None:
+        """Return the round-trip time of a ping, or None if the link ends first."""
+        if self.is_open:
+            pong = self._pong = self._pong or trio.Event()
+            if self._pinged_at is None:  # a second ping would spoil the timing of the first
+                self._ping(trio.current_time())
+            await pong.wait()
+        return self._round_trips[-1] if self.is_open else None
+
+    def _end_measuring(self) -> None:
+        if self._pong is not None:
+            self._pong.set()
+            self._pong = None
+
     def _ping(self, now: float) -> None:
         self._note_ping(now)
         self._send_transport(_PING_MESSAGE)
@@ -229,6 +244,7 @@ class Link:
                 await self._send_bye()
         finally:
             self._why = self._why or "the node is stopping"
+            self._end_measuring()
             await trio.aclose_forcefully(self._stream)
         return self._why
 
@@ -371,6 +387,7 @@ class Link:
         elif message_type == PONG and self._pinged_at is not None:
             self._round_trips.append(trip_s := self._received_at - self._pinged_at)
             self._pinged_at = None
+            self._end_measuring()
             if pace := self._outbox.pace:
                 behind = self.bytes_received - self._bytes_at_ping
                 pace.pong(trip_s, self._received_at, behind_bytes=behind, silence_s=self._silence_s)

@@ -424,6 +424,15 @@ class Links:
                 self._inform_policy(NeedEnded(peer))
                 self._tidy(peer)
 
+    async def ping(self, peer: bytes) -> float:
+        """Return the round-trip time to `peer` in seconds. Dials and raises like `reach`."""
+        while True:
+            await self.reach_once(peer)
+            trip_s = await self._current[peer].link.measure()
+            if trip_s is not None:
+                return trip_s
+            await trio.sleep(TICK_S)  # the link has ended, and the next dial will tell why
+
     def _end_outdated_dial(self, peer: bytes) -> None:
         """Cancel a running dial if the peer's addresses have changed since it started."""
         dial = self._dials.get(peer)

@@ -32,6 +32,7 @@ from testnet.processes import NodeProcess, agent, mesh_journal
 from tests import forks
 from tests.faults.disk import Disk, OnDisk, node_on_a_disk
 from tests.forks import ForkedNode
+from tests.promises.world import typed
 from tests.testnet.pair import conserved, is_linked, reserved_port, wait_until
 
 pytestmark = pytest.mark.slow("processes")
@@ -83,8 +84,10 @@ def test_full_disk_delays_tasks_but_loses_nothing(tmp_path: Path) -> None:
             assert conserved(tasks)
             assert tasks["acknowledged"] == 0
             assert is_linked(sender), "an error of a disk is no reason to hang up"
+            _check_that_sender_names_the_cause(sender)
 
             disk.free()
+            wait_until(lambda: not sender.client.call(node_api.peers)[0]["why"], LIMIT_S, "news")
             wait_until(lambda: _all_ended(sender), LIMIT_S, "end of the tasks")
             wait_until(lambda: not _errors(node), LIMIT_S, "end of the errors")
             ended = {
@@ -99,6 +102,18 @@ def test_full_disk_delays_tasks_but_loses_nothing(tmp_path: Path) -> None:
             assert node.client.call(node_api.fsck)["ok"]
         finally:
             sender.stop()
+
+
+def _check_that_sender_names_the_cause(sender: NodeProcess) -> None:
+    cause = "the disk of n is full"
+    wait_until(lambda: cause in sender.client.call(node_api.peers)[0]["why"], LIMIT_S, "cause")
+    task = sender.client.call(task_operations.list_, limit=1)[0]["id"]
+    for command in (("peers",), ("why", task), ("peers", "ping", "n")):
+        said = typed(sender.home.path, *command)
+        assert cause in said.out + said.err, command
+    (report,) = typed(sender.home.path, "doctor", "--json").objects
+    (finding,) = (found for found in report["findings"] if found["what"] == "peer n")
+    assert (finding["ok"], finding["is_warning"]) == (True, True)
 
 
 def test_start_on_full_disk_fails_with_hint_and_works_after_cleanup() -> None:

@@ -70,10 +70,7 @@ def chat(
         target = _complete(session, target, keyboard) if target else ""
         target, conversation = _latest(session, target)
     elif not target and keyboard is None:
-        agents = _agents(session)
-        session.rows(agents, lambda agent: (agent.address, agent.description), empty="no agents")
-        first = shlex.quote(agents[0].address) if agents else ""
-        output.hint(f"akshi-node chat {first}" if agents else "akshi-node agents add FILE.py")
+        _print_agents(session)
         return
     else:
         listed = None
@@ -81,7 +78,7 @@ def chat(
         if keyboard is not None and is_open:
             from akshi_mesh.features.chat.first_run import prepare
 
-            listed = _agents_in(prepare(session))
+            listed = prepare(session)
         if not (target := _complete(session, target, keyboard, listed)):
             return
     talk = TerminalChat(session, target, keyboard, save=save)
@@ -131,17 +128,18 @@ def _complete(
     session: Session,
     target: str,
     keyboard: "Keyboard | None",
-    agents: Sequence["ListedAgent"] | None = None,
+    listings: Sequence["AgentListing"] | None = None,
 ) -> str:
     """Expand a partial `target` to an agent address. Return "" if the user cancels the choice.
 
-    `agents` lists the agents to choose from, if the caller already has them.
+    `listings` has the agents to choose from, if the caller already has them.
     """
     node, _, name = target.partition("/")
     if name and node != "self":
         return target  # an offline peer gets the message later
-    if agents is None:
-        agents = _agents(session, "self" if name else None)
+    if listings is None:
+        listings = _listings(session, "self" if name else None)
+    agents = _agents_in(listings)
     if name and target in {agent.address for agent in agents}:
         return target
     matches = [agent for agent in agents if not name and node in {"", *agent.address.split("/")}]
@@ -150,22 +148,44 @@ def _complete(
     if matches and keyboard is not None:
         return _chosen(matches, keyboard)
     if not agents:
-        raise UsageError("there is no agent to chat with", hint="akshi-node agents add FILE.py")
+        why, hint = _why_no_agents(listings, otherwise="there is no agent to chat with")
+        raise UsageError(why, hint=hint)
     why = "several agents match" if matches else "there is no agent"
     known = ", ".join(agent.address for agent in (matches or agents)[:10])
     raise UsageError(f"{why} {target[:80]!r}; choose from {known}", hint="akshi-node chat")
 
 
-def _agents(session: Session, node: str | None = None) -> list["ListedAgent"]:
-    """Return the agents that the owner may use, and warn about any incomplete listings."""
+def _print_agents(session: Session) -> None:
+    listings = _listings(session, None)
+    agents = _agents_in(listings)
+    why, hint = _why_no_agents(listings, otherwise="no agents")
+    session.rows(agents, lambda agent: (agent.address, agent.description), empty=why)
+    output.hint(f"akshi-node chat {shlex.quote(agents[0].address)}" if agents else hint)
+
+
+def _why_no_agents(listings: Sequence["AgentListing"], *, otherwise: str) -> tuple[str, str]:
+    """Return a reason and a hint for an empty list. A node that is off may well have agents."""
+    absent = [listing.node for listing in listings if listing.is_absent]
+    if not absent:
+        return otherwise, "akshi-node agents add FILE.py"
+    why = f"could not ask {', '.join(absent)} for agents, and no other node has any"
+    return why, f"turn on {absent[0]}, then: akshi-node peers ping {shlex.quote(absent[0])}"
+
+
+def _listings(session: Session, node: str | None) -> list["AgentListing"]:
     from akshi_mesh.features.directory import operations as directory
 
-    return _agents_in(session.call(directory.agents, node))
+    return session.call(directory.agents, node)
 
 
 def _agents_in(listings: Sequence["AgentListing"]) -> list["ListedAgent"]:
+    """Return the agents that the owner may use, and warn about any incomplete listings."""
     for listing in listings:
-        if listing.why:
+        if listing.seen_ms:
+            output.note(
+                f"{listing.node} is off or unreachable since {output.when(listing.seen_ms)}"
+            )
+        elif listing.why:
             output.note(f"{listing.node}: {listing.why}")
     return [agent for listing in listings for agent in listing.agents]
 

@@ -85,6 +85,8 @@ def _wants_assistant(listings: "list[AgentListing]") -> bool:
     """Ask whether to add an assistant. Enter declines if a silent peer may already have one."""
     silent = [listing.node for listing in listings if listing.why]
     reason = f"Could not ask {silent[0]} for its agents" if silent else "There is no agent yet"
+    if silent and (seen_ms := next(listing.seen_ms for listing in listings if listing.why)):
+        reason = f"{silent[0]} is off or unreachable since {output.when(seen_ms)}"
     question = escape_text(f"{reason}. Set up an assistant on this device?")
     return click.confirm(question, default=not silent, err=True)
 

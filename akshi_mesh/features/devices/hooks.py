@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ def _has_other_devices(session: Session) -> bool:
 
 
 def _findings(session: Session) -> list[Finding]:
+    from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.devices import operations
 
     if not session.home.is_held():
@@ -59,6 +61,17 @@ def _findings(session: Session) -> list[Finding]:
         if route.is_own and not has_declined:
             finding["is_warning"] = True
         findings.append(finding)
+    with suppress(OperatorError):  # the running node is from an older release
+        findings += [
+            {
+                "what": "devices",
+                "ok": True,
+                "why": notice.why,
+                "remedy": notice.remedy,
+                "is_warning": True,
+            }
+            for notice in session.call(operations.removals)
+        ]
     return findings
 
 

@@ -9,7 +9,12 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.features.devices.operations import DeviceState, GroupDeviceInfo, IndirectRoute
+from akshi_mesh.features.devices.operations import (
+    DeviceState,
+    GroupDeviceInfo,
+    IndirectRoute,
+    RemovalNotice,
+)
 from akshi_mesh.features.devices.routes import indirect_pairs
 from akshi_mesh.features.devices.state import GroupState
 from akshi_mesh.features.directory import operations as directory_operations
@@ -142,10 +147,34 @@ class GroupListing:
         names = (device.name for device in reversed(admitted) if device.key == key)
         return next(names, str(Did(key)))
 
+    def removals(self) -> list[RemovalNotice]:
+        """Report if this node was removed, or which members may still trust a removed device."""
+        group = self.state.group
+        members = self.state.members()
+        if group is None:
+            return []
+        if not members:
+            why = "this node is no longer in its device group, because it was removed"
+            return [RemovalNotice(why, "add it again from another device")]
+        names = [
+            self.name_of(key)
+            for key in members
+            if self.node.trust.has_entry(key) and not self._is_confirmed(group, key)
+        ]
+        if not (group.removed and names):
+            return []
+        why = f"the latest removal is not confirmed by {', '.join(sorted(names))}"
+        remedy = "turn on each of these devices, and check: akshi-node devices list"
+        return [RemovalNotice(f"{why}, which may still trust the removed device", remedy)]
+
+    def _is_confirmed(self, group: DeviceGroup, key: bytes) -> bool:
+        contact = group.contact(key)
+        return key == self.node.me or (contact is not None and contact.epoch == group.epoch)
+
     def warnings(self) -> Iterator[str]:
         """Yield the recent membership changes that the owner should check."""
+        yield from (f"{notice.why}; {notice.remedy}" for notice in self.removals())
         if self.state.group and not self.state.members():
-            yield "this node is no longer in its device group; add it again from another device"
             return
         recent_ms = self.node.trust.now_ms() - ANNOUNCED_MS
         new = [
@@ -208,7 +237,7 @@ class GroupListing:
     def _member(self, group: DeviceGroup, device: GroupDevice) -> GroupDeviceInfo:
         key = device.key
         contact = group.contact(key)
-        is_confirmed = key == self.node.me or (contact is not None and contact.epoch == group.epoch)
+        is_confirmed = self._is_confirmed(group, key)
         state: DeviceState = "online" if self.node.links.is_linked(key) else "offline"
         note = ""
         limited = self.state.limited.get(key)

@@ -122,6 +122,14 @@ class IndirectRoute:
     is_own: bool
 
 
+@dataclass(frozen=True, slots=True)
+class RemovalNotice:
+    """A removal from the device group that the owner should know about."""
+
+    why: str
+    remedy: str
+
+
 operations = Operations("devices")
 
 
@@ -138,6 +146,12 @@ async def list_(devices: "DevicesService") -> list[GroupDeviceInfo]:
 async def routes(devices: "DevicesService") -> list[IndirectRoute]:
     """List the devices that can only reach each other while one third device is on."""
     return devices.listing.routes()
+
+
+@operations.reads()
+async def removals(devices: "DevicesService") -> list[RemovalNotice]:
+    """Report if this device was removed, or if other devices have not confirmed a removal."""
+    return devices.listing.removals()
 
 
 @operations.reads()

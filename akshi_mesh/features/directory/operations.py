@@ -64,12 +64,14 @@ class AgentListing:
         why: why the list is stale or incomplete, or empty. An unresponsive node is shown with the
             agents that it last reported.
         is_absent: there is no link to the node.
+        seen_ms: when an absent node was last connected, if ever. Only the owner gets this.
     """
 
     node: str
     agents: tuple[ListedAgent, ...]
     why: str
     is_absent: bool = False
+    seen_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

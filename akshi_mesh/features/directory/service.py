@@ -221,7 +221,9 @@ class DirectoryService:
             for name, profile in agents.items()
             if is_allowed(name)
         )
-        return AgentListing(node, listed, why, is_absent=why == NO_LINK)
+        is_absent = why == NO_LINK
+        seen_ms = self.hooks.last_seen_ms(key) if is_absent and caller.client is None else None
+        return AgentListing(node, listed, why, is_absent, seen_ms)
 
 
 def build(node: NodeContext) -> DirectoryService:

@@ -70,6 +70,6 @@ def _hides_facts(spec: AgentSpec) -> bool:
 def _notice(agent: str, count: int) -> str:
     facts = "1 private fact, which is" if count == 1 else f"{count} private facts, which are"
     return (
-        f"{agent} has {facts} left out of its prompts. To choose what it always knows, run this on "
-        "its device: akshi-node memory review"
+        f"{agent} has {facts} left out of its prompts. To choose what it always knows, "
+        "on its device, run: akshi-node memory review"
     )

@@ -17,7 +17,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Option
-from akshi_mesh.cli.peer_rows import peer_row
+from akshi_mesh.cli.peer_rows import peer_row, print_remedies
 from akshi_mesh.cli.ready import print_ready
 from akshi_mesh.cli.session import (
     HOLDER_TIMEOUT_S,
@@ -97,6 +97,7 @@ def status(
     output.print_table(_status_rows(now))
     for peer in now["peers"]:
         output.print_table([peer_row(peer)], indent="peer     ")
+    print_remedies(now["peers"])
     for agent in now["agents"]:
         state = f"{agent['state']}: {agent['why']}" if agent["why"] else agent["state"]
         waiting = output.task_counts(

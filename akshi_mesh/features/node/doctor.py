@@ -16,7 +16,7 @@ from akshi_mesh.api.readiness import FAILING, describe_readiness, lacks_of, read
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
-from akshi_mesh.cli.peer_rows import older_release
+from akshi_mesh.cli.peer_rows import describe_peer, older_release, remedy_of
 from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import OperatorError, Refused
@@ -38,7 +38,7 @@ from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import AgentInfo, CheckReport, Finding
+    from akshi_mesh.api.shapes import AgentInfo, CheckReport, Finding, PeerInfo
     from akshi_mesh.config.model import Config
     from akshi_mesh.features.node.operations import IsolationInfo
     from sandbox.runtimes.scan import HostReport
@@ -267,19 +267,28 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         if peer.get("clock_ahead_ms"):
             why = f"{time.strftime(TIME_FORMAT)}, which differs from the clock of {name}"
             yield failed("clock", why, "if this machine's clock is wrong: timedatectl set-ntp true")
-        if peer.get("device_role") and peer["state"] != "linked":  # a laptop is often off
-            yield passed(f"peer {name}", "offline")
-        elif not peer["why"]:
-            older = older_release(peer)
-            state = f"{peer['state']} through {peer['via']}" if peer["via"] else peer["state"]
-            yield passed(f"peer {name}", state + (older and f"; {older}: {peer['upgrade']}"))
-        else:
-            remedy = peer["hint"] or "akshi-node peers"
-            if peer["did"] in unreachable_peers:
-                remedy = network_checks.opening(status)
-            yield failed(f"peer {name}", f"{peer['state']}: {peer['why']}", remedy)
+        finding = _peer(peer)
+        if peer["did"] in unreachable_peers:
+            finding["remedy"] = network_checks.opening(status)
+        yield finding
     for agent in status["agents"]:
         yield from _agent(agent)
+
+
+def _peer(peer: "PeerInfo") -> "Finding":
+    what = f"peer {peer['name'] or peer['did']}"
+    state = describe_peer(peer)
+    if peer["via"]:
+        state = state.replace("linked", f"linked through {peer['via']}", 1)
+    is_absent_device = bool(peer.get("device_role")) and peer["state"] != "linked"
+    # A laptop is often off.
+    if not peer["why"] or (is_absent_device and peer.get("condition") != "unreachable"):
+        older = older_release(peer)
+        return passed(what, state + (older and f"; {older}: {peer['upgrade']}"))
+    remedy = remedy_of(peer) or "akshi-node peers"
+    if is_absent_device or peer.get("cause") == "disk":  # scripts rely on `doctor` passing then
+        return {**passed(what, state), "remedy": remedy, "is_warning": True}
+    return failed(what, state, remedy)
 
 
 def _agent(agent: "AgentInfo") -> "Iterator[Finding]":

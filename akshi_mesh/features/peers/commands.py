@@ -6,7 +6,7 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
-from akshi_mesh.cli.peer_rows import peer_row
+from akshi_mesh.cli.peer_rows import peer_row, print_remedies
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations
@@ -15,6 +15,7 @@ from akshi_mesh.features.peers.operations import BrokerInfo, PendingPeer
 
 def register(app: click.Group) -> None:
     command(app, None)(peers)
+    operation_command(app, operations.ping, _print_ping)
     empty = "no unknown node has tried to connect"
     operation_command(app, operations.pending, output.table_of(_row, empty=empty))
     operation_command(app, operations.accept, _print_accepted)
@@ -24,15 +25,23 @@ def register(app: click.Group) -> None:
 
 
 def peers(session: Session) -> None:
-    """List the peers of the running node and the state of each link.
+    """List the peers of the running node, and whether each is linked and up to date.
 
     Example: akshi-node peers
     """
-    session.rows(
-        session.call(node_operations.peers),
-        peer_row,
-        empty="no peers; add one: akshi-node trust add DID --address HOST:PORT",
-    )
+    found = session.call(node_operations.peers)
+    empty = "no peers; add one: akshi-node trust add DID --address HOST:PORT"
+    session.rows(found, peer_row, empty=empty)
+    if not session.as_json:
+        print_remedies(found)
+
+
+def _print_ping(answer: operations.PingAnswer) -> None:
+    output.print_lines(f"{answer.name} answered in {answer.round_trip_ms:g} ms, {answer.path}")
+    if answer.why:
+        output.note(f"nothing else gets through: {answer.why}")
+    if answer.hint:
+        output.hint(answer.hint)
 
 
 def _print_accepted(accepted: operations.AcceptedPeer) -> None:

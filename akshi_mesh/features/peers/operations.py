@@ -1,8 +1,8 @@
-"""List the unknown nodes that want to connect, and accept or ignore them."""
+"""Try the link to a peer, and accept or ignore the unknown nodes that want to connect."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import ALLOW
@@ -58,7 +58,37 @@ class BrokerInfo:
     is_unsafe: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class PingAnswer:
+    """A peer's response to a ping.
+
+    Attributes:
+        path: `directly` with the address, or `through` a peer, broker or relay.
+        why: why work does not get through although the peer responds, or empty.
+        hint: a suggested fix for that, or empty.
+    """
+
+    did: str
+    name: str
+    round_trip_ms: float
+    path: str
+    why: str
+    hint: str
+
+
+PING_S: Final = 20.0  # enough to try two silent addresses and a relay
 operations = Operations("peers")
+
+
+@operations.changes(timeout_s=PING_S + 10)
+async def ping(
+    peers: "PeersService", name: Annotated[str, "The peer's name or DID."]
+) -> PingAnswer:
+    """Try the link to a peer, and show its round-trip time and path, or why it fails.
+
+    Example: akshi-node peers ping bob
+    """
+    return await peers.ping(name)
 
 
 @operations.reads()

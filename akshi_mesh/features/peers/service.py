@@ -7,9 +7,10 @@ evicts its own entries.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from typing import Final
 
 import structlog
@@ -19,7 +20,8 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.peers.brokers import iroh_access, use_brokers
 from akshi_mesh.features.peers.demand import link_for_tasks
-from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer
+from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer, PingAnswer
+from akshi_mesh.features.peers.ping import ping
 from akshi_mesh.features.peers.server_version import is_unsafe
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.broker_url import BrokerUrl
@@ -28,6 +30,7 @@ from akshi_mesh.transport.limits import site_of
 from identity.keys import Did
 from identity.trust import TrustStore
 from sync.errors import StorageUnavailable
+from sync.hook import Hook
 from sync.storage.database import Database
 
 log = structlog.get_logger()
@@ -63,6 +66,7 @@ class PeersService:
     broker_errors: Callable[[], Mapping[BrokerUrl, BrokerLost | None]] = dict
     broker_version: Callable[[BrokerUrl], str] = lambda _url: ""
     former_devices: Callable[[], Mapping[bytes, str]] = dict
+    ping: Hook[[str], Awaitable[PingAnswer]] = field(default_factory=Hook)
 
     def brokers(self) -> list[BrokerInfo]:
         """Return the state of each broker."""
@@ -194,6 +198,7 @@ def build(node: NodeContext) -> PeersService:
         broker_version=node.links.brokers.version,
         former_devices=node.trust.former_devices,
     )
+    service.ping.fill(partial(ping, node))
     node.links.authenticator.on_stranger.fill(service.knocked)
     node.links.authenticator.former_devices.fill(node.trust.former_devices)
     # Listen after the core does, so that a removed peer loses its link first.

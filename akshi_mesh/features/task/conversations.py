@@ -42,7 +42,7 @@ AUDIT_KEEPS: Final = (
 )
 SCHEDULES_STAY: Final = (
     "any reminders and schedules for this conversation remain, and would start it again; "
-    "to see them, run on the agent's node: akshi-node schedule list"
+    "to see them, on the agent's node, run: akshi-node schedule list"
 )
 
 

@@ -115,6 +115,8 @@ def test_hint_collector_finds_plain_and_f_strings_but_not_docstrings() -> None:
         ("on the other machine: akshi-node run", "on the other machine: akshi-node run"),
         ("on did:key:z6Mk, run: akshi-node stop", "on did:key:z6Mk, run: akshi-node stop"),
         ("on this node, run: akshi-node stop", None),
+        ("there: akshi-node run; and: akshi-node stop",) * 2,
+        ("akshi-node stop, then: akshi-node run", None),
         ("on a member: akshi-node run", "on a member: akshi-node run"),
         ("on that machine: akshi-node init", "on that machine: akshi-node init"),
         ("akshi-node stop --home b", "akshi-node stop --home b"),
@@ -279,6 +281,8 @@ RUNNING = {  # in this order
     "fsck --repair": "fsck --repair",
 }
 ELSEWHERE = {  # other tests run these as printed
+    "peers ping NAME": "tests/promises/test_peer_states.py",
+    "peers ping X": "tests/promises/test_peer_states.py",
     "--peer X@HOST:PORT": "tests/promises/test_wait_reasons.py",
     "task reply X TEXT": "tests/promises/test_conversations.py",
     "task checkout X --conversation X": "tests/stories/test_coding_agent.py",

@@ -117,21 +117,28 @@ async def _reminders(view: View) -> list[schedule_operations.ScheduleInfo]:
 def _is_switched_off(peer: PeerInfo) -> bool:
     """Return whether `peer` is one of the owner's devices, is offline, and has no queued tasks.
 
-    Such a device is probably just switched off.
+    Such a device is probably just switched off, unless something hangs up at its address.
     """
-    is_missed = peer["tasks"]["queued"] > 0
+    is_missed = peer["tasks"]["queued"] > 0 or peer.get("cause") in ("unanswered", "address")
     return bool(peer.get("device_role")) and peer["state"] != "linked" and not is_missed
+
+
+def _is_blocked(peer: PeerInfo) -> bool:
+    return peer.get("condition") == "blocked"
 
 
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     """Yield a health warning for peers that are down, or one summary if all are connected."""
     wanted = [peer for peer in peers if peer["state"] != "idle" and not _is_switched_off(peer)]
-    down = [peer for peer in wanted if peer["state"] != "linked"]
+    down = [peer for peer in wanted if peer["state"] != "linked" or _is_blocked(peer)]
     for peer in down[:NAMED_MAX]:
         queued = peer["tasks"]["queued"]
         tasks = "1 task is waiting" if queued == 1 else f"{queued} tasks are waiting"
         name = peer["name"] or short(peer["did"])
-        yield Health("warn", "/peers", f"{name} is down", f", {tasks} for it" if queued else "")
+        if _is_blocked(peer):
+            yield Health("warn", "/peers", f"Nothing gets through to {name}", f": {peer['why']}")
+        else:
+            yield Health("warn", "/peers", f"{name} is down", f", {tasks} for it" if queued else "")
     if len(down) > NAMED_MAX:
         yield Health("warn", "/peers", f"{len(down) - NAMED_MAX} more peers", " are down")
     if wanted and not down and all(peer.get("device_role") for peer in wanted):

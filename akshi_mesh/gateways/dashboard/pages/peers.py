@@ -9,6 +9,7 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.cli.needs import caps_of_own_device
+from akshi_mesh.cli.peer_rows import describe_backlog, remedy_of
 from akshi_mesh.features.invite import operations as invite_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.node import operations as node_operations
@@ -51,7 +52,10 @@ def row(peer: PeerInfo) -> dict[str, Any]:
     waiting = peer["tasks"]["queued"]
     kind = "fine"
     label = "linked"
-    if peer["state"] == "linked":
+    if peer.get("condition") == "blocked":
+        kind = "warn"
+        label = "blocked"
+    elif peer["state"] == "linked":
         label = f"linked by {peer['via']}" if peer["via"] else "linked"
     elif peer["state"] == "idle":
         kind = "warn"
@@ -71,6 +75,11 @@ def row(peer: PeerInfo) -> dict[str, Any]:
         "kind": kind,
         "words": label,
         "why": peer["why"],
+        "hint": remedy_of(peer),
+        "backlog": describe_backlog(peer),
+        # These times stand still, so that the page's ETag does not change on every poll.
+        "as_of_ms": None if peer["state"] == "linked" else peer.get("compared_ms"),
+        "lost_ms": None if peer["state"] == "linked" else peer.get("seen_ms"),
         "turn": turn,
         "waiting": waiting,
         # Round up to the minute, so that the page's ETag does not change on every poll.

@@ -39,6 +39,19 @@ def test_peer_row_says_which_side_must_connect() -> None:
     assert relayed["words"] == "linked by barn"
 
 
+async def test_peer_row_shows_backlog_and_only_the_likeliest_remedy() -> None:
+    api = hostile_node()
+    facts = {"entries_behind": 3, "compared_ms": 1_000, "seen_ms": 2_000}
+    peers = [peer(hint="turn it on; or move it", remedy="turn it on", **facts)]
+    api.changed = {**api.changed, node.status: {**STATUS, "peers": peers}}
+    async with serving(api) as browser:
+        await browser.log_in()
+        text = (await browser.ask("/peers")).text
+    assert "behind by 3 entries, as of" in text
+    assert "last seen" in text
+    assert "To fix: turn it on<" in text
+
+
 async def test_many_peers_are_listed_without_diagram() -> None:
     api = hostile_node()
     peers = [peer(f"p{n}") for n in range(DRAWN_MAX + 1)]
