@@ -8,6 +8,10 @@ from typing import Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.readiness import Lack
 
+# What becomes of an item from another device's copy. A `foreign` one was stored by a lost device,
+# or by a sender that is not one of the owner's devices.
+AddOutcome = Literal["new", "present", "foreign", "full", "invalid"]
+
 
 class TaskCounts(TypedDict):
     """The number of tasks that this node has sent, by delivery state.

@@ -159,6 +159,19 @@ class StoredGroup(NamedTuple):
         return self.names.get(key) or str(Did(key))
 
 
+class CopiedNote(NamedTuple):
+    """The file `source` of a copy, which belongs at `below` in the notes folder `root`.
+
+    Nothing is written into the node's `home`, or into the workspaces of its `agents`.
+    """
+
+    source: Path
+    root: str
+    below: str
+    home: str
+    agents: Sequence[AgentSpec]
+
+
 class GroupJoined(NamedTuple):
     """The result of joining a device group: a message, and what else the owner should know."""
 
@@ -442,6 +455,9 @@ class HomeHooks:
         self.service_findings: Hook[[Home], Sequence[Finding]] = Hook()
         # Loads an embedding model from a directory, as [embeddings] does.
         self.load_encoder: Hook[[Path], Encoder] = Hook()
+        # Adds a note, unless the flag asks for a preview. Returns its path below the folder, or ""
+        # if it is already there. Raises MalformedInput or OSError.
+        self.add_note: Hook[[CopiedNote, bool], str] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with a repaired database and the tables that lost rows. Returns a message about

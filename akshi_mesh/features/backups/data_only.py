@@ -1,12 +1,274 @@
-"""`restore --data-only`: add a copy's facts, reminders and notes to this node's assistant."""
+"""`restore --data-only`: add a copy's facts, reminders and notes to this node's assistant.
 
+The same pass over the copy runs twice: as a preview that changes nothing, and then for what the
+owner has accepted. The features that store an item check it, because a thief may have written it.
+"""
+
+import os
+import shlex
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.client import Client
+from akshi_mesh.config.labels import folders_of
+from akshi_mesh.context.hooks import CopiedNote, home_hooks
+from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import BackupContents
+from akshi_mesh.features.backups.copied_items import CopiedItems, read_items
+from akshi_mesh.features.memory import operations as memory
+from akshi_mesh.features.schedule import operations as schedules
+from akshi_mesh.presentation.exact import exact
 from akshi_mesh.process.home import Home
+from sandbox.agent_spec import AgentSpec
+from sandbox.builtin import ASSISTANT
+from sandbox.errors import MalformedInput
+from sandbox.rules.names import NAME_PATTERN
+
+FILES_MAX: Final = 50_000  # per folder; an assistant searches only 20,000 names
+_NOUNS: Final = ("fact", "reminder", "job", "note")
+_FOREIGN: Final = "a lost device, or a sender that is not one of your devices, stored them"
+_FULL: Final = {
+    "fact": "the memory is full; to make room: akshi-node memory list",
+    "schedule": "this node has too many schedules; to make room: akshi-node schedule list",
+}
+
+
+@dataclass(slots=True)
+class _Tally:
+    """The result of one pass.
+
+    Attributes:
+        new: Each new item's noun, its description, and a function that adds it to another tally.
+        present: The number of items that this node already has.
+        left_out: The number of items that cannot be added, by noun and reason.
+    """
+
+    is_preview: bool
+    new: "list[tuple[str, str, Callable[[_Tally], None]]]" = field(default_factory=list)
+    present: int = 0
+    left_out: Counter[tuple[str, str]] = field(default_factory=Counter)
 
 
 def add_data(
     session: Session, copy: Home, contents: BackupContents, device: bytes, name: str, *, yes: bool
 ) -> None:
-    """Show what the unpacked `copy` of `device` would add, and add it once the owner agrees."""
-    raise NotImplementedError
+    """Show what the unpacked `copy` of `device` would add, and add it once the owner agrees.
+
+    Raises:
+        NoNode: This node is not running.
+        Refused: There is neither a terminal nor `yes`.
+        UsageError: The copy's database is damaged.
+    """
+    with closing(session.node()) as node:
+        node.call(schedules.list_, limit=1)  # fails early if the node is stopped
+        agents = session.last_config().agents
+        copied = read_items(copy)
+        preview = _Tally(is_preview=True)
+        _preview_items(preview, node, device, copied, agents)
+        _preview_notes(preview, session.home, copy, contents, agents)
+        show = output.note if session.as_json else output.print_wrapped
+        for noun, description, _ in preview.new:
+            show(f"{noun} {description}")
+        _note_left_out(preview)
+        if preview.new and not yes:
+            if not sys.stdin.isatty():
+                why = "nothing was added, because there is no terminal to confirm it"
+                raise Refused(why, hint="check the list above, and repeat the command with --yes")
+            question = f"Add {_counted(preview)} from the copy of {exact(name)}?"
+            click.confirm(question, abort=True, err=True)
+        done = _Tally(is_preview=False, present=preview.present)
+        for _, _, add in preview.new:
+            add(done)
+    _report(session, done, preview)
+
+
+def _preview_items(
+    tally: _Tally, node: Client, device: bytes, copied: CopiedItems, agents: Sequence[AgentSpec]
+) -> None:
+    targets = {spec.name: spec for spec in agents}
+    # An assistant may have another name here, if that leaves no doubt.
+    sources = copied.assistants - targets.keys()
+    spare = [spec for spec in _assistants(agents) if spec.name not in copied.assistants]
+    if len(sources) == len(spare) == 1:
+        targets[sources.pop()] = spare[0]
+    for agent, item in copied.items:
+        spec = targets.get(agent)
+        if spec is None:
+            why = f"this node has no agent {agent}"
+            if agent in copied.assistants:
+                why += f"; to add it: akshi-node agents add assistant --name {agent}"
+            tally.left_out[_noun(item), why] += 1
+        elif isinstance(item, memory.CopiedFact) and not spec.behaviors.memory:
+            why = f"{spec.name} has no memory; to turn it on: akshi-node memory on {spec.name}"
+            tally.left_out["fact", why] += 1
+        else:
+            _add_item(node, device, spec.name, item, tally)
+    if copied.malformed:
+        tally.left_out["item", "they are malformed"] += copied.malformed
+    if copied.configured:
+        why = "they are part of the copy's runtime.toml; create them again with `schedule add`"
+        tally.left_out["job", why] += copied.configured
+
+
+def _add_item(
+    node: Client,
+    device: bytes,
+    agent: str,
+    item: memory.CopiedFact | schedules.CopiedSchedule,
+    tally: _Tally,
+) -> None:
+    if isinstance(item, memory.CopiedFact):
+        outcome = node.call(memory.add_copied, agent, device, item, is_preview=tally.is_preview)
+    else:
+        outcome = node.call(schedules.add_copied, agent, device, item, is_preview=tally.is_preview)
+    noun = _noun(item)
+    if outcome == "new":
+        description = f"for {agent} ({exact(_details(item))}): {exact(item.text)}"
+        tally.new.append((noun, description, partial(_add_item, node, device, agent, item)))
+    elif outcome == "present":
+        tally.present += 1
+    elif outcome == "full":
+        why = _FULL["fact" if noun == "fact" else "schedule"]
+        tally.left_out[noun, why] += 1
+        output.note(f"no room for the {noun}: {exact(item.text)}")
+    else:
+        tally.left_out[noun, _FOREIGN if outcome == "foreign" else "they are malformed"] += 1
+
+
+def _noun(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
+    if isinstance(item, memory.CopiedFact):
+        return "fact"
+    return "reminder" if item.kind == "remind" else "job"
+
+
+def _details(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
+    if isinstance(item, memory.CopiedFact):
+        return "private" if item.is_private else "ordinary"
+    if item.rule == "once":
+        return output.when(item.due_ms) if item.due_ms else "overdue"
+    return f"{item.rule} {item.timezone}".strip()
+
+
+def _assistants(agents: Sequence[AgentSpec]) -> list[AgentSpec]:
+    return [spec for spec in agents if spec.builtin == ASSISTANT]
+
+
+def _preview_notes(
+    tally: _Tally, home: Home, copy: Home, contents: BackupContents, agents: Sequence[AgentSpec]
+) -> None:
+    assistants = _assistants(agents)
+    roots = {os.path.realpath(root) for spec in assistants for root in spec.filesystem_writable}
+    for folder in contents.folders:
+        source = copy.path / folder.stored
+        files = list(_files_in(source, copy))
+        name = Path(folder.path).name
+        candidates = [root for root in roots if Path(root).name == name]
+        if not candidates and len(contents.folders) == 1:
+            candidates = list(roots)
+        if len(files) > FILES_MAX:
+            why = f"the folder {exact(name)} has more than {FILES_MAX:,} files"
+        elif len(candidates) != 1:
+            why = _why_no_folder(name, assistants, has_several=bool(candidates))
+        else:
+            why = _why_vouched(candidates[0], agents)
+        for path in files:
+            if why:
+                tally.left_out["note", why] += 1
+                continue
+            below = str(path.relative_to(source))
+            _add_note(CopiedNote(path, candidates[0], below, str(home.path), agents), tally)
+
+
+def _files_in(source: Path, copy: Home) -> Iterator[Path]:
+    """Yield the files of a saved folder that are not hidden, without following a link."""
+    if not source.resolve().is_relative_to(copy.path.resolve()):
+        return
+    for folder, subfolders, names in os.walk(source):
+        subfolders[:] = sorted(name for name in subfolders if not name.startswith("."))
+        yield from (Path(folder, name) for name in sorted(names) if not name.startswith("."))
+
+
+def _why_no_folder(name: str, assistants: Sequence[AgentSpec], *, has_several: bool) -> str:
+    agent = assistants[0].name if assistants else ASSISTANT
+    if not NAME_PATTERN.fullmatch(name.replace(" ", "_")):  # the copy must not word a command
+        name = "notes"
+    right = shlex.quote(f"filesystem:~/{name}")
+    why = "several folders could take them" if has_several else "no folder here can take them"
+    first = "" if assistants else "akshi-node agents add assistant; "
+    return (
+        f"{why}; exactly one writable folder must be named {name}: "
+        f"{first}akshi-node agents allow {agent} {right} --write"
+    )
+
+
+def _why_vouched(root: str, agents: Sequence[AgentSpec]) -> str:
+    """Return why files in `root` would not count as untrusted and private, or an empty string."""
+    for spec in agents:
+        vouched = (*spec.labels.trusted, *spec.labels.public) if spec.labels else ()
+        for source, path in folders_of(spec).items():
+            folder = Path(os.path.realpath(path))
+            overlaps = folder.is_relative_to(root) or Path(root).is_relative_to(folder)
+            if overlaps and source in vouched:
+                return (
+                    f"{spec.name} lists {source} as trusted or public, so they would lose their "
+                    "label; remove it from [agents.labels] in runtime.toml"
+                )
+    return ""
+
+
+def _add_note(note: CopiedNote, tally: _Tally) -> None:
+    try:
+        below = home_hooks().add_note(note, tally.is_preview)
+    except (MalformedInput, OSError) as refusal:
+        why = refusal.why if isinstance(refusal, MalformedInput) else refusal.strerror
+        tally.left_out["note", f"{exact(note.below)}: {why}"] += 1
+        return
+    if not below:
+        tally.present += 1
+        return
+    description = exact(f"{note.root}/{below}")
+    if below != note.below:
+        description += f" (beside {exact(note.below)}, which differs and is kept)"
+    tally.new.append(("note", description, partial(_add_note, note)))
+
+
+def _counts(tally: _Tally) -> dict[str, int]:
+    counts = Counter(noun for noun, _, _ in tally.new)
+    return {noun: counts[noun] for noun in _NOUNS}
+
+
+def _counted(tally: _Tally) -> str:
+    *first, last = (output.plural(count, noun) for noun, count in _counts(tally).items())
+    return f"{', '.join(first)} and {last}"
+
+
+def _note_left_out(tally: _Tally) -> None:
+    for (noun, why), count in tally.left_out.items():
+        output.note(f"{output.plural(count, noun)} left out: {why}")
+
+
+@output.ignoring_closed_pipes()
+def _report(session: Session, done: _Tally, preview: _Tally) -> None:
+    _note_left_out(done)
+    counts = _counts(done)
+    left_out = done.left_out.total() + preview.left_out.total()
+    session.answer(
+        {f"{noun}s": count for noun, count in counts.items()}
+        | {"present": done.present, "left_out": left_out},
+        text=f"added {_counted(done)}; {done.present} already here, {left_out} left out",
+    )
+    if counts["job"]:
+        output.note("each job is held until you approve it: akshi-node schedule approve NAME")
+        output.hint("akshi-node schedule list")
+    if left_out:
+        output.note("you can repeat this command, which adds nothing twice")

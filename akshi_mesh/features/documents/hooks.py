@@ -1,16 +1,17 @@
-"""Keep changes to notes undoable when a restore puts their folder at a new path."""
+"""Keep changes to notes undoable when a restore moves their folder, and add a copy's notes."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.hooks import CopiedNote, HomeHooks
     from sync.storage.database import Database
 
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_folder_moved.append(_move_changes)
+    hooks.add_note.fill(_add_note)
 
 
 def _move_changes(database: Database, old: str, new: str) -> None:
@@ -20,3 +21,9 @@ def _move_changes(database: Database, old: str, new: str) -> None:
             " WHERE substr(root || '/', 1, length(?1) + 1) = ?1 || '/'",
             (old, new),
         )
+
+
+def _add_note(note: CopiedNote, is_preview: bool) -> str:
+    from akshi_mesh.features.documents.notes.adding import add_note
+
+    return add_note(note, is_preview)

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument
+from akshi_mesh.api.shapes import AddOutcome
 
 if TYPE_CHECKING:
     from akshi_mesh.features.memory.service import MemoryService
@@ -32,6 +33,17 @@ class StoredFact:
     text: str
     at_ms: int
     is_private: bool
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedFact:
+    """A fact as another device stored it. `principal` and `causes` are the DIDs of its senders."""
+
+    principal: str
+    text: str
+    at_ms: int
+    is_private: bool
+    causes: tuple[str, ...] = ()
 
 
 operations = Operations("memory")
@@ -79,3 +91,12 @@ async def clear(memory: "MemoryService", agent: str) -> list[StoredFact]:
     Example: akshi-node memory clear assistant
     """
     return await memory.clear(agent)
+
+
+@operations.changes()
+async def add_copied(
+    memory: "MemoryService", agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
+) -> AddOutcome:
+    """Add a fact from a copy of `device`. With `is_preview`, only return what would happen."""
+    assert memory.adder is not None, "the node is running"
+    return memory.adder.add(agent, device, fact, is_preview=is_preview)

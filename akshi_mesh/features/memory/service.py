@@ -16,6 +16,7 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.memory.adding import FactAdder
 
 FACT_CHARS_SHOWN: Final = 100  # one line of a removal's report
 TABLES: Final = (
@@ -105,6 +106,7 @@ class MemoryService:
     name_of: Callable[[bytes], str]
     agents: Callable[[], Collection[str]]
     on_purge: Callable[[], None] = lambda: None
+    adder: "FactAdder | None" = None
 
     def __post_init__(self) -> None:
         self.copies = RecordedCopies(self.database)
@@ -218,6 +220,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
 
 def build(node: "NodeContext") -> MemoryService:
     """Create the memory service, and register the store for assistants' facts with `node`."""
+    from akshi_mesh.features.memory.adding import FactAdder
     from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.features.memory.offers import OfferStore
     from akshi_mesh.features.memory.owner import OwnerMemory
@@ -257,6 +260,7 @@ def build(node: "NodeContext") -> MemoryService:
         on_forgotten=fact_erased,
         undone_in=lambda key: node.hooks.turn_log().undone_in(key),
     )
+    service.adder = FactAdder(node, store, owner)
     notice = HiddenFactsNotice(node, store, owner)
     store.on_ordinary_facts = notice.before_prompt
     node.hooks.reload_notes.append(notice.after_reload)

@@ -24,7 +24,7 @@ from akshi_mesh.features.schedule.port import (
     AgentSchedules,
     confirmation,
 )
-from akshi_mesh.features.schedule.rows import PAUSED, Rule, StoredSchedule
+from akshi_mesh.features.schedule.rows import COPIED, PAUSED, Rule, StoredSchedule
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
@@ -151,6 +151,9 @@ class ScheduleChanges:
 
     def _moved(self, schedule: StoredSchedule, when: str) -> StoredSchedule:
         """Return the schedule with its new time, checked against the limits."""
+        if schedule.held == COPIED:  # a move would release it
+            command = f"akshi-node schedule approve {schedule.id}"
+            raise MalformedInput(f"the user has to approve it first: {command}")
         now_ms = self._stored.clock.now_ms()
         timezone = self.schedules.zone_of(schedule.agent)
         zone = zone_named(timezone)

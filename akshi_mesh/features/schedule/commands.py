@@ -22,6 +22,7 @@ EMPTY = "no agent on this node has a schedule; create one with `schedule add`"
 def register(app: click.Group) -> None:
     operation_command(app, operations.list_, _print_schedules)
     operation_command(app, operations.run, _print_started)
+    operation_command(app, operations.approve, _print_approved)
     derived_command(app, operations.add, _show_added)
     operation_command(app, operations.remove, _print_removed)
 
@@ -53,6 +54,11 @@ def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
                 lost = "when it arrives" if schedule.conversation else "if a run fails"
                 output.note(f"no notifications are set up, so you will not be told {lost}")
                 output.hint("akshi-node notify set --ntfy URL")
+
+
+def _print_approved(schedule: ScheduleInfo) -> None:
+    first = "" if schedule.next_ms is None else f", next {output.when(schedule.next_ms)}"
+    output.print_lines(f"approved {_id_of(schedule)}{first}: {schedule.text}")
 
 
 def _print_removed(schedule: ScheduleInfo) -> None:

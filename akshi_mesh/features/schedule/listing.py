@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
 from akshi_mesh.features.schedule.operations import ScheduleInfo
-from akshi_mesh.features.schedule.rows import HELD_BECAUSE, PAUSED, StoredSchedule, select
+from akshi_mesh.features.schedule.rows import COPIED, HELD_BECAUSE, PAUSED, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.features.schedule.times import MACHINE_ZONE
 from sync.storage.database import Database
@@ -76,12 +76,15 @@ class ScheduleListing:
 
 
 def describe_held(database: Database) -> Iterator[str]:
-    """Yield a line for each one-time task that waits for the owner."""
+    """Yield a line for each task that waits for the owner."""
     held = list(select(database, "held NOT IN ('', ?)", PAUSED, limit=HELD_SHOWN_MAX + 1))
     for schedule in held[:HELD_SHOWN_MAX]:
+        release = f"to run it: akshi-node schedule run {schedule.id}"
+        if schedule.held == COPIED:
+            release = f"to approve it: akshi-node schedule approve {schedule.id}"
         yield (
-            f"schedule {schedule.id} is held: {HELD_BECAUSE[schedule.held]}; to run it: akshi-node "
-            f"schedule run {schedule.id}; to drop it: akshi-node schedule remove {schedule.id}"
+            f"schedule {schedule.id} is held: {HELD_BECAUSE[schedule.held]}; {release}; "
+            f"to drop it: akshi-node schedule remove {schedule.id}"
         )
     if len(held) > HELD_SHOWN_MAX:
         yield "more schedules are held: akshi-node schedule list"

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument, Option
+from akshi_mesh.api.shapes import AddOutcome
 
 if TYPE_CHECKING:
     from akshi_mesh.features.schedule.service import ScheduleService, StoppedSchedules
@@ -48,6 +49,26 @@ class ScheduleInfo:
     timezone: str = ""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedSchedule:
+    """A schedule as another device stored it in its database."""
+
+    name: str
+    kind: Literal["remind", "run", "watch"]
+    rule: str
+    timezone: str
+    text: str
+    conversation: str
+    creator: bytes
+    is_by_agent: bool
+    is_silent: bool
+    label: str | None
+    scope: bytes | None
+    due_ms: int | None
+    typed_urls: str | None
+    has_baseline: bool | None
+
+
 ScheduleName = Annotated[str, Argument("AGENT", help="AGENT/NAME if it has several schedules.")]
 RELOAD_S = 120.0  # a reload also applies other pending edits, which may start agents
 
@@ -85,6 +106,31 @@ async def run(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
     Example: akshi-node schedule run digest
     """
     return schedule.start_now(agent)
+
+
+@operations.changes()
+async def approve(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
+    """Let a job that `restore --data-only` has added run at its times.
+
+    A one-time job that is overdue starts now.
+
+    Example: akshi-node schedule approve assistant/r3
+    """
+    return schedule.approve(agent)
+
+
+@operations.changes()
+async def add_copied(
+    schedule: "ScheduleService",
+    agent: str,
+    device: bytes,
+    copied: CopiedSchedule,
+    *,
+    is_preview: bool,
+) -> AddOutcome:
+    """Add a schedule from a copy of `device`. With `is_preview`, only return what would happen."""
+    assert schedule.adder is not None, "the node is running"
+    return schedule.adder.add(agent, device, copied, is_preview=is_preview)
 
 
 @operations.changes(timeout_s=RELOAD_S)

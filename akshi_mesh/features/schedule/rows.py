@@ -69,9 +69,11 @@ END
 """,
 )
 PAUSED: Final = "paused"
+COPIED: Final = "copied"
 # Why a schedule waits for the owner, by the value of `held`.
 HELD_BECAUSE: Final = {
     PAUSED: "it paused itself",
+    COPIED: "it came from the copy of another device, and needs your approval",
     "clock": "it fell due while the clock skipped more than a month",
     "restore": "the node was restored, and it may have run after the backup",
 }

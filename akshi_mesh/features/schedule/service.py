@@ -15,6 +15,7 @@ from akshi_mesh.context.hooks import ScheduledRuns
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.schedule.adding import ScheduleAdder
 from akshi_mesh.features.schedule.changes import ScheduleChanges
 from akshi_mesh.features.schedule.clock import SCHEMA as CLOCK_SCHEMA
 from akshi_mesh.features.schedule.clock import ScheduleClock
@@ -24,10 +25,11 @@ from akshi_mesh.features.schedule.configured import ConfiguredSchedules
 from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
+from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.options import AddOptions
 from akshi_mesh.features.schedule.port import AgentSchedules
-from akshi_mesh.features.schedule.rows import PAUSED, StoredSchedule
+from akshi_mesh.features.schedule.rows import COPIED, PAUSED, StoredSchedule
 from akshi_mesh.features.schedule.rows import SCHEMA as STORED_SCHEMA
 from akshi_mesh.features.schedule.runs import SCHEMA as RUNS_SCHEMA
 from akshi_mesh.features.schedule.runs import RunTracker
@@ -92,6 +94,7 @@ class ScheduleService(StoppedSchedules):
     find_device: Callable[[str], bytes]  # raises NotFound
     wait_grown: Callable[[Iterable[bytes | str]], Awaitable[None]]  # for a task or journal
     editor: ScheduleEditor | None = None
+    adder: ScheduleAdder | None = None
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _open_runs: list[bytes] = field(default_factory=list, init=False)
 
@@ -282,6 +285,14 @@ class ScheduleService(StoppedSchedules):
             why = f"{name!r} does not identify a schedule; choose from: {', '.join(candidates)}"
         raise NotFound(why, hint="akshi-node schedule list")
 
+    def approve(self, name: str) -> ScheduleInfo:
+        """Release a job that came from a copy, and return it. Raises NotFound."""
+        stored = self.stored.find(name)
+        if stored is None or stored.held != COPIED:
+            why = f"no schedule named {name[:80]!r} waits for approval"
+            raise NotFound(why, hint="akshi-node schedule list")
+        return self.listing.of_stored(replace(self.stored.move(stored), held=""))
+
     def start_now(self, name: str) -> ScheduleInfo:
         """Start a schedule's task now, and return the schedule.
 
@@ -305,6 +316,8 @@ class ScheduleService(StoppedSchedules):
                 started = replace(self.stored.find(stored.id) or stored, held="")
                 if stored.held == PAUSED:
                     started = self.stored.move(started)
+                elif stored.held == COPIED and not isinstance(stored.rule, Once):
+                    started = replace(started, held=COPIED)  # one run does not approve the rest
                 elif stored.held:  # this was its one run
                     self.stored.remove(stored)
             return self.listing.of_stored(started)
@@ -355,6 +368,7 @@ def build(node: NodeContext) -> ScheduleService:
         find_device=node.trust.find,
         wait_grown=node.router.wait_changed,
         editor=editor,
+        adder=ScheduleAdder(node, stored),
     )
     _fill_ports(node, service, editor)
     node.hooks.on_device_removed.append(stored.device_removed)

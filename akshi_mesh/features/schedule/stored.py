@@ -63,10 +63,13 @@ class StoredSchedules:
             raise MalformedInput(f"this node already has {STORED_MAX} schedules; remove some")
         now_ms = self.clock.now_ms()
         due_ms = schedule.after(-1 if isinstance(schedule.rule, Once) else now_ms)
-        schedule = replace(schedule, due_ms=due_ms, plan=DuePlan(now_ms))
+        return self.keep(replace(schedule, due_ms=due_ms, plan=DuePlan(now_ms)))
+
+    def keep(self, schedule: StoredSchedule) -> StoredSchedule:
+        """Store a schedule with the due time that it has, and return it with an unused name."""
         with self._db.transaction(fsync=True):
-            schedule = replace(schedule, number=insert(self._db, schedule))
-            name = schedule.name or self._unused_name(schedule.agent, f"r{schedule.number}")
+            schedule = replace(schedule, number=insert(self._db, replace(schedule, name="")))
+            name = self._unused_name(schedule.agent, schedule.name or f"r{schedule.number}")
             self._update(schedule, name=name)
         self.on_added()
         return replace(schedule, name=name)

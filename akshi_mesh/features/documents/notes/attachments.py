@@ -15,7 +15,7 @@ from sandbox.formats.file_names import portable, with_letters_only
 
 STEM_CHARS_MAX: Final = 50  # fits a file name, even if each character takes four bytes
 # Types that are neither notes nor programs, and that load nothing when they are opened.
-_KEPT: Final = re.compile(
+KEPT_SUFFIX: Final = re.compile(
     r"\.(?:pdf|jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
     r"|ics|vcf|eml|gpx|pkpass|zip|mp[34]|m4a|og[ag]|opus|wav|flac|mov|webm)"
 )
@@ -37,7 +37,7 @@ class Attachment:
         """Return a safe file name. Raises MalformedInput if files of this type are not kept."""
         path = PurePosixPath(self.name.replace("\\", "/"))
         suffix = path.suffix.lower() or mimetypes.guess_extension(str(self.part.get("mediaType")))
-        if not _KEPT.fullmatch(suffix or ""):
+        if not KEPT_SUFFIX.fullmatch(suffix or ""):
             raise MalformedInput(
                 "only documents, images, recordings and zip files are kept; add text to a note"
             )

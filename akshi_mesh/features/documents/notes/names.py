@@ -37,18 +37,18 @@ def note_path(root: str, name: str, *, is_portable: bool) -> str:
     if not has_suffix and _OTHER_SUFFIX.fullmatch(path.suffix):
         raise MalformedInput("a note is a .md or .txt file")
     stem = stem_of(name)
-    new_path = _checked(f"{stem}.md")
+    new_path = checked_path(f"{stem}.md")
     if has_suffix and os.path.lexists(Path(root, name)):
-        return _checked(name)
+        return checked_path(name)
     notes = list(_notes_in(root))
     found = _best_match(notes, stem, [str, _folded, _without_list])
     if found is None and is_portable:
         stem = _portable_path(root, stem)
-        new_path = _checked(f"{stem}.md")
+        new_path = checked_path(f"{stem}.md")
         # Only the name of a list may be singular: "Luca" and "Lucas" are different notes.
         plurals = [_singular] if _folded(stem).endswith(" list") else []
         found = _best_match(notes, stem, [str, _squeezed, *plurals])
-    return new_path if found is None else _checked(found)
+    return new_path if found is None else checked_path(found)
 
 
 def stem_of(name: str) -> str:
@@ -87,7 +87,7 @@ def _best_match(notes: list[str], stem: str, forms: list[Callable[[str], str]]) 
     return None
 
 
-def _checked(below: str) -> str:
+def checked_path(below: str) -> str:
     """Return `below`. Raises MalformedInput if an agent must not write to that path."""
     plain = unicodedata.normalize("NFKC", JOINER.sub("", below))  # which also unifies spaces
     parts = plain.casefold().split("/")

@@ -1,0 +1,60 @@
+"""Add a fact from another device's copy, for `restore --data-only`. The fact is untrusted."""
+
+import json
+from dataclasses import dataclass
+
+from akshi_mesh.api.shapes import AddOutcome
+from akshi_mesh.context.heirs import heir_of
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.memory.operations import CopiedFact
+from akshi_mesh.features.memory.owner import OwnerMemory
+from akshi_mesh.features.memory.port import AGENT_FACTS_MAX, SENDER_FACTS_MAX, AssistantStore
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import Malformed
+from identity.keys import Did
+from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class FactAdder:
+    node: NodeContext
+    store: AssistantStore
+    owner: OwnerMemory
+
+    def add(self, agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool) -> AddOutcome:
+        if not fact.text.strip() or len(fact.text) > FACT_CHARS_MAX:
+            return "invalid"
+        if "/" in fact.principal:  # an agent or an API client, whose name means nothing here
+            return "foreign"
+        try:
+            keys = [Did.parse(did).public_key for did in (fact.principal, *fact.causes)]
+        except Malformed:
+            return "invalid"
+        heirs = [heir for key in keys if (heir := heir_of(self.node, device, key))]
+        if len(heirs) < len(keys):
+            return "foreign"
+        scope = self.owner.scope_of_chat(agent, heirs[0])
+        recalled = {text: is_private for _, text, is_private in self.store.facts_in(agent, scope)}
+        if fact.text in recalled:
+            return "present"
+        if self._is_full(agent, list(recalled.values()), is_private=fact.is_private):
+            return "full"
+        if not is_preview:
+            causes = sorted({str(Did(key)) for key in heirs[1:] if key != self.node.me})
+            at_ms = max(0, min(fact.at_ms, wall_ms()))
+            with self.node.database.transaction():
+                # A conflict is with a fact that a lost device caused here, and that is hidden.
+                self.node.database.execute(
+                    "INSERT INTO memory_facts VALUES (NULL, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
+                    " SET causes = excluded.causes, is_private = is_private OR excluded.is_private",
+                    (agent, scope.writer, fact.text, at_ms, fact.is_private, json.dumps(causes)),
+                )
+        return "new"
+
+    def _is_full(self, agent: str, recalled: list[bool], *, is_private: bool) -> bool:
+        """Apply the limits of `remember`. `recalled` has the kind of each of the sender's facts."""
+        spec = self.node.agents.get(agent)
+        kinds = [is_private] if spec and spec.behaviors.hides_private_facts else [False, True]
+        sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private IN (?, ?)"
+        total = self.node.database.value(sql, (agent, kinds[0], kinds[-1]))
+        return total >= AGENT_FACTS_MAX or sum(map(recalled.count, kinds)) >= SENDER_FACTS_MAX
