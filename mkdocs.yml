@@ -176,6 +176,7 @@ nav:
           - docs/spec/mail.md
           - docs/spec/devices.md
           - docs/spec/copies.md
+          - docs/spec/generations.md
           - docs/spec/fleet.md
           - docs/spec/registrar.md
           - docs/spec/pools.md

@@ -45,7 +45,7 @@ from sync.engine import SyncEngine, TakenMessages
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreFull, StoreUnreadable
 from sync.hook import Hook
 from sync.journal.messages import ForkFound
-from sync.messages import ENVELOPE, HELLO, SYNC, unpack_hello
+from sync.messages import ENVELOPE, HELLO, SYNC, Hello, unpack_hello
 from sync.support import Feature, WriteFailure
 from sync.tasks.events import StartAttempt
 
@@ -106,6 +106,7 @@ class MessageRouter:
         error: the reason why the node cannot write to its disk, or None.
         on_growth: called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
+        on_hello: called with each hello on a link; returns False if it has closed that link.
         window: batches the engine's database changes into shared commits. It is only available once
             the router has been connected to the engine.
         on_message: the handler for each message type in the sync lane. A handler is called with the
@@ -132,6 +133,7 @@ class MessageRouter:
         self.on_revocation: Hook[[bytes, bytes], bool] = Hook(lambda _author, _proof: False)
         self.on_growth: Hook[[str], None] = Hook(lambda _journal: None)
         self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
+        self.on_hello: Hook[[bytes, Hello], bool] = Hook(lambda _peer, _hello: True)
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:
@@ -270,6 +272,8 @@ class MessageRouter:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(Malformed):
                 hello = unpack_hello(messages[0][1])
+                if not self.on_hello(peer, hello):
+                    return []
                 self._links.note_epoch(peer, hello.epoch)
                 has_streams = Feature.STREAMS.wire_name in hello.features
                 self._links.streams.note_hello(peer, is_supported=has_streams)

@@ -204,6 +204,7 @@ class SyncEngine:
         self.clocks = PeerClocks(clock_with_sleep or clock)
         self._pack_hello = partial(pack_hello, epoch, RELEASE)
         self.hello = self._pack_hello(FEATURE_NAMES)  # for mail; on a link, it also has the time
+        self.generation = b""  # for the hello on a link; see docs/spec/generations.md
         self._announced_for: Mapping[bytes, Announces] = {}
         self._agent_names: Mapping[bytes, frozenset[str]] = {}
         self._write_failure: WriteFailure | None = None
@@ -357,13 +358,17 @@ class SyncEngine:
             for peer in self.clocks.greeted - {self.me}:
                 self._greet(peer)
 
-    def _greet(self, peer: bytes) -> None:
+    def hello_for(self, peer: bytes) -> bytes:
+        """Return the hello that `peer` gets on a link."""
         announces = self._announced_for.get(peer)
         names = FEATURE_NAMES | {announces.value} if announces else FEATURE_NAMES
         names |= self._agent_names.get(peer, frozenset())
         if self._write_failure:
             names |= {self._write_failure.value}
-        self._output.send(peer, HELLO, self._pack_hello(names, wall_ms=self._clock().wall_ms))
+        return self._pack_hello(names, wall_ms=self._clock().wall_ms, generation=self.generation)
+
+    def _greet(self, peer: bytes) -> None:
+        self._output.send(peer, HELLO, self.hello_for(peer))
 
     def link_down(self, peer: bytes) -> None:
         self.clocks.link_down(peer)

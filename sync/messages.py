@@ -25,6 +25,7 @@ _ATTESTATIONS: Final = 2
 _RELEASE: Final = 3
 _FEATURES: Final = 4
 _TIME: Final = 5
+_GENERATION: Final = 6
 FEATURES_MAX: Final = 256  # feature names read per hello; bounded because they are stored
 _WORD: Final = re.compile(r"[a-z0-9][a-z0-9.+-]{0,31}")  # safe to show on a terminal
 # Attestation version 2 is signed by both the node and the agent; version 1 only by the node.
@@ -61,6 +62,7 @@ class Hello:
     release: str | None = None
     features: frozenset[str] = frozenset()
     wall_ms: int | None = None
+    generation: bytes = b""  # encoded, and not verified
 
 
 def pack_hello(
@@ -69,11 +71,13 @@ def pack_hello(
     features: Collection[str] = (),
     *,
     wall_ms: int | None = None,
+    generation: bytes = b"",
 ) -> bytes:
     """Encode this node's hello message."""
     support = {} if release is None else {_RELEASE: release, _FEATURES: sorted(features)}
     time = {} if wall_ms is None else {_TIME: wall_ms}
-    return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support, **time})
+    restored = {_GENERATION: generation} if generation else {}
+    return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support, **time, **restored})
 
 
 def unpack_hello(body: bytes) -> Hello:
@@ -95,12 +99,14 @@ def unpack_hello(body: bytes) -> Hello:
     release = fields.get(_RELEASE)
     names = fields.get(_FEATURES)
     wall_ms = fields.get(_TIME)
+    generation = fields.get(_GENERATION)
     return Hello(
         epoch,
         reads_mutual=type(newest) is int and newest >= MUTUAL,
         release=release if _is_word(release) else None,
         features=frozenset(filter(_is_word, names[:FEATURES_MAX] if type(names) is list else ())),
         wall_ms=wall_ms if type(wall_ms) is int else None,
+        generation=generation if type(generation) is bytes else b"",
     )
 
 

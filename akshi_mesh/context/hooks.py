@@ -371,6 +371,8 @@ class NodeHooks:
         self.check_group: Hook[[bytes], None] = Hook()
         # Joins a group, given a trusted member's key and the group's ID.
         self.join_group: Hook[[bytes, bytes], Awaitable[GroupJoined]] = Hook()
+        # The ID of this node's group, which is the public half of its recovery key, or None.
+        self.group_id: Hook[[], bytes | None] = Hook()
         # A peer's role in the group, or empty if it is not a member.
         self.device_role: Hook[[bytes], str] = Hook()
         # Whether a node's agent is the built-in documents agent, and the node is this one or an
@@ -453,6 +455,8 @@ class HomeHooks:
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook()
         # Returns the `doctor` findings about the home's systemd unit.
         self.service_findings: Hook[[Home], Sequence[Finding]] = Hook()
+        # Why a node must not run after another machine took over its key, and a hint, or None.
+        self.stood_down: Hook[[Home], tuple[str, str] | None] = Hook()
         # Loads an embedding model from a directory, as [embeddings] does.
         self.load_encoder: Hook[[Path], Encoder] = Hook()
         # Adds a note, unless the flag asks for a preview. Returns its path below the folder, or ""

@@ -35,6 +35,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.ports import Ports, SecretsPort
 from sync.clock import SettledClock
 from sync.engine import SyncEngine
+from sync.hook import Hook
 from sync.storage.database import Database
 from sync.tasks.pools import tag_of
 from sync.tasks.store import TaskStore
@@ -97,6 +98,7 @@ class NodeContext(ABC):
             self.add_agent(spec)
 
         self.hooks = NodeHooks()
+        self.end: Hook[[], None] = Hook()  # cancels every service; call the operation `stop` first
         # Features append to these lists. At startup, the node runs the first five in this order.
         self.starts: list[Callable[[], None]] = []  # called before the node accepts requests
         self.early_runs: list[Run] = []  # services that run before the engine starts any task

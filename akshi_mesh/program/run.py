@@ -16,7 +16,7 @@ from akshi_mesh.cli.keep import StartOptions, note_other_config
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.ready import print_ready
 from akshi_mesh.cli.session import LOCK_TIMEOUT_S, START_S, Session, command
-from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.process.background import fork_until_ready, logging_to
 from akshi_mesh.process.home import HomeBusy
 from akshi_mesh.process.late_address import MAY_COME_LATE, is_missing
@@ -113,6 +113,7 @@ def run_node_here(
     for known in config.notes:
         output.note(str(known))
     session.require_home()
+    session.require_in_service(Refused)
     leave = None
     is_restart = was_restarted()
     if detach and not is_restart:
@@ -120,6 +121,7 @@ def run_node_here(
     try:
         with session.home.lock("node", timeout_s=START_S if is_restart else LOCK_TIMEOUT_S):
             _run_locked(session, config, options, hold=hold, detach=detach, leave=leave)
+            session.require_in_service(Refused)  # it may have just stood down
     except HomeBusy:
         if not peers or options.listen is not None or options.keeps_peers or hold:
             raise

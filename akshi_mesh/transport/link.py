@@ -27,6 +27,7 @@ from akshi_mesh.transport.wire import (
     BYE,
     CREDIT,
     FIRST_LANE,
+    HELLO,
     LANES,
     LAST_TRANSPORT_TYPE,
     PAYLOAD_BYTES_MAX,
@@ -54,6 +55,7 @@ RECORD_S: Final = 10.0  # the time in which a record must arrive completely
 WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropped
 LIFE_S: Final = 24 * 3600.0
 LIFE_WITH_STREAMS_S: Final = 7 * LIFE_S  # streams end with their link, so its renewal waits
+HELLO_S: Final = 5.0  # as long as the answer in a handshake may take
 BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
 # Bytes delivered per call. Other tasks run between calls, so that credit can be sent.
@@ -228,6 +230,30 @@ class Link:
         self._silence_s = 0.0
         self._pinged_at = now
         self._measure_at = now + MEASURE_S
+
+    async def exchange_hellos(self, hello: bytes) -> bytes | None:
+        """Before `run`, send `hello` and return the peer's, or None if the link has ended.
+
+        `run` still delivers the peer's hello, and anything that arrived with it.
+        """
+        first_lane = self._inbox.queues[FIRST_LANE]
+
+        async def exchange() -> None:
+            self._outbox.put(HELLO, hello)
+            self._write_began = now = trio.current_time()
+            await self._stream.send_all(self._next_record(now))
+            self._write_began = None
+            await self._dispatch_early()
+            while not first_lane:
+                await self._read()
+            if first_lane[0][0] != HELLO:
+                raise MalformedRecord("the first message on the link is not HELLO")
+
+        with trio.move_on_after(HELLO_S) as timeout:
+            await self._until_lost(exchange)
+        if timeout.cancelled_caught:
+            self.close(f"the peer sent no HELLO within {HELLO_S:.0f} s")
+        return first_lane[0][1] if self.is_open else None
 
     async def run(self) -> str:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""

@@ -80,6 +80,7 @@ from akshi_mesh.transport.reconnect_policy import (
 )
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, Relay, RelayStream
+from akshi_mesh.transport.screening import Screen, screen_link
 from akshi_mesh.transport.stalls import Stalls
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
 from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, STREAM, SYNC
@@ -93,6 +94,7 @@ from sync.hook import Hook
 UPGRADE_EVERY_S: Final = 600.0
 TICK_S: Final = 1.0
 STOPPING: Final = "the node is stopping"
+UNTRUSTED: Final = "it is no longer trusted"
 WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
 JOIN_RELAYS_MAX: Final = 8  # a peer that cannot relay fails fast, but a timeout takes 5 s
 # If a direct link opens earlier than this, the policy may keep the relayed one.
@@ -169,6 +171,7 @@ class Links:
         may_dial: returns True if a key is trusted, or may prove in the handshake that it is.
         hint_if_moved: returns the hint for a previously connected peer that is now unreachable.
         explain: adds what higher layers know to the state of a link.
+        screen_for: returns the check that a peer's HELLO must pass before its link is used, if any.
         listener: accepts connections, once `run` has started with an address.
         streams: opens and accepts byte streams inside the links.
     """
@@ -199,6 +202,7 @@ class Links:
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
         self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
         self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
+        self.screen_for: Hook[[bytes], Screen | None] = Hook(lambda _peer: None)
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
@@ -481,6 +485,10 @@ class Links:
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
 
+    def forget_epochs(self, peer: bytes) -> None:
+        """Stop counting the key of `peer` as shared, because the owner has chosen one machine."""
+        self._refusals.shared_keys.forget(peer)
+
     def send(self, peer: bytes, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
         """Queue a message for `peer`. Return False if its queue is full or it is not connected.
 
@@ -596,7 +604,9 @@ class Links:
             await self._run_link(connection, dialled_by_us=False)
 
     def _refusal(self, call: Initiation) -> Refusal | None:
-        return self._refusals.refusal(call, self._current, trio.current_time())
+        now = trio.current_time()
+        is_screened = self.screen_for(call.key) is not None
+        return self._refusals.refusal(call, self._current, now, is_screened=is_screened)
 
     # --- dials ------------------------------------------------------------------------------------
 
@@ -657,6 +667,9 @@ class Links:
             on_room=partial(self._on_room, peer),
             share=share,
         )
+        screen = self.screen_for(peer)
+        if screen and not await self._passes(screen, link, connection, dialled_by_us=dialled_by_us):
+            return
         stream = connection.stream
         circuit = stream if isinstance(stream, RelayStream) else None
         now = trio.current_time()
@@ -692,6 +705,35 @@ class Links:
             self._inform_policy(LinkClosed(peer, number))
             self._tidy(peer)
 
+    async def _passes(
+        self, screen: Screen, link: Link, connection: Connection, *, dialled_by_us: bool
+    ) -> bool:
+        """Return whether `link` may be used, once its HELLO has arrived. Otherwise, close it."""
+        peer = connection.peer
+
+        def objection() -> str:
+            now = trio.current_time()
+            if not self._is_trusted(peer):
+                return UNTRUSTED
+            if not dialled_by_us and self._refusals.refuses_duplicate(peer, self._current, now):
+                return str(key_shared(str(Did(peer))))
+            return ""
+
+        why: str | None = STOPPING
+        try:
+            why = await screen_link(link, screen, objection)
+        except Exception as bug:
+            why = BUG
+            self._sink.report_link_bug(peer, bug)
+        finally:
+            if why is not None:
+                await trio.aclose_forcefully(connection.stream)
+        if why is not None and dialled_by_us:
+            self._note_failure(peer, DialFailed(why), had_way=True)
+            self._inform_policy(DialEnded(peer))
+            self._tidy(peer)
+        return why is None
+
     def _share_of(self, peer: bytes) -> LoopShare:
         sponsor = self._sponsor_of(peer)
         share = self._loop_shares.get(sponsor)
@@ -714,7 +756,9 @@ class Links:
         Relayed traffic goes to the `Relay`, stream frames to the `Multiplexer`, and everything else
         to the `LinkSink`.
         """
-        live = self._live[number]
+        live = self._live.get(number)
+        if live is None:  # it failed screening, and is only open for the last messages
+            return None
         if any(itertools.starmap(_is_use, messages)):
             live.used_at = trio.current_time()
         if messages[0][0] >= SYNC:
@@ -744,7 +788,7 @@ class Links:
                     live.link.tick(now, has_streams=self.streams.has_streams(live.peer))
                     self._upgrade_if_due(live, now)
                 else:
-                    self._close(live, "it is no longer trusted")
+                    self._close(live, UNTRUSTED)
             self.streams.recheck()
             self._end_stranded()
             self._end_unused(now)

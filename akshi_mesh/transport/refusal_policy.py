@@ -32,11 +32,14 @@ class RefusalPolicy:
         self._openings: dict[bytes, TokenBucket] = {}  # small, since only trusted peers get here
         self.shared_keys = SharedKeys()
 
-    def refusal(self, call: Initiation, linked: Collection[bytes], now: float) -> Refusal | None:
+    def refusal(
+        self, call: Initiation, linked: Collection[bytes], now: float, *, is_screened: bool = False
+    ) -> Refusal | None:
         """Return why to refuse the incoming handshake `call`, or None to accept it.
 
         `linked` are the connected peers. The attempt does not count against the peer's rate limit,
-        because anyone could replay its first handshake message to use up that limit.
+        because anyone could replay its first handshake message to use up that limit. If the caller
+        `is_screened`, only its HELLO can tell whether it is a duplicate.
         """
         peer = call.key
         if (ban_s := self.banned_for_s(peer, now)) > 0:
@@ -44,14 +47,20 @@ class RefusalPolicy:
         highest = self._timestamps.highest(peer)
         if call.timestamp <= highest:
             return Refusal(Reason.STALE, highest)
-        if peer in linked and self.shared_keys.is_shared(peer, now):
-            self.shared_keys.record_duplicate(peer, now)
-            return Refusal(Reason.SHARED)  # the connected node keeps its link, to avoid flapping
+        if not is_screened and self.refuses_duplicate(peer, linked, now):
+            return Refusal(Reason.SHARED)
         if self._openings_of(peer, now).wait_s(now) > 0:
             return Refusal(Reason.BUSY)
         if peer not in linked and len(linked) >= LINKS_MAX:
             return Refusal(Reason.BUSY)
         return None
+
+    def refuses_duplicate(self, peer: bytes, linked: Collection[bytes], now: float) -> bool:
+        """Return whether to refuse a caller because another node with its key has the link."""
+        if peer in linked and self.shared_keys.is_shared(peer, now):
+            self.shared_keys.record_duplicate(peer, now)
+            return True  # the connected node keeps its link, to avoid flapping
+        return False
 
     def count_opening(self, peer: bytes, now: float) -> None:
         """Count a completed incoming handshake against `peer`'s connection rate limit."""
@@ -104,6 +113,10 @@ class SharedKeys:
     def record_duplicate(self, peer: bytes, now: float) -> None:
         """Record that a second node using `peer`'s key has tried to connect again."""
         self._until[peer] = now + SHARED_S
+
+    def forget(self, peer: bytes) -> None:
+        self._runs.pop(peer, None)
+        self._until.pop(peer, None)
 
     def is_shared(self, peer: bytes, now: float) -> bool:
         return self._until.get(peer, 0.0) > now

@@ -8,7 +8,13 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
+    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.process.home import Home
     from identity.keys import SigningKey
+
+
+def fill(hooks: HomeHooks) -> None:
+    hooks.stood_down.fill(_stood_down)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
@@ -18,10 +24,17 @@ def fill_commands(hooks: CommandHooks) -> None:
     hooks.note_held_copy.fill(_note_held_copy)
 
 
-def _findings(session: Session) -> list[Finding]:
-    from akshi_mesh.features.backups.listing import findings
+def _stood_down(home: Home) -> tuple[str, str] | None:
+    from akshi_mesh.features.backups.generations.notices import stood_down
 
-    return findings(session)
+    return stood_down(home)
+
+
+def _findings(session: Session) -> list[Finding]:
+    from akshi_mesh.features.backups import listing
+    from akshi_mesh.features.backups.generations import notices
+
+    return [*notices.findings(session.home), *listing.findings(session)]
 
 
 def _recovery_key_of_copies(session: Session) -> SigningKey | None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from akshi_mesh.api.operation import Operations
+from akshi_mesh.api.shapes import Done
 
 if TYPE_CHECKING:
     from akshi_mesh.features.backups.service import BackupsService
@@ -69,3 +70,10 @@ async def copy(backups: "BackupsService") -> CopyResult:
     Example: akshi-node backup --now
     """
     return await backups.copy_now()
+
+
+@operations.changes()
+async def take_over(backups: "BackupsService", record: bytes) -> Done:
+    """Run as a generation that the recovery key signed, so that other machines stand down."""
+    backups.generations.take_over(record)
+    return {"note": "this machine took over"}

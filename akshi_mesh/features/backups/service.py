@@ -8,6 +8,7 @@ import trio
 
 from akshi_mesh.api.errors import Damaged
 from akshi_mesh.features.backups import health, transfer
+from akshi_mesh.features.backups.generations import exchange
 from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
 from akshi_mesh.features.backups.progress import own_folder
 from akshi_mesh.features.backups.sender import CopySender
@@ -29,6 +30,7 @@ class BackupsService:
 
     def __init__(self, node: "NodeContext") -> None:
         self.holder = transfer.CopyHolder(node)
+        self.generations = exchange.attach(node)
         self._node = node
         self._sender: CopySender | None = None
         self._unreadable = ""  # why the settings could not be read

@@ -59,6 +59,7 @@ class DevicesService:
         self._state = GroupState(node.home.security / FILE_NAME, me=node.me)
         self._contacts = GroupContacts(self._state, node)
         self.changed = Signal()
+        self.group_id = self._state.group_id
         self.listing = GroupListing(self._state, node)
         self.dropped = DroppedDevices(self._state, node)
         self.reviews = DeviceReviews(self._state, node)
@@ -405,6 +406,7 @@ def build(node: NodeContext) -> DevicesService:
     node.hooks.check_group.fill(service.check_join)
     node.hooks.join_group.fill(service.join)
     node.ports.devices = service
+    node.hooks.group_id.fill(service.group_id)
     node.hooks.device_role.fill(service.role_of)
     node.hooks.is_unrestricted_device.fill(service.is_unrestricted)
     node.hooks.is_retired_device.fill(service.is_retired)

@@ -127,6 +127,10 @@ class GroupState:
         members = self.group.members() if self.group else {}
         return members if self._me in members else {}
 
+    def group_id(self) -> bytes | None:
+        """Return the ID of the device group, or None if this node is not a member."""
+        return self.group.id if self.group and self.members() else None
+
     def admitted_keys(self) -> set[bytes]:
         """Return the keys of the device group's members, including recently departed ones.
 
