@@ -325,10 +325,14 @@ class Retention:
             return has_more
         with self.database.transaction(fsync=True):
             note_pruned(self.log, first + 1, through, dropped=reader.dropped_through)
-            self.database.execute(
-                "UPDATE audit SET salt = x'', record = x'' WHERE seq BETWEEN ? AND ?",
-                (first + 1, through),
+            # An UPDATE would free no pages, because SQLite does not merge them when rows shrink.
+            span = (first + 1, through)
+            leaves = self.database.rows(
+                "SELECT seq, leaf FROM audit WHERE seq BETWEEN ? AND ?", span
             )
+            self.database.execute("DELETE FROM audit WHERE seq BETWEEN ? AND ?", span)
+            for row in leaves:
+                self.database.execute("INSERT INTO audit VALUES (?, ?, x'', x'')", row)
             self.database.execute("INSERT OR REPLACE INTO audit_pruned VALUES (1, ?)", (through,))
         return has_more or through < self._due_through
 

@@ -189,6 +189,16 @@ def test_retention_deletes_contents_and_keeps_hashes() -> None:
     assert log.book.size == 7
 
 
+def test_pruned_record_takes_about_50_bytes() -> None:
+    log = SmallLog(days=1)
+    log.add(6_000)
+    while log.retention.turn():
+        pass
+    assert log.book.pruned_through == 6_000
+    used = log.database.value("SELECT sum(pgsize) FROM dbstat WHERE name = 'audit'")
+    assert used / 6_000 < 55
+
+
 def test_retention_prunes_in_batches() -> None:
     log = SmallLog(days=1)
     log.note(2_500)
