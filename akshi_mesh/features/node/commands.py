@@ -38,7 +38,9 @@ from akshi_mesh.process.home import LINUX, Home, HomeBusy
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import (
         AgentInfo,
+        CheckReport,
         DiskInfo,
+        Finding,
         LoopInfo,
         NodeStatus,
         OwnMembership,
@@ -408,6 +410,9 @@ def fsck(
     repair: Annotated[
         bool, Option("--repair", help="Repair the node's database, and list what is lost.")
     ] = False,
+    compact: Annotated[
+        bool, Option("--compact", help="Shrink the node's database, if it passes the check.")
+    ] = False,
 ) -> None:
     """Check the databases of this node and its agents for corruption.
 
@@ -428,9 +433,10 @@ def fsck(
     network = config.mesh.network
     with session.node_or_lock() as node, progress("reading every page"):
         if node is not None:
-            if repair:
+            if repair or compact:
+                verb = "repair" if repair else "compact"
                 raise Refused(
-                    "cannot repair the database while the node is running", hint="akshi-node stop"
+                    f"cannot {verb} the database while the node is running", hint="akshi-node stop"
                 )
             report = node.call(operations.fsck)
         else:
@@ -439,6 +445,19 @@ def fsck(
                 report = repair_store(session.home.database_path, network=network, now_ms=now_ms)
             else:
                 report = check_store(session.home.database_path, network=network)
+            if compact and session.home.database_path.exists():
+                report["findings"].append(_compact(session.home.database_path, report))
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
+
+
+def _compact(path: Path, checked: "CheckReport") -> "Finding":
+    """Compact the node's database unless its check failed, and return the outcome."""
+    from akshi_mesh.features.node.compact import compact_store
+
+    why = "skipped, because the database failed a check"
+    if checked["ok"]:
+        before_bytes, after_bytes = compact_store(path)
+        why = f"{path.name} went from {output.size(before_bytes)} to {output.size(after_bytes)}"
+    return {"what": "compaction", "ok": checked["ok"], "why": why, "remedy": ""}
