@@ -205,6 +205,16 @@ class JournalError(AkshiError, ValueError):
     """
 
 
+class NotIndexed(JournalError):
+    """A journal cannot be searched, because the owner has turned its search index off."""
+
+    def __init__(self, journal: str) -> None:
+        super().__init__(
+            f"cannot search the journal {journal!r}: its search index is off on this node",
+            hint="set index = true for it in runtime.toml, then: akshi-node reload",
+        )
+
+
 class MalformedQuery(JournalError):
     """A keyword query contains no words. Hybrid search falls back to semantic search alone."""
 

@@ -16,29 +16,35 @@ embeddings from the same model are compared.
 import contextlib
 import math
 import re
+import struct
 import threading
 import time
 import unicodedata
 import zlib
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from identity.errors import NewerFormat
 from sync.errors import DatabaseDamaged, MalformedQuery
-from sync.journal.entry import Entry
+from sync.journal.entry import NONCE_BYTES, Entry
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 1  # each index format has its own file name
 RESULTS_MAX: Final = 200
 WORDS_MAX: Final = 32  # per query; the rest are ignored
-_SLICE: Final = 128  # entries per commit
-_EMBEDDED: Final = 16  # entries embedded at a time; 5 to 15 ms with the built-in embedder
+_SLICE: Final = 128  # entries removed per commit
+# Entries added per commit. IDs are random, so a commit rewrites about one page for each of them,
+# until a commit has more entries than the table has pages.
+_ADDED: Final = 2_048
+_READ_BYTES_MAX: Final = 1 << 20  # bounds the time of one commit if entries are large
+_EMBEDDED: Final = 16  # entries that a trained model embeds per commit
+_HASHED: Final = 64  # the same for the built-in embedder, which takes about 10 ms for them
 _SPARE: Final = 64  # extra results to fetch, because some may be hidden entries
 _SEQ_BITS: Final = 40  # a row ID packs a log's row number and a sequence number
 _SEQ_MAX: Final = (1 << _SEQ_BITS) - 1
@@ -111,10 +117,15 @@ class _Log:
 
 
 class SearchIndex:
-    """The search index of one node. Every method blocks: call it in a thread."""
+    """The search index of one node. Every method blocks: call it in a thread.
+
+    Attributes:
+        skipped: The names of the journals whose entries are not added to the index.
+    """
 
     def __init__(self, path: str, embedder: "Embedder", *, embeds: bool = True) -> None:
         """Open the index at `path`. If `embeds` is false, no new entries are embedded."""
+        self.skipped: Collection[str] = ()
         self._path = path
         self._embeds = embeds
         self._embedder = embedder
@@ -150,7 +161,10 @@ class SearchIndex:
         if not self._feeding.acquire(timeout=budget_s):
             return False
         try:
-            return self._feed(source, until_s, first, embeds and self._embeds)
+            is_done = self._feed(source, until_s, first, embeds and self._embeds)
+            if self._db is not None and self._db.log_bytes > WAL_BYTES_KEPT:
+                self._db.checkpoint(is_idle=True)  # this thread is the only writer
+            return is_done
         except (DatabaseDamaged, NewerFormat) as failure:
             # The error is about `source`, not about the index.
             if Path(failure.path).name != Path(self._path).name:
@@ -163,27 +177,27 @@ class SearchIndex:
     def _feed(self, source: Database, until_s: float, first: str, embeds: bool) -> bool:
         database = self._opened()
         rows = source.rows(
-            "SELECT l.id, l.key, l.journal, l.size FROM journal_logs l"
+            "SELECT l.id, l.key, l.journal, l.size, n.name FROM journal_logs l"
             " JOIN journal_names n ON n.id = l.journal ORDER BY n.name <> ?, l.id",
             (first,),
         )
-        if any(log in self._logs and self._logs[log].key != key for log, key, _, _ in rows):
+        if any(log in self._logs and self._logs[log].key != key for log, key, *_ in rows):
             self._reset()  # the index belongs to another database
             return False
         if not self._follow_holes(database, source, until_s):
             return False
         if embeds:
             self._choose_model(database)
-        # Index all keywords first, because an embedding costs a hundred times as much.
+        # Index all keywords first, because an embedding costs at least three times as much.
         passes = [self._add_words, self._add_vectors] if embeds else [self._add_words]
         for add in passes:
-            for log, key, journal, size in rows:
+            for log, key, journal, size, name in rows:
+                if name in self.skipped:
+                    continue
                 known = self._logs.setdefault(log, _Log(key))
                 while add(database, source, log, journal, known, size):
                     if time.monotonic() >= until_s:
                         return False
-        if database.log_bytes > WAL_BYTES_KEPT:
-            database.checkpoint(is_idle=True)
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
@@ -250,7 +264,7 @@ class SearchIndex:
             source,
             log,
             range(known.words, size),
-            _SLICE,
+            _ADDED,
             lambda *span: database.rows(sql, (log, *span)),
         )
         with database.transaction():
@@ -283,7 +297,7 @@ class SearchIndex:
             source,
             log,
             range(known.vectors, size),
-            _EMBEDDED,
+            _HASHED if isinstance(self._embedder, HashingEmbedder) else _EMBEDDED,
             lambda *span: database.rows(sql, (journal, log, *span)),
         )
         texts = [f"{entry.tag} {entry.text}" for _, entry in entries]
@@ -391,12 +405,20 @@ class SearchIndex:
             return Ranking(hits, _end(index, last, params, part))
 
     def places(self, source: Database, nonce: bytes) -> list[tuple[int, int]]:
-        """Return (log row ID, sequence number) for each indexed journal entry with ID `nonce`."""
+        """Return (log row ID, sequence number) for each journal entry with ID `nonce`.
+
+        Journals in `skipped` are scanned. In the others, only indexed entries are found.
+        """
         with self._reading(source) as index:
-            return [
-                (log, seq)
-                for log, seq in index.rows("SELECT log, seq FROM ids WHERE nonce = ?", (nonce,))
-            ]
+            found = set(index.rows("SELECT log, seq FROM ids WHERE nonce = ?", (nonce,)))
+        sql = (
+            "SELECT log, seq, data FROM journal_entries"
+            " WHERE log IN (SELECT id FROM journal_logs WHERE journal = ?) AND instr(data, ?)"
+        )
+        for journal in self.skipped if len(nonce) == NONCE_BYTES else ():
+            rows = source.execute(sql, (_number(source, journal), nonce))
+            found |= {(log, seq) for log, seq, data in rows if Entry.parse(data).nonce == nonce}
+        return sorted(found)
 
     def waiting(self, source: Database, journal: str, *, embeds: bool) -> int:
         """Return the number of entries of a journal that are not indexed yet."""
@@ -465,12 +487,17 @@ def _entries(
 
     `seqs` is the range to scan. `indexed(start, end)` lists the numbers that are already indexed.
     """
-    rows = source.rows(
-        "SELECT seq, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ?"
-        " ORDER BY seq LIMIT ?",
-        (log, seqs.start, seqs.stop, limit),
-    )
-    end = rows[-1][0] + 1 if len(rows) == limit else seqs.stop
+    sql = "SELECT seq, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ? ORDER BY 1"
+    rows = []
+    size_bytes = 0
+    end = seqs.stop
+    with contextlib.closing(source.execute(sql, (log, seqs.start, seqs.stop))) as cursor:
+        for seq, data in cursor:
+            rows.append((seq, data))
+            size_bytes += len(data)
+            if len(rows) == limit or size_bytes >= _READ_BYTES_MAX:
+                end = seq + 1
+                break
     done = {seq for (seq,) in indexed(seqs.start, end)}
     return [(seq, Entry.parse(data)) for seq, data in rows if seq not in done], end
 
@@ -537,6 +564,14 @@ _PIECES = (3, 4, 5)
 _PAIR = 0.5
 _FULL_CHARS = 6  # words of this length have the full weight
 _FACTOR = 0x9E3779B1  # golden ratio: spreads consecutive values of crc32
+# Hashing a word's n-grams is the largest cost of an embedding, and most words in a text are common.
+_WORDS_CACHED = 8_192  # about 4 MB
+_CACHED_CHARS_MAX = 16
+# A slot is a dimension and a sign. Cached words share these tuples, which saves memory.
+_Slot = tuple[int, float]
+_SLOTS = [[(dimension, sign) for dimension in range(DIMENSION)] for sign in (-1.0, 1.0)]
+# Adding this to a small float rounds it as `round` does, and leaves the integer in the low bits.
+_ROUNDER = 1.5 * 2**52
 
 
 class Embedder(Protocol):
@@ -581,26 +616,39 @@ def quantised(vector: Sequence[float]) -> bytes:
     This uses a quarter of the space, and changes angles by less than 0.003 in our measurements.
     """
     largest = max(map(abs, vector), default=0.0) or 1.0
-    return bytes(round(value / largest * 127) & 0xFF for value in vector)
+    rounded = [value / largest * 127.0 + _ROUNDER for value in vector]
+    return struct.pack(f"<{len(rounded)}d", *rounded)[::8]
 
 
 def _vector(text: str) -> list[float]:
+    """Sum the features of `text`. Stored embeddings depend on the order of the additions."""
     vector = [0.0] * DIMENSION
-    for feature, weight in _features(text):
-        mixed = zlib.crc32(feature.encode()) * _FACTOR
-        vector[mixed >> 8 & DIMENSION - 1] += weight if mixed >> 31 & 1 else -weight
+    words = _WORD.findall(unicodedata.normalize("NFKC", text).casefold())
+    for word, count in Counter(words).items():
+        features_of = _cached_word_features if len(word) <= _CACHED_CHARS_MAX else _word_features
+        (dimension, sign), weight, pieces, piece_weight = features_of(word, count)
+        vector[dimension] += sign * weight
+        for dimension, sign in pieces:
+            vector[dimension] += sign * piece_weight
+    pairs = Counter([f"b{first} {second}" for first, second in pairwise(words)])
+    for (dimension, sign), count in zip(_slots(pairs), pairs.values(), strict=True):
+        vector[dimension] += sign * (_PAIR if count == 1 else _PAIR * (1 + math.log(count)))
     return vector
 
 
-def _features(text: str) -> Iterator[tuple[str, float]]:
-    words = _WORD.findall(unicodedata.normalize("NFKC", text).casefold())
-    for word, count in Counter(words).items():
-        weight = (1 + math.log(count)) * min(1.0, len(word) / _FULL_CHARS)
-        yield f"w{word}", weight
-        marked = f"^{word}$"
-        pieces = [marked[at : at + n] for n in _PIECES for at in range(len(marked) - n + 1)]
-        for piece in pieces:
-            # Scale the n-grams so that their combined L2 norm equals the word's weight.
-            yield f"p{piece}", weight / math.sqrt(len(pieces))
-    for (first, second), count in Counter(pairwise(words)).items():
-        yield f"b{first} {second}", _PAIR * (1 + math.log(count))
+def _word_features(word: str, count: int) -> tuple[_Slot, float, tuple[_Slot, ...], float]:
+    """Return the slot and weight of a word that occurs `count` times, and those of its n-grams."""
+    weight = (1 + math.log(count)) * min(1.0, len(word) / _FULL_CHARS)
+    marked = f"^{word}$"
+    pieces = ["p" + marked[at : at + n] for n in _PIECES for at in range(len(marked) - n + 1)]
+    slots = _slots([f"w{word}", *pieces])
+    # Scale the n-grams so that their combined L2 norm equals the word's weight.
+    return slots[0], weight, tuple(slots[1:]), weight / math.sqrt(len(pieces))
+
+
+_cached_word_features = lru_cache(_WORDS_CACHED)(_word_features)
+
+
+def _slots(features: Iterable[str]) -> list[_Slot]:
+    hashes = [crc * _FACTOR for crc in map(zlib.crc32, map(str.encode, features))]
+    return [_SLOTS[mixed >> 31 & 1][mixed >> 8 & DIMENSION - 1] for mixed in hashes]

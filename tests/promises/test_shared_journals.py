@@ -143,3 +143,30 @@ def test_append_lines_writes_up_to_a_bad_line_and_says_so(nodes: tuple[Node, Nod
     assert "wrote 2 entries, up to line 3" in failed.err
     assert (journal(ada, "log") or {})["entries"] == 1_207
     assert ada.type("journal", "append", "log", "file.txt", "--lines").code == 2
+
+
+def test_journal_accepted_without_index_is_searchable_once_it_is_turned_on(
+    nodes: tuple[Node, Node],
+) -> None:
+    ada, bob = nodes
+    entry_id = ada.must("journal", "append", "readings", "kettle").out.strip()
+    bob.must("journal", "append", "own", "kettle")
+    before = bob.process.config.read_text()
+    assert bob.type("journal", "accept", "readings", "--no-index").code != 0, "there is no offer"
+    assert bob.process.config.read_text() == before
+    ada.must("journal", "share", "readings", "--with", "bob")
+    world.wait_until(lambda: journal(bob, "readings"), "offer")
+
+    bob.must("journal", "accept", "readings", "--no-index")
+    world.wait_until(lambda: "kettle" in entries(bob, "readings"), "entry of ada")
+    refused = bob.type("journal", "search", "readings", "kettle")
+    assert refused.code == 2
+    assert "index = true" in refused.err
+    assert "kettle" in bob.must("journal", "search", "own", "kettle").out
+    assert "readings" in bob.must("why", entry_id).out
+
+    bob.process.config.write_text(
+        bob.process.config.read_text().replace("index = false", "index = true")
+    )
+    bob.must("reload")
+    assert "kettle" in bob.must("journal", "search", "readings", "kettle").out

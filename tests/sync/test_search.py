@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from sync.clock import Moment
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
+from sync.journal.entry import Entry
 from sync.search import HashingEmbedder, Part, SearchHit, SearchIndex
 from tests.sync.journal_mesh import START_MS, Mesh, Node
 
@@ -32,6 +33,40 @@ def feed(node: Node, index: SearchIndex) -> None:
 
 def find(node: Node, index: SearchIndex, query: str, now_ms: int = LATER) -> list[SearchHit]:
     return index.find_words(node.database, "notes", query, now_ms=now_ms).hits
+
+
+def test_skipped_journal_is_not_indexed_but_its_entries_are_found_by_id() -> None:
+    node, index = filled()
+    (data,) = node.database.rows("SELECT data FROM journal_entries WHERE seq = 2")[0]
+    index.skipped = {"notes"}
+    feed(node, index)
+    assert index.waiting(node.database, "notes", embeds=False) == len(TEXTS)
+    assert index.places(node.database, Entry.parse(data).nonce) == [(1, 2)]
+    assert index.places(node.database, b"nothing of the k") == [], "text is not an ID"
+    index.skipped = {"other"}
+    feed(node, index)
+    assert len(find(node, index, "cat")) == 2
+
+
+def test_large_entries_are_indexed_in_smaller_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sync.search._READ_BYTES_MAX", 1)
+    node, index = filled()
+    index.catch_up(node.database, budget_s=0.0)
+    assert index.waiting(node.database, "notes", embeds=False) == len(TEXTS) - 1
+    feed(node, index)
+    assert len(find(node, index, "cat")) == 2
+
+
+def test_write_ahead_log_is_emptied_during_a_backlog(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sync.search.WAL_BYTES_KEPT", 0)
+    monkeypatch.setattr("sync.storage.database.WAL_BYTES_KEPT", 0)
+    node, _ = filled()
+    index = SearchIndex.at(tmp_path, HashingEmbedder())
+    assert not index.catch_up(node.database, budget_s=0.0)
+    assert (tmp_path / "search-1.db-wal").stat().st_size == 0
+    index.close()
 
 
 def test_search_counts_entries_that_are_not_indexed() -> None:

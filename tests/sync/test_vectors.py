@@ -3,6 +3,7 @@
 import hashlib
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -153,6 +154,23 @@ def test_hashing_embedder_output_is_pinned() -> None:
     """Embeddings are stored under the model's name, so different output needs a new name."""
     (vector,) = HashingEmbedder().embed(["Epochs name one run of one log, Grüße!"])
     assert hashlib.sha256(vector).hexdigest()[:16] == "5c4107af87c034eb"
+
+
+def test_embeddings_of_random_texts_equal_those_that_release_0_7_stored() -> None:
+    random = Random(1)
+    words = ["".join(random.choices("abcdeß語_1", k=random.randint(1, 24))) for _ in range(200)]
+    texts = [
+        " ".join(random.choices(words[: random.choice([3, 200])], k=random.randint(0, 40)))
+        for _ in range(500)
+    ]
+    vectors = HashingEmbedder().embed(texts)
+    assert hashlib.sha256(b"".join(vectors)).hexdigest()[:16] == "d618d4d0f6578fc3"
+
+
+def test_common_word_is_hashed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    HashingEmbedder().embed(["kettle"])
+    monkeypatch.setattr("zlib.crc32", lambda _: pytest.fail("hashed again"))
+    HashingEmbedder().embed(["Kettle!"])
 
 
 def test_long_text_is_cut_before_it_is_embedded() -> None:

@@ -154,12 +154,16 @@ async def accept(
     peer: Annotated[
         str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
     ] = None,
+    index: Annotated[
+        bool,
+        Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
+    ] = True,
 ) -> SharedJournal:
     """Accept a journal that a peer offers: both then read and write it.
 
     Example: akshi-node journal accept diary --from bob
     """
-    return journals.accept(journal, peer)
+    return await journals.accept(journal, peer, index=index)
 
 
 @operations.changes(urgent=True)

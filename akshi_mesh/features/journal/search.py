@@ -10,16 +10,17 @@ journal, then returns the results along with the number of entries that are stil
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NoReturn, TypeVar
 
 import structlog
 import trio
 
+from akshi_mesh.config.model import JournalConfig
 from sandbox.capabilities.journal import FindEntries
 from sandbox.pacing.signal import Signal
-from sync.errors import DatabaseDamaged, MalformedQuery, StoreError
+from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
 
@@ -77,6 +78,11 @@ class JournalSearch:
             if is_done:
                 await self._work.wait()
 
+    def configure(self, journals: Iterable[JournalConfig]) -> None:
+        """Apply the `index` setting of each of `journals`. Other journals are indexed."""
+        self._index.skipped = frozenset(journal.name for journal in journals if not journal.index)
+        self.wake()
+
     def wake(self) -> None:
         """Wake the indexer, because there may be new entries."""
         self._work.notify()
@@ -88,8 +94,11 @@ class JournalSearch:
 
         Raises:
             MalformedQuery: a keyword query has no words.
+            NotIndexed: the journal's index is off.
             StoreError: the database failed, sqlite-vec is missing, or the search timed out.
         """
+        if journal in self._index.skipped:
+            raise NotIndexed(journal)
         return await self.ask(
             lambda source: look(source, self._index, journal, wanted, now_ms=now_ms, part=part)
         )

@@ -1,6 +1,6 @@
 """The service for journals: it shares and writes them, and runs readers and searches."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
@@ -14,6 +14,7 @@ from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
+from akshi_mesh.features.journal.index_setting import turn_index_off
 from akshi_mesh.features.journal.notes import SHOWN_MAX, shared_notes
 from akshi_mesh.features.journal.operations import (
     DroppedJournal,
@@ -24,6 +25,8 @@ from akshi_mesh.features.journal.operations import (
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
+from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.files import load_trust
 from identity.keys import Did
@@ -72,10 +75,14 @@ class JournalService:
     trust: TrustedNodes | None = None  # None if the node is stopped
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
     agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
+    turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
     _turns: dict[str, trio.Lock] = field(default_factory=dict, init=False)  # by client
+
+    def __post_init__(self) -> None:
+        self.journal_search.configure(self.journals)
 
     @property
     def _scopes(self) -> Mapping[str, Scope | None]:
@@ -232,8 +239,10 @@ class JournalService:
             )
             raise Denied(why, hint="akshi-node reload")
 
-    def accept(self, journal: str, who: str | None) -> SharedJournal:
+    async def accept(self, journal: str, who: str | None, *, index: bool = True) -> SharedJournal:
         """Accept the offer from the peer `who` to share `journal` in both directions.
+
+        If `index` is false, the journal's search index is turned off before any entry arrives.
 
         Raises:
             NotFound: no matching offer from a connected peer exists.
@@ -267,6 +276,11 @@ class JournalService:
                 "would read it",
                 hint=f"akshi-node journal share {journal} --with {names[0]}",
             )
+        if not index:
+            assert self.turn_index_off is not None, "the node runs"
+            self._check_not_local(journal)
+            await self.turn_index_off(journal)
+            return await self.accept(journal, str(Did(peers[0])))  # check again after the wait
         return self.share(journal, str(Did(peers[0])))
 
     def why_private(self, journal: str) -> str:
@@ -448,6 +462,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
 
     def use(config: Config) -> None:
         service.journals = config.journals
+        search.configure(config.journals)
 
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
     node.hooks.encoder.fill(lambda: embedder if isinstance(embedder, OnnxEmbedder) else None)
@@ -458,6 +473,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         journals=lambda: service.journals,
         settled_ms=settled_ms,
     )
+    reload = partial(node.call, node_operations.reload)
     service: JournalService = JournalService(
         node.database,
         search,
@@ -471,6 +487,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         trust=node.trust,
         trimmer=trimmer,
         agents=node.agents,
+        turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
     node.hooks.may_share.fill(service.may_share)
     quota_mb = node.config.section(QuotaConfig).journal_mb
