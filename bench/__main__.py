@@ -1,9 +1,10 @@
 """Run the benchmarks, and report the best of three rounds for each.
 
 --write also updates docs/explanation/performance.md. --peers compares realistic workloads and an
-echo task with other SDKs. Of those workloads, the comparison with DBOS and the ones in
-`real_work.MEDIANS` report a median, and the others run once. --long runs the benchmarks that take
-minutes, once each. Its SCALE shrinks the workload (0.1 is a tenth) and also applies to --peers.
+echo task with other SDKs. Of those workloads, the comparisons with DBOS and Hypercore and the ones
+in `real_work.MEDIANS` report a median, and the others run once. --long runs the benchmarks that
+take minutes, once each. Its SCALE shrinks the workload (0.1 is a tenth) and also applies to
+--peers.
 
 The exit code is 0 even if a target is missed, because a busy machine must not fail a build.
 """
@@ -26,6 +27,7 @@ from bench import (
     documents,
     first_answer,
     fleet,
+    journals,
     mail_restart,
     mailboxes,
     pools,
@@ -84,7 +86,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         promises: Sequence[Promise] = PROMISES
         if options.peers:
             rig = real_work.Rig(running, options.long or 1.0, options.only or ())
-            promises = real_work.promises(rig, options.rounds)
+            promises = (
+                *real_work.promises(rig, options.rounds),
+                *journals.promises(options.long or 1.0, options.rounds),
+            )
         elif options.long:
             promises = (
                 *distance.promises(options.long),

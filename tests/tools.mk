@@ -20,6 +20,7 @@ IROH_RELAY := .venv-agents/iroh-relay-$(IROH_VERSION)/bin/iroh-relay
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 WHISPER := .venv-whisper/.whisper.cpp
+HYPERCORE := .venv-peers/hypercore/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
 .PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx model
@@ -175,6 +176,17 @@ $(WHISPER): | $(DEV)
 	micromamba create -y -q -p $(CURDIR)/$(@D) -c conda-forge whisper.cpp=1.8.3 ffmpeg
 	$(BIN)/uv tool run --from huggingface-hub==2.8.0 hf download --quiet openai/whisper-tiny --include '*.json' --include model.safetensors --local-dir $(@D)/tiny
 	$(BIN)/python -m tests.whisper_model $(@D)/tiny $(@D)/ggml-tiny.bin
+	touch $@
+
+# The baseline for journals in `python -m bench --peers`. Hypercore needs Node.js 22.
+.PHONY: hypercore
+hypercore: $(HYPERCORE)
+
+$(HYPERCORE): bench/peers/hypercore/package-lock.json
+	rm -rf $(@D)
+	micromamba create -y -q -p $(CURDIR)/$(@D)/node -c conda-forge nodejs=22
+	cp bench/peers/hypercore/package.json $< $(@D)
+	cd $(@D) && PATH="$$PWD/node/bin:$$PATH" npm ci --silent --no-audit --no-fund --ignore-scripts
 	touch $@
 
 .PHONY: tool-chains

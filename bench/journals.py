@@ -1,0 +1,167 @@
+"""Compare the cost of journals with Hypercore: appending, catching up, and disk space.
+
+Both systems get the same texts of 200 bytes, whose words follow Zipf's law. Each writer and each
+receiver is its own process, and they talk over a loopback TCP socket. CPU time covers all threads
+of a process. For Akshi's appends it also covers the API client, which Hypercore does not need.
+Progress is read from the nodes' files, so that polling costs the nodes nothing.
+"""
+
+import json
+import random
+import string
+import subprocess
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from functools import cache, partial
+from itertools import accumulate
+from pathlib import Path
+from typing import Final
+
+from akshi_mesh.features.journal import operations as journal
+from akshi_mesh.features.trust import operations as trust
+from bench.figure import NO_GOAL, Promise, Sample
+from bench.local_node import cpu_s, temporary_directory
+from bench.peers.contest import ENVIRONMENTS, ROOT
+from sync.search import FORMAT
+from sync.storage.database import Database
+from testnet.processes import NodeProcess, running_nodes, wait_for
+
+ENTRIES: Final = 100_000
+APPENDED_SHARE: Final = 0.2  # of the entries, for the measurement of appends
+BATCH: Final = 100
+TEXT_BYTES: Final = 200
+VOCABULARY: Final = 30_000
+JOURNAL: Final = "notes"
+NO_INDEX: Final = f'[[journals]]\nname = "{JOURNAL}"\nindex = false\n'
+LISTEN: Final = "127.0.0.1:0"
+TIMEOUT_S: Final = 1_800.0
+POLL_S: Final = 0.2
+HYPERCORE: Final = ENVIRONMENTS / "hypercore"
+PEER: Final = (HYPERCORE / "node/bin/node", ROOT / "bench/peers/hypercore/peer.js")
+# For each key: the unit, the required ratio and the goal.
+TARGETS: Final = {
+    "catch_up_vs_hypercore": ("µs", 0.4, 0.15),
+    "indexed_catch_up_vs_hypercore": ("µs", 3.2, 1.0),
+    "append_vs_hypercore": ("µs", 3.0, 1.0),
+    "indexed_append_vs_hypercore": ("µs", NO_GOAL, NO_GOAL),
+    "disk_vs_hypercore": ("bytes", 1.5, 1.0),
+    "indexed_disk_vs_hypercore": ("bytes", NO_GOAL, NO_GOAL),
+}
+
+
+def promises(scale: float, rounds: int) -> list[Promise]:
+    """Return the benchmarks. They share `rounds` runs, and each reports its median."""
+    runs = cache(lambda: [_run(round(ENTRIES * scale)) for _ in range(rounds)])
+
+    def median(key: str) -> Sample:
+        return sorted((run[key] for run in runs()), key=lambda sample: sample.ratio)[rounds // 2]
+
+    return [Promise(key, *target, partial(median, key)) for key, target in TARGETS.items()]
+
+
+def _run(count: int) -> dict[str, Sample]:
+    """Run both systems once, and return the costs per entry."""
+    subprocess.run(["make", "--silent", "hypercore"], cwd=ROOT, check=True, stdout=2)
+    texts = _texts(count)
+    measured = texts[: round(count * APPENDED_SHARE)]
+    samples = {}
+    with temporary_directory() as path:
+        their_append_us, their_catch_up_us, their_bytes = _hypercore(path, texts, len(measured))
+        indexed = NodeProcess.create("indexed", path / "indexed", "")
+        with running_nodes([indexed], listen=LISTEN):
+            append_us = _append_us(indexed, measured, index=True)
+        samples["indexed_append_vs_hypercore"] = Sample(append_us, their_append_us)
+        writer = NodeProcess.create("writer", path / "writer", NO_INDEX)
+        with running_nodes([writer], listen=LISTEN):
+            append_us = _append_us(writer, measured, index=False)
+            samples["append_vs_hypercore"] = Sample(append_us, their_append_us)
+            _append_us(writer, texts[len(measured) :], index=False)
+            for prefix, index in (("", False), ("indexed_", True)):
+                receiver = NodeProcess.create("receiver", path / f"{prefix}receiver", "")
+                catch_up_us = _catch_up_us(writer, receiver, count, index=index)
+                home = receiver.home
+                size = _size_bytes([*home.path.glob("node.db*"), *home.cache_path.glob("search-*")])
+                samples[f"{prefix}catch_up_vs_hypercore"] = Sample(catch_up_us, their_catch_up_us)
+                samples[f"{prefix}disk_vs_hypercore"] = Sample(size / count, their_bytes)
+    return samples
+
+
+def _texts(count: int) -> list[str]:
+    rng = random.Random(1)
+    ranks = range(1, VOCABULARY + 1)
+    # As in a natural language, common words are short.
+    lengths = [len(str(rank)) + rng.randint(1, 4) for rank in ranks]
+    words = ["".join(rng.choices(string.ascii_lowercase, k=length)) for length in lengths]
+    weights = list(accumulate(1 / rank for rank in ranks))
+    return [
+        " ".join(rng.choices(words, cum_weights=weights, k=TEXT_BYTES // 2))[:TEXT_BYTES]
+        for _ in range(count)
+    ]
+
+
+def _hypercore(path: Path, texts: Sequence[str], measured: int) -> tuple[float, float, float]:
+    """Return Hypercore's costs per entry: µs to append, µs to catch up, and bytes on disk."""
+    (path / "texts").write_text("\n".join(texts))
+    write = [*PEER, "write", str(path / "core"), str(path / "texts"), str(measured)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(write, cwd=HYPERCORE, stdin=pipe, stdout=pipe) as writer:
+        assert writer.stdout is not None, "the stream was opened as a pipe"
+        written = json.loads(writer.stdout.readline())
+        source = (str(written["port"]), written["key"], str(len(texts)))
+        fetch = [*PEER, "fetch", str(path / "copy"), *source]
+        fetched = json.loads(subprocess.check_output(fetch, cwd=HYPERCORE, timeout=TIMEOUT_S))
+    return (
+        1e6 * written["cpu_s"] / measured,
+        1e6 * fetched["cpu_s"] / len(texts),
+        _size_bytes(list((path / "copy").rglob("*"))) / len(texts),
+    )
+
+
+def _append_us(node: NodeProcess, texts: Sequence[str], *, index: bool) -> float:
+    """Append `texts` through the API, and return the node's and this client's µs per entry."""
+    client = node.client
+    before_s = _node_cpu_s(node) + time.process_time()
+    for first in range(0, len(texts), BATCH):
+        client.call(journal.append_batch, JOURNAL, texts[first : first + BATCH])
+    client_s = time.process_time()
+    if index:
+        _wait_until_indexed(node, len(texts))
+    return 1e6 * (_node_cpu_s(node) + client_s - before_s) / len(texts)
+
+
+def _catch_up_us(writer: NodeProcess, receiver: NodeProcess, count: int, *, index: bool) -> float:
+    """Return the µs per entry from `journal accept` until all are stored, and indexed if wanted."""
+    with running_nodes([receiver], listen=LISTEN):
+        writer.client.call(trust.add, receiver.did)
+        receiver.client.call(trust.add, writer.did, address=writer.address)
+        writer.client.call(journal.share, JOURNAL, receiver.did)
+        wait_for(lambda: receiver.client.call(journal.list_), "the offer")
+        before_s = _node_cpu_s(receiver)
+        receiver.client.call(journal.accept, JOURNAL, index=index)
+        _wait_for_count(receiver.home.database_path, "SELECT sum(visible) FROM journal_logs", count)
+        if index:
+            _wait_until_indexed(receiver, count)
+        return 1e6 * (_node_cpu_s(receiver) - before_s) / count
+
+
+def _node_cpu_s(node: NodeProcess) -> float:
+    assert node.process is not None, "the node must be running"
+    return cpu_s(node.process.pid)
+
+
+def _wait_until_indexed(node: NodeProcess, count: int) -> None:
+    path = node.home.cache_path / f"search-{FORMAT}.db"
+    _wait_for_count(path, "SELECT sum(min(words, vectors)) FROM logs", count)
+
+
+def _wait_for_count(path: Path, sql: str, count: int) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    with closing(Database.read_only(str(path), as_found=True)) as database:
+        while database.rows(sql) != [(count,)]:
+            assert time.monotonic() < deadline_s, f"{path} did not reach {count} entries in time"
+            time.sleep(POLL_S)
+
+
+def _size_bytes(files: Sequence[Path]) -> int:
+    return sum(file.stat().st_size for file in files if file.is_file())
