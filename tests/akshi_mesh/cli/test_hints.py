@@ -287,6 +287,7 @@ ELSEWHERE = {  # other tests run these as printed
     "task reply X TEXT": "tests/promises/test_conversations.py",
     "task checkout X --conversation X": "tests/stories/test_coding_agent.py",
     "task push X --conversation X": "tests/stories/test_coding_agent.py",
+    "fsck --compact": "tests/akshi_mesh/features/node/test_compact.py",
     "approvals prompt X": "tests/akshi_mesh/features/approvals/test_long_prompts.py",
     "mcp add X -- X": "tests/akshi_mesh/features/mcp/test_adding.py",
     "models add X --model X": "tests/readme.py",
