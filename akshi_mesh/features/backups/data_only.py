@@ -38,8 +38,8 @@ FILES_MAX: Final = 50_000  # per folder; an assistant searches only 20,000 names
 _NOUNS: Final = ("fact", "reminder", "job", "note")
 _FOREIGN: Final = "a lost device, or a sender that is not one of your devices, stored them"
 _FULL: Final = {
-    "fact": "the memory is full; to make room: akshi-node memory list",
-    "schedule": "this node has too many schedules; to make room: akshi-node schedule list",
+    "fact": "the memory is full; make room with `memory remove`, after: akshi-node memory list",
+    "schedule": "this node has too many schedules; to make room: akshi-node schedule remove NAME",
 }
 
 

@@ -246,3 +246,25 @@ def test_full_memory_names_the_facts_that_were_left_out(mesh, tmp_path):
     done = restore(mesh, copy=copy)
     assert done.counts["facts"] == SENDER_FACTS_MAX - 1
     assert f"no room for the fact: {SENDER_FACTS_MAX}" in done.text
+
+
+def test_command_adds_a_backup_file_to_an_assistant_with_another_name(mesh, monkeypatch):
+    for prompt in ("ask_new", "ask_backup"):
+        monkeypatch.setattr(f"akshi_mesh.features.backups.backup_file.{prompt}", lambda: "secret")
+    with world.directory() as directory:
+        file = str(directory / "backup")
+        (mesh.notes.parents[1] / "old" / "notes" / "plan.md").write_text("plan")
+        mesh.stolen.must("backup", file)
+        new = world.node(directory, "new", mesh.model.route)
+        new.must("agents", "add", "assistant", "--name", "ada")
+        new.must("memory", "off", "ada")
+        (directory / "vault").mkdir()
+        new.must("agents", "allow", "ada", f"filesystem:{directory / 'vault'}", "--write")
+        command = ("restore", file, "--data-only", "--yes", "--json")
+        assert "no node is running" in new.type(*command).err
+        with world.running(new):
+            assert "akshi-node memory on ada" in new.must(*command).err
+            new.must("memory", "on", "ada")
+            (counts,) = new.must(*command).objects
+            assert counts["facts"] == len(facts_of(new)) == 2
+        assert (directory / "vault" / "plan.md").read_text() == "plan"
