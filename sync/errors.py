@@ -57,7 +57,9 @@ class StoreFull(StorageUnavailable):
     retry. Other callers should catch `StorageUnavailable`.
     """
 
-    hint = "free disk space; a running node recovers automatically, otherwise: akshi-node run"
+    hint = (
+        "free disk space; a running node recovers automatically, otherwise: akshi-node run --detach"
+    )
 
 
 class StoreReadOnly(StorageUnavailable):
@@ -99,7 +101,8 @@ class DatabaseDamaged(StoreError):
 MakeStoreError = Callable[[str, str], StoreError]  # from a path and a reason
 
 _too_many_files = partial(
-    StorageUnavailable, hint="raise the open file limit (see ulimit -n), then: akshi-node run"
+    StorageUnavailable,
+    hint="raise the open file limit (see ulimit -n), then: akshi-node run --detach",
 )
 _BY_ERRNO: dict[int, MakeStoreError] = {
     errno.ENOSPC: StoreFull,

@@ -43,7 +43,7 @@ _CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
 class NoNode(Unavailable):
     """The node is not running or did not respond."""
 
-    hint = "akshi-node run"
+    hint = "akshi-node run --detach"
 
 
 class NodeConnection:

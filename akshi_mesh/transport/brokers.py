@@ -234,9 +234,8 @@ class Brokers:
             return await self._authenticator.dial(peer, open_stream, f"{THROUGH}{broker.url}")
         except NotReached as failure:
             if stream is not None and stream.is_absent:
-                hint = (
-                    f'{RunOn.OTHER_MACHINE} akshi-node run, with "{broker.url}" in [mesh] brokers'
-                )
+                start = f"{RunOn.OTHER_MACHINE} akshi-node run --detach"
+                hint = f'{start}, with "{broker.url}" in [mesh] brokers'
                 why = f"the peer is not at the broker {broker.url}"
                 raise NoAddressAnswers(why, hint=hint) from failure
             if error := _error(broker):

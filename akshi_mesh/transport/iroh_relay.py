@@ -193,8 +193,8 @@ class IrohRelay:
             raise NoAddressAnswers(str(self.error), hint=self.error.hint)
         raise NoAddressAnswers(
             f"the peer is not at the relay {self.url}, or does not trust this node",
-            hint=f'{RunOn.OTHER_MACHINE} akshi-node run, with "{self.url}" in [mesh] brokers;'
-            f" and: akshi-node trust add {self._access.key.did}",
+            hint=f'{RunOn.OTHER_MACHINE} akshi-node run --detach, with "{self.url}" in [mesh]'
+            f" brokers; and: akshi-node trust add {self._access.key.did}",
         )
 
     # --- the process ------------------------------------------------------------------------------

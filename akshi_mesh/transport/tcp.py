@@ -82,7 +82,7 @@ class TcpTransport:
         try:
             listeners = await _open_listeners(address)
         except OSError as failure:
-            hint = "choose another address: akshi-node run --listen HOST:PORT --keep"
+            hint = "choose another address: akshi-node run --detach --listen HOST:PORT --keep"
             is_missing = isinstance(failure, socket.gaierror) or failure.errno in _MISSING
             kind = AddressMissing if is_missing else AkshiError
             raise kind(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
@@ -227,7 +227,7 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
         again = f"if it runs, start it again with --listen {listen} --keep"
         wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
         older = "" if address.is_local else f" (before release 0.4: {wildcard})"
-        hint = f"{RunOn.OTHER_MACHINE} akshi-node run; {again}{older}"
+        hint = f"{RunOn.OTHER_MACHINE} akshi-node run --detach; {again}{older}"
         return PortClosed(f"{address}: {why}", hint=hint)
     if why == os.strerror(errno.ENETUNREACH).lower():
         hint = f"connect this machine to its network; {ELSEWHERE}"

@@ -350,7 +350,7 @@ def _allow_removal(session: Session, note: bytes) -> None:
 
 
 def _nothing_signed() -> Unreachable:
-    return Unreachable("the audit log has no signed checkpoint yet", hint="akshi-node run")
+    return Unreachable("the audit log has no signed checkpoint yet", hint="akshi-node run --detach")
 
 
 def _kept(checkpoint: Path | None) -> bytes | None:

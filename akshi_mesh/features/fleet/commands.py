@@ -207,7 +207,7 @@ def _print_next_steps(session: Session, made: NewFleet) -> None:
 
 
 def _print_start(*, has_broker: bool) -> None:
-    listening = "akshi-node run --listen :4820 --keep"
+    listening = "akshi-node run --detach --listen :4820 --keep"
     output.hint("akshi-node run --detach" if has_broker else listening)
 
 

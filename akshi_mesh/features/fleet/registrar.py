@@ -126,7 +126,7 @@ class Registrar:
                 "no other node can reach this one; start it with a listen address, or pass "
                 "--address"
             )
-            raise Denied(why, hint="akshi-node run --listen :4820 --keep")
+            raise Denied(why, hint="akshi-node run --detach --listen :4820 --keep")
         line = FleetInvitation(contact, secrets.token_bytes(SECRET_BYTES), until_ms // 1_000 + 1)
         if self.enrolment.servers:
             signature = self.accounts.invitation_signature(line.id, line.until_s)

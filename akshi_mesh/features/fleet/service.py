@@ -293,7 +293,7 @@ class FleetService:
         elif left_ms < WARN_BEFORE_MS and (error or left_ms <= 0):
             ends = f"expires in {left_ms // 3_600_000} h" if left_ms > 0 else "has expired"
             why = f"the membership {ends}: {error or 'a running node renews it'}"
-            yield why, (error and error.hint) or "akshi-node run"
+            yield why, (error and error.hint) or "akshi-node run --detach"
         used = set(map(str, self._host.config().mesh.brokers))
         if status.brokers and not used.intersection(status.brokers):
             why = "this node is not using any of its fleet's brokers"

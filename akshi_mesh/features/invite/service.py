@@ -348,7 +348,7 @@ class InviteService:
             return (), tuple(map(Did, neighbours))
         raise Denied(
             "no other node can reach this one; restart it with a listen address",
-            hint="akshi-node run --listen :4820 --keep",
+            hint="akshi-node run --detach --listen :4820 --keep",
         )
 
     async def join(

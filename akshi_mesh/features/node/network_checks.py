@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
 
 _ONLY_HERE: Final = ", which is only reachable from this machine"
-_ANOTHER: Final = "akshi-node run --listen HOST:PORT --keep"
+_ANOTHER: Final = "akshi-node run --detach --listen HOST:PORT --keep"
 _NEWER_BROKER: Final = "install nats-server 2.11.14, 2.12.5 or newer; see docs/reference/mesh.md"
 
 

@@ -28,7 +28,7 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
     if isinstance(failure, Unanswered) and failure.address:
         return _explain_unanswered(node, link, Address.parse(failure.address))
     if isinstance(failure, PortClosed) and failure.address:
-        remedy = f"{RunOn.OTHER_MACHINE} akshi-node run"
+        remedy = f"{RunOn.OTHER_MACHINE} akshi-node run --detach"
         if node.mesh.support.release_of(link.peer) is None:  # it may listen only on loopback
             address = Address.parse(failure.address)
             listen = address if address.is_local else WildcardAddress("", address.port)

@@ -48,7 +48,7 @@ _WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
         "upgrade the members; see: akshi-node peers",
     ),
     NoResponseReason.SILENT: ("not answering", "akshi-node peers"),
-    NoResponseReason.ABSENT: ("not linked", f"{RunOn.A_MEMBER} akshi-node run"),
+    NoResponseReason.ABSENT: ("not linked", f"{RunOn.A_MEMBER} akshi-node run --detach"),
 }
 _ENDS: Final[Mapping[PoolEnd | None, Obstacle]] = {
     "no-member": NoCandidateReason.NO_MEMBER,

@@ -530,7 +530,7 @@ def watch(session: Session, task_id: TaskId) -> None:
     except Unreachable:
         if not has_events:
             raise
-    raise Unreachable("the node stopped before the task finished", hint="akshi-node run")
+    raise Unreachable("the node stopped before the task finished", hint="akshi-node run --detach")
 
 
 @output.ignoring_closed_pipes()

@@ -91,6 +91,19 @@ def test_every_hinted_command_parses() -> None:
             raise
 
 
+def test_every_hint_to_start_a_node_outlives_the_terminal() -> None:
+    """Only a hint to watch a failing start, and the text of a usage error, use the foreground."""
+    in_foreground = {
+        place
+        for place, command in printed_commands()
+        if command.split()[0] == "run" and "--detach" not in command
+    }
+    for place in in_foreground:
+        file, _, number = place.partition(":")
+        line = (ROOT / file).read_text().splitlines()[int(number) - 1]
+        assert "to see why" in line or file == "akshi_mesh/program/commands.py", place
+
+
 def test_every_command_help_ends_with_example_that_parses() -> None:
     for path, command in commands(app, "akshi-node"):
         printed = command.get_help(command.make_context(path, [], resilient_parsing=True))
@@ -465,9 +478,9 @@ ELSEWHERE = {  # other tests run these as printed
     "restart": "tests/akshi_mesh/features/node/test_restart.py",
     "restore FILE": "tests/akshi_mesh/features/backups/test_backup.py",
     "run": "tests/akshi_mesh/cli/test_main.py",
-    "run --listen :4820 --keep": "tests/akshi_mesh/cli/test_saved_run_options.py",
+    "run --detach --listen :4820 --keep": "tests/akshi_mesh/cli/test_saved_run_options.py",
     "run --detach --listen :X --keep": "tests/akshi_mesh/cli/test_saved_run_options.py",
-    "run --listen HOST:PORT --keep": "tests/akshi_mesh/cli/test_saved_run_options.py",
+    "run --detach --listen HOST:PORT --keep": "tests/akshi_mesh/cli/test_saved_run_options.py",
     "run --detach": "tests/akshi_mesh/process/test_background.py",
     "run -c X --detach": "tests/akshi_mesh/features/node/test_restart.py",
     "dashboard pair": "tests/stories/test_phone.py",

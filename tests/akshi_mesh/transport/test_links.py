@@ -562,7 +562,7 @@ async def test_refused_connection_is_unreachable() -> None:
         with trio.fail_after(60):
             facts = await alice.sink.wait_note("link.unreached")
         assert facts["why"] == "127.0.0.1:9: connection refused"
-        assert facts["hint"].startswith("on the other machine: akshi-node run; if it runs")
+        assert facts["hint"].startswith("on the other machine: akshi-node run --detach; if it runs")
         assert "--listen 127.0.0.1:9 --keep" in facts["hint"]
         [info] = alice.links.links()
         assert info.next_try_s is not None, "the next dial is planned"

@@ -326,7 +326,7 @@ def some_node(session: Session) -> Iterator[Client]:
             while not session.home.is_served:
                 if process.poll() is not None:
                     _print_stderr(stderr)
-                    raise Unreachable("the node did not start", hint="akshi-node run")
+                    raise Unreachable("the node did not start", hint="to see why: akshi-node run")
                 time.sleep(POLL_S)
             output.note("started a temporary node for this command; it does not listen for peers")
             yield session.node()

@@ -58,7 +58,7 @@ def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
     counted = f" with {output.plural(len(added.tools), 'tool')}" if added.is_tried else ""
     session.answer(result, text=f"{name} was added{counted}")
     if not session.home.is_held():
-        output.hint("akshi-node run")
+        output.hint("akshi-node run --detach")
     if not added.is_tried:
         output.hint(f"akshi-node mcp reads {added.agent}/{added.server}")
 

@@ -244,7 +244,7 @@ def test_waiting_task_hint_comes_from_first_obstacle():
     absent, old = explanations.NoResponseReason.ABSENT, explanations.NoResponseReason.OLD
     assert explanations.obstacle_of({}) is explanations.NoCandidateReason.NO_MEMBER
     assert explanations.obstacle_of({b"a": absent, b"b": old}) is old
-    assert explanations.remedy(QUEUE, absent, grant="", fill="").endswith("akshi-node run")
+    assert explanations.remedy(QUEUE, absent, grant="", fill="").endswith("run --detach")
     assert (
         explanations.remedy(QUEUE, explanations.stored_obstacle("expired"), grant="", fill="FILL")
         == ""
