@@ -1,8 +1,9 @@
 """Find the models that this machine can use: in Ollama, in llama.cpp, or with an API key."""
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import trio
@@ -17,6 +18,9 @@ from sandbox.rules.endpoint import Url
 
 ANSWER_S: Final = 5.0  # a server reads these answers from its disk, on a machine that may be busy
 MODELS_MAX: Final = 32  # per server; Ollama lists the newest first
+# Models of two and three billion parameters failed most everyday requests; see `make bench-models`.
+SMALL_BILLIONS: Final = 4
+_OLLAMA_SIZE: Final = re.compile(r"([0-9]{1,4}(?:[.][0-9]{1,4})?)([MB])")
 LLAMA_CPP_PORT: Final = "8080"
 # The model to suggest, if the provider still lists it.
 SUGGESTED: Final[Mapping[ProviderName, str]] = {
@@ -42,6 +46,7 @@ class FoundModel:
         key_variable: The environment variable that holds the API key, or empty.
         context_tokens: The `num_ctx` of an Ollama model's own definition, or 0.
         is_thinking: Whether Ollama says that the model reasons before it answers.
+        is_small: Whether the server reports a size below `SMALL_BILLIONS`.
     """
 
     provider: ProviderName
@@ -51,6 +56,7 @@ class FoundModel:
     key_variable: str = ""
     context_tokens: int = 0
     is_thinking: bool = False
+    is_small: bool = False
 
 
 @dataclass(slots=True)
@@ -115,9 +121,8 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
         else:
             is_thinking = "thinking" in capabilities
             context = traits.read_shown(shown).context_tokens or 0
-            found.models.append(
-                FoundModel("ollama", url, name, context_tokens=context, is_thinking=is_thinking)
-            )
+            model = FoundModel("ollama", url, name, context_tokens=context, is_thinking=is_thinking)
+            found.models.append(replace(model, is_small=_is_small(entry)))
     if without_tools:
         names = ", ".join(without_tools)
         found.notes.append(f"the assistant needs tool calling, which Ollama lacks for {names}")
@@ -128,14 +133,25 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
 async def _find_llama_cpp(found: ModelSearch, url: str) -> None:
     status, listing = await _get(f"{url}/models")
     if traits.is_llama_cpp(listing):  # many other programs use its port
-        names = (entry["id"] for entry in _entries(listing, "data", "id"))
         found.models += [
-            FoundModel("llama.cpp", url, name) for name in names if not is_embedding_model(name)
+            FoundModel("llama.cpp", url, entry["id"], is_small=_is_small(entry))
+            for entry in _entries(listing, "data", "id")
+            if not is_embedding_model(entry["id"])
         ]
     elif status == HTTP_LOADING:
         found.notes.append(f"the server at {url} is not ready; llama.cpp may still be loading")
     elif status == 401:
         found.notes.append(f"the server at {url} needs a key: akshi-node models add llama.cpp")
+
+
+def _is_small(entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry of Ollama's or llama.cpp's listing states a small size."""
+    match entry:
+        case {"details": {"parameter_size": str(text)}} if size := _OLLAMA_SIZE.fullmatch(text):
+            return size[2] == "M" or float(size[1]) < SMALL_BILLIONS
+        case {"meta": {"n_params": int(count)}}:
+            return 0 < count < SMALL_BILLIONS * 10**9
+    return False
 
 
 async def _get(url: str, body: object = None) -> tuple[int, dict[str, Any]]:

@@ -27,9 +27,10 @@ from sandbox.rules.endpoint import Url
 # Ollama's default can be 2,048 or 4,096 tokens, and the assistant's first prompt has about 1,600.
 # A larger window needs more memory than an old laptop has.
 CONTEXT_TOKENS_MIN: Final = 8_192
-_HOW_TO_GET_ONE: Final = (
-    "for a local model, install Ollama, then: ollama pull llama3.2",
-    "with an API key: akshi-node models add PROVIDER",
+RECOMMENDED: Final = "qwen3:14b"
+_SMALL_MODELS: Final = (
+    "a small model, of 2 or 3 billion parameters, fails most everyday requests: it can set a "
+    "simple reminder, but not reliably move one, change a note, recall a fact or research"
 )
 
 
@@ -46,15 +47,32 @@ def offer_first_model(session: Session) -> None:
     if all(found.remote_host for found in models):
         for note in on_servers.notes + with_keys.notes:
             output.note(note)
+    if any(found.is_small for found in models):
+        output.note(_SMALL_MODELS)
+        output.hint(f"for daily use, choose a larger one, such as: ollama pull {RECOMMENDED}")
+    unused_keys = [found.key_variable for found in with_keys.models]
     while models and (chosen := _choose(models)):
         models.remove(chosen)
-        if _is_accepted(chosen, is_picked=bool(models)) and _add(session, chosen):
-            return
+        if _is_accepted(chosen, is_picked=bool(models)):
+            if _add(session, chosen):
+                return
+            unused_keys = [name for name in unused_keys if name != chosen.key_variable]
     if route is None and session.call(operations.routes):
         output.hint("to use a model from `models list`, set default_route in runtime.toml")
-    for hint in _HOW_TO_GET_ONE:
-        output.hint(hint)
+    _hint_sources(unused_keys)
     raise UsageError("the assistant needs a language model", hint="then continue: akshi-node chat")
+
+
+def _hint_sources(unused_keys: Sequence[str]) -> None:
+    """Say how to get a model. `unused_keys` names the variables whose keys were not accepted."""
+    if unused_keys:
+        names = " or ".join(unused_keys)
+        output.hint(f"to use the key in {names}, choose it and answer y: Enter declines it")
+    else:
+        output.hint("with an API key: akshi-node models add PROVIDER")
+    output.hint(f"for a local model (about 9 GB), install Ollama, then: ollama pull {RECOMMENDED}")
+    if not unused_keys:
+        output.note(_SMALL_MODELS)
 
 
 def _default(session: Session) -> RouteInfo | None:
@@ -87,7 +105,8 @@ def _describe(found: FoundModel) -> str:
     if found.key_variable:
         return f"{found.provider}, with the key in {found.key_variable}"
     server = "Ollama" if found.provider == "ollama" else found.provider
-    return f"{found.model} in {server}{', a cloud model' if found.remote_host else ''}"
+    kind = ", a cloud model" if found.remote_host else ", a small model" if found.is_small else ""
+    return f"{found.model} in {server}{kind}"
 
 
 def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
@@ -104,6 +123,8 @@ def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
 def _is_accepted(found: FoundModel, *, is_picked: bool) -> bool:
     question = f"Use {_describe(found)}?"
     if found.remote_host:
+        if found.key_variable:
+            question += " The key is copied into this node's vault."
         question += f" Your conversations and notes go to {found.remote_host}"
         return click.confirm(escape_text(question), err=True)
     return is_picked or click.confirm(escape_text(question), default=True, err=True)
@@ -127,6 +148,7 @@ def _add(session: Session, found: FoundModel) -> bool:
         # Stored in the vault, because the node may next start without this shell's variables.
         key=os.environ.get(found.key_variable, ""),
         suggested_model=finding.SUGGESTED.get(found.provider),
+        is_for_chat=True,
     )
     try:
         added = questions.add_route(session, new)

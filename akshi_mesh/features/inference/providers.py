@@ -61,6 +61,10 @@ _MODELS: Final[Mapping[str, tuple[re.Pattern[str], Dialect]]] = {
     "anthropic": (re.compile("claude-"), "anthropic"),
 }
 _EMBEDS: Final = re.compile(r"embed|minilm|mpnet|(^|[/-])(bge|e5|gte)-")
+_OTHER_MEDIA: Final = re.compile(
+    r"image|dall-e|whisper|transcribe|audio|speech|realtime|moderation|rerank|video"
+    r"|(^|[/-])(tts|sora|veo)(-|$)"
+)
 # These names lengthen the default timeout of existing routes, so add new ones to `_THINKS` instead.
 _LONG_TIMEOUT: Final = re.compile(
     r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
@@ -96,6 +100,11 @@ def plain_name(provider: str, model: str) -> str:
 def is_embedding_model(model: str) -> bool:
     """Guess from its name whether `model` is an embedding model."""
     return _EMBEDS.search(model.lower()) is not None
+
+
+def is_chat_model(model: str) -> bool:
+    """Guess from its name whether `model` is for text chat, unlike an image or speech model."""
+    return not is_embedding_model(model) and _OTHER_MEDIA.search(model.lower()) is None
 
 
 def thinks(model: str) -> bool:

@@ -20,6 +20,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.inference import ollama, operations
 from akshi_mesh.features.inference.followed.dialog import add_followed
 from akshi_mesh.features.inference.operations import AddedRoute, ProposedRoute
+from akshi_mesh.features.inference.providers import is_chat_model
 from akshi_mesh.features.inference.routes import is_loopback
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import VALUE_BYTES_MIN
@@ -37,6 +38,7 @@ class NewRoute:
         settings: the route keys set by options.
         key: an API key that the caller already has, or empty.
         suggested_model: the default answer if the user must choose a model that is listed.
+        is_for_chat: whether to leave other kinds of models out of that choice.
     """
 
     provider: str
@@ -52,6 +54,7 @@ class NewRoute:
     settings: Mapping[str, Any]
     key: str = field(default="", repr=False)
     suggested_model: str | None = None
+    is_for_chat: bool = False
 
 
 def add(session: Session, new: NewRoute) -> None:
@@ -103,7 +106,7 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         plain["plain_key"] = key
         key = None
     if not new.model:
-        proposed = propose(_chosen_model(session, proposed.route | plain, key, new.suggested_model))
+        proposed = propose(_chosen_model(session, proposed.route | plain, key, new))
     if proposed.route["provider"] == "ollama" and not new.no_test:
         with output.progress(f"loading {proposed.route['model']}"):
             proposed = propose(proposed.route["model"], may_load=True)
@@ -164,13 +167,13 @@ def _has_input() -> bool:
     return True
 
 
-def _chosen_model(
-    session: Session, table: dict[str, Any], key: str | None, suggested: str | None
-) -> str:
+def _chosen_model(session: Session, table: dict[str, Any], key: str | None, new: NewRoute) -> str:
     """Return the provider's only model, or prompt the user to choose one."""
     offered = session.call(operations.offered, table, key)
     if len(offered) == 1:
         return offered[0]
+    if new.is_for_chat:
+        offered = list(filter(is_chat_model, offered)) or offered
     more = f", and {len(offered) - CHOICES_SHOWN} more" if len(offered) > CHOICES_SHOWN else ""
     listed = f"the provider offers {', '.join(offered[:CHOICES_SHOWN])}{more}"
     if not offered:
@@ -182,8 +185,11 @@ def _chosen_model(
         fix = "specify the model with --model"
         raise UsageError(f"{fix}; {listed}" if offered else f"{listed}, or {fix}")
     output.note(listed)
-    default = suggested if suggested in offered else None
-    return str(click.prompt("model", default=default, err=True)).strip()
+    default = new.suggested_model if new.suggested_model in offered else None
+    if len(offered) == 1:
+        default = offered[0]
+    question = "Type the name of the assistant's model" if new.is_for_chat else "model"
+    return str(click.prompt(question, default=default, err=True)).strip()
 
 
 def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:

@@ -24,6 +24,7 @@ class Servers:
     url: str = ""
     ollama: dict | None = None
     remote: tuple = ()
+    sizes: tuple = ()
     broken: tuple = ()
     window: int = 4_096
     keeps: timedelta = timedelta(minutes=5)
@@ -52,7 +53,9 @@ class Servers:
             return self.listing
         if request.path == "/api/tags" and self.ollama is not None:
             remote = {name: {"remote_host": "https://ollama.com:443"} for name in self.remote}
-            return 200, {"models": [{"name": name, **remote.get(name, {})} for name in self.ollama]}
+            sizes = {name: {"details": {"parameter_size": size}} for name, size in self.sizes}
+            more = remote | sizes
+            return 200, {"models": [{"name": name, **more.get(name, {})} for name in self.ollama]}
         if request.path == "/api/show":
             capabilities = self.ollama[body["model"]]
             return 200, {} if capabilities is None else {"capabilities": capabilities}

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from unittest.mock import Mock, patch
 
+import click
 import pytest
 import trio
 
@@ -201,6 +202,49 @@ def test_key_in_the_environment_needs_a_yes_and_goes_only_to_its_server(
     assert str(session.config().agent("assistant").spend.daily) == "2.00USD"
 
 
+@pytest.fixture
+def openai(servers, monkeypatch):
+    monkeypatch.setenv("PYTHON_KEYRING_BACKEND", "keyring.backends.fail.Keyring")
+    monkeypatch.setenv("OPENAI_API_KEY", KEY)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{servers.url}/v1")
+    return servers
+
+
+def test_declined_key_is_named_in_the_hint(openai, session, capsys):
+    assert "to use the key in OPENAI_API_KEY" in refusal(session, capsys, "")
+
+
+def test_question_says_that_the_key_is_copied_into_the_vault(openai, session, capsys):
+    with patch("click.confirm", return_value=False) as confirm:
+        refusal(session, capsys)
+    assert "vault" in confirm.call_args.args[0]
+
+
+def test_only_chat_models_are_listed_for_the_assistant(openai, session, capsys):
+    others = ("dall-e-3", "gpt-image-1", "tts-1", "whisper-1", "text-embedding-3-small")
+    openai.listing = listing_of(*others, "gpt-4.1", "gpt-4o", owner="openai")
+    with patch("click.prompt", side_effect=click.Abort) as prompt, pytest.raises(click.Abort):
+        offer(session, "y")
+    assert "the provider offers gpt-4.1, gpt-4o\n" in capsys.readouterr().err
+    assert "assistant's model" in prompt.call_args.args[0]
+
+
+def test_recommended_model_is_not_a_small_one(servers, session, capsys):
+    said = refusal(session, capsys)
+    assert "ollama pull qwen3:14b" in said
+    assert "fails most everyday requests" in said
+
+
+@pytest.mark.parametrize(
+    ("size", "is_small"), [("3.2B", True), ("596.05M", True), ("14.8B", False), ("?", False)]
+)
+def test_small_model_is_offered_with_its_limits(servers, session, capsys, size, is_small):
+    servers.ollama = {"some": TOOLS}
+    servers.sizes = (("some", size),)
+    assert offer(session, "")["model"] == "some"
+    assert ("fails most everyday requests" in capsys.readouterr().err) == is_small
+
+
 def test_llama_cpp_is_told_from_other_servers_on_its_port(servers, session, capsys):
     servers.listing = listing_of("model.gguf", owner="someone")
     refusal(session, capsys)
@@ -221,6 +265,7 @@ def test_chat_model_is_added_beside_an_embedding_model(servers, session):
 def test_any_response_yields_printable_names_or_nothing(monkeypatch):
     chance = random.Random(1)
     keys = ("models", "data", "name", "id", "owned_by", "capabilities", "remote_host")
+    keys += ("details", "parameter_size", "meta", "n_params")
 
     def value(depth):
         leaves = [None, 3, "", "a\x1b", "tools", "llamacpp", ["tools"]]
