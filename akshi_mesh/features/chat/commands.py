@@ -3,6 +3,7 @@
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -146,7 +147,7 @@ def _complete(
     if len(matches) == 1:
         return matches[0].address
     if matches and keyboard is not None:
-        return _chosen(matches, keyboard)
+        return _chosen(matches, keyboard, default=_usual(session, matches))
     if not agents:
         why, hint = _why_no_agents(listings, otherwise="there is no agent to chat with")
         raise UsageError(why, hint=hint)
@@ -190,14 +191,29 @@ def _agents_in(listings: Sequence["AgentListing"]) -> list["ListedAgent"]:
     return [agent for listing in listings for agent in listing.agents]
 
 
-def _chosen(agents: Sequence["ListedAgent"], keyboard: "Keyboard") -> str:
+def _usual(session: Session, agents: Sequence["ListedAgent"]) -> str:
+    """Return the owner's assistant, or else the latest conversation's agent, if it is listed."""
+    from akshi_mesh.features.node import operations as node
+    from sandbox.builtin import ASSISTANT
+
+    peers = session.call(node.status)["peers"]
+    devices = ["self", *(peer["name"] for peer in peers if peer.get("device_role"))]
+    candidates = [f"{device}/{ASSISTANT}" for device in devices]
+    with suppress(UsageError):  # there is no earlier conversation
+        candidates.append(_latest(session, "")[0])
+    listed = {agent.address for agent in agents}
+    return next((address for address in candidates if address in listed), "")
+
+
+def _chosen(agents: Sequence["ListedAgent"], keyboard: "Keyboard", *, default: str) -> str:
     numbered = {str(number): listed for number, listed in enumerate(agents, start=1)}
     output.print_table(
         (key, listed.address, listed.description) for key, listed in numbered.items()
     )
-    while (typed := keyboard.ask("which one? ")) is not None:
+    question = f"which one? [{default}] " if default else "which one? "
+    while (typed := keyboard.ask(question)) is not None:
         for number, agent in numbered.items():
-            if typed in {number, agent.address}:
+            if (typed or default) in {number, agent.address}:
                 return agent.address
         output.note(f"type a number from 1 to {len(agents)}")
     return ""

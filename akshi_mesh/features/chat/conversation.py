@@ -55,6 +55,7 @@ KEYS: Final = (
     ("Ctrl-C", "cancel the answer"),
     ("//", "start a message with /"),
 )
+EXIT_WORDS: Final = ("exit", "quit")  # only at a terminal, and not as a reply to a question
 LISTED_MAX: Final = 20  # conversations per listing
 REMEMBERED_MAX: Final = 5  # conversations loaded into the input history
 REPEATED_MAX: Final = 10  # messages shown when resuming a conversation
@@ -141,7 +142,8 @@ class TerminalChat:
     def _read_input(self, keyboard: "Keyboard") -> None:
         is_asked = self._turn is not None and self._turn.task["question"]
         text = keyboard.message("reply> " if is_asked else "you> ", poll=self._poll_posts)
-        if text is None:
+        self._posts.mark_seen()
+        if text is None or (text.strip() in EXIT_WORDS and not is_asked):
             raise EOFError
         if text.strip() or self._files:
             self._take(text)

@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Final
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.conversations import node_names, options_for
@@ -11,13 +12,16 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import UnreadPost
+from sandbox.formats.plain_text import truncate
+
+PREVIEW_CHARS_MAX: Final = 300  # a few lines, since briefings can pile up while nobody chats
 
 
 class PostPrinter:
-    """Prints the new posts of the open conversation, and points to the unread ones of others.
+    """Prints the open conversation's new posts, all reminders, and a preview of other posts.
 
     A messenger marks a post as read within moments of its arrival, so a post that arrives while
-    its conversation is open is printed even if it has been read.
+    the chat is open is printed even if it has been read.
 
     Errors are ignored: the node may be restarting, and the posts then stay unread.
     """
@@ -27,6 +31,7 @@ class PostPrinter:
         self._target = target
         self._after = 0  # the number of the last post that was handled
         self._opened_at: int | None = None  # the last post's number when the conversation opened
+        self._reminders: list[UnreadPost] = []  # of other conversations; printed, but still unread
 
     def fetch(self) -> Sequence[UnreadPost]:
         with suppress(OperatorError):
@@ -37,7 +42,7 @@ class PostPrinter:
 
     def show(self, posts: Sequence[UnreadPost], name: str) -> None:
         """Print `posts`, given that the conversation `name` is open."""
-        elsewhere: dict[tuple[str, str], None] = {}
+        elsewhere: dict[tuple[str, str], UnreadPost] = {}  # the newest of each conversation
         self._after = posts[-1]["number"]
         with suppress(OperatorError):
             for post in posts:
@@ -45,13 +50,26 @@ class PostPrinter:
                     output.note(f"{self._target} wrote at {output.when(post['at_ms'])}:")
                     print_post(post["text"], post.get("reason", ""))
                     self._session.call(tasks.mark_read, self._target, name, post_id=post["id"])
-                elif not post["is_read"]:
-                    elsewhere[post["target"], post["context_id"]] = None
-            for target, context_id in elsewhere:
-                did, _, agent = target.partition("/")
-                target_name = f"{node_names(self._session)(did)}/{agent}"
-                words = shlex.join((target_name, *options_for(self._session, context_id)))
-                output.hint(f"an unread message is waiting: akshi-node chat {words}")
+                elif post.get("reason") == "reminder":
+                    at = output.when(post["at_ms"])
+                    output.note(f"reminder from {self._sender(post)} at {at}:")
+                    print_post(post["text"], "reminder")
+                    self._reminders.append(post)
+                else:
+                    elsewhere[post["target"], post["context_id"]] = post
+            for post in elsewhere.values():
+                self._preview(post)
+
+    def mark_seen(self) -> None:
+        """Mark the printed reminders of other conversations as read. Call it after any input.
+
+        Until then they stay unread, so that an unattended terminal suppresses no notification.
+        """
+        with suppress(OperatorError):
+            while self._reminders:
+                post = self._reminders.pop()
+                conversation = (post["target"], post["context_id"])
+                self._session.call(tasks.mark_read, *conversation, post_id=post["id"])
 
     def open(self, name: str) -> int:
         """Mark the posts of the conversation `name` as read, and return how many were unread."""
@@ -61,6 +79,17 @@ class PostPrinter:
                 self._session.call(tasks.mark_read, self._target, name)
                 return unread
         return 0
+
+    def _preview(self, post: UnreadPost) -> None:
+        sender = self._sender(post)
+        output.note(f"{sender} wrote in another conversation at {output.when(post['at_ms'])}:")
+        output.print_quoted(truncate(" ".join(post["text"].split()), PREVIEW_CHARS_MAX))
+        words = shlex.join((sender, *options_for(self._session, post["context_id"])))
+        output.hint(f"to open it: akshi-node chat {words}")
+
+    def _sender(self, post: UnreadPost) -> str:
+        did, _, agent = post["target"].partition("/")
+        return f"{node_names(self._session)(did)}/{agent}"
 
     def _address(self, name: str) -> str:
         return self._session.call(tasks.conversation, self._target, name)["target"]

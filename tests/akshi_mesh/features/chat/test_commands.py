@@ -11,6 +11,7 @@ from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.chat.world import Terminal, two_nodes, wait_listed
+from tests.promises import world
 from tests.promises.world import wait_until
 
 pytestmark = pytest.mark.slow("processes")
@@ -75,6 +76,47 @@ def test_interactive_chat_handles_replies_files_and_slash_commands(ann, tmp_path
     assert (tmp_path / "out" / "back.txt").read_bytes() == b"cba" * 40_000
     assert terminal.screen.title == ""
     assert [row[:4] for row in terminal.rows if "forged" in row] == ["  | "] * 2
+
+
+def test_enter_chooses_the_agent_of_the_latest_conversation(ann):
+    ann.must("task", "send", "bob/clerk", "hello", "--conversation", "latest")
+    with chat(ann) as terminal:
+        terminal.say("", at="which one? [bob/clerk]")
+        terminal.see("chat with bob/clerk")
+
+
+@pytest.mark.parametrize("word", ["exit", "quit"])
+def test_exit_word_ends_only_a_terminal_chat_and_not_a_reply(ann, word):
+    piped = world.typed(ann.home, "chat", "self/clerk", stdin=f"{word}\n".encode())
+    assert f"got {word}" in piped.out
+    with chat(ann, "self/clerk") as terminal:
+        terminal.say("weather")
+        terminal.say(word, at="reply>")
+        terminal.see(f"sunny in {word}")
+        terminal.say(word)
+        terminal.see("to continue")
+        assert terminal.process.wait() == 0
+
+
+def test_reminder_of_another_conversation_is_shown_and_read_after_input(ann):
+    def unread():
+        return ann.process.client.call(tasks.unread)
+
+    with chat(ann, "self/clerk") as terminal:
+        terminal.see("you>")
+        for name, kind in (("call", ["--remind"]), ("job", ["--conversation", "jobs"])):
+            words = ("clerk", f"{name} Ada", "--every", "24h", "--name", name, *kind)
+            ann.must("schedule", "add", *words)
+        ann.must("schedule", "run", "clerk/call")
+        wait_until(unread, "the reminder")
+        terminal.see("| Reminder: call Ada")
+        assert len(unread()) == 1
+        ann.must("schedule", "run", "clerk/job")
+        terminal.see("| got job Ada")
+        terminal.say("/quit")
+        assert terminal.process.wait() == 0
+    assert [post["context_id"] for post in unread()] == ["jobs"]
+    ann.process.client.call(tasks.mark_read, "self/clerk", "jobs")
 
 
 def test_approvals_are_answered_in_place_and_ctrl_c_cancels(ann):
