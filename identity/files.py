@@ -97,6 +97,15 @@ def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
         raise Malformed(str(path), str(failure)) from failure
 
 
+def is_key_sealed(home: Path) -> bool:
+    """Return whether the node's key is encrypted with a passphrase."""
+    try:
+        load_node_key(home)
+    except PassphraseNeeded:
+        return True
+    return False
+
+
 def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
     """Like `load_node_key`, but call `passphrase()` if the key turns out to be encrypted."""
     try:

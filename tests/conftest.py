@@ -61,6 +61,9 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 os.environ.pop("OLLAMA_HOST", None)
 sys.dont_write_bytecode = False
 
+# The `systemctl` in this folder always fails, so that tests never install a unit on this machine.
+os.environ["PATH"] = os.pathsep.join([str(Path(__file__).with_name("bin")), *os.get_exec_path()])
+
 # A pytest that a test starts would load the plugins of all our tools, which takes seconds.
 os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
 

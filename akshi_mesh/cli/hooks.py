@@ -89,6 +89,8 @@ class CommandHooks:
         self.offer_messenger: Hook[[Session], None] = Hook()
         # Offers `ask_less` for the new assistant. Returns the typed line if it was not an answer.
         self.offer_ask_less: Hook[[Session], str] = Hook()
+        # Offers to start the node at boot. Returns the typed line if it was not an answer.
+        self.offer_boot: Hook[[Session], str] = Hook()
         # Restarts the node, after a command changed a setting that cannot be reloaded.
         self.restart_node: Hook[[Session], None] = Hook()
 

@@ -47,7 +47,7 @@ TEMPLATE = """\
 #name = "local"
 #provider = "ollama"
 #base_url = "http://127.0.0.1:11434"
-#model = "llama3.2"
+#model = "qwen3:14b"
 
 # Only needed if this machine reaches the internet through a proxy.
 #[proxy]
@@ -112,7 +112,7 @@ def wasm_only(
         output.hint("akshi-node restart")
 
 
-def ensure_node(session: Session, *, network: str = "") -> None:
+def ensure_node(session: Session, *, network: str = "", shows_did: bool = True) -> None:
     """Create a node on the given mesh `network`, unless the home already contains one."""
     home = session.home
     if not has_node(home):
@@ -123,7 +123,8 @@ def ensure_node(session: Session, *, network: str = "") -> None:
         if network != configured:
             with changing(home.config_path) as edit:
                 edit.set(("mesh", "network"), network)
-        output.note(f"created the node {did} in {home.path}")
+        node = f"the node {did}" if shows_did else "your node"
+        output.note(f"created {node} in {home.path}")
         if is_new:
             offer_choice(home)
 

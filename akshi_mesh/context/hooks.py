@@ -454,7 +454,7 @@ class HomeHooks:
         # Returns the `doctor` findings about the configured models.
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook()
         # Returns the `doctor` findings about the home's systemd unit.
-        self.service_findings: Hook[[Home], Sequence[Finding]] = Hook()
+        self.service_findings: Hook[[Home, Config | None], Sequence[Finding]] = Hook()
         # Why a node must not run after another machine took over its key, and a hint, or None.
         self.stood_down: Hook[[Home], tuple[str, str] | None] = Hook()
         # Loads an embedding model from a directory, as [embeddings] does.

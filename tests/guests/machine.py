@@ -7,6 +7,7 @@ and its node are reached on loopback.
 import socket
 import subprocess
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from testnet.processes import leash
@@ -44,7 +45,7 @@ class QemuMachine:
     def has_power(self) -> bool:
         return self._qemu is not None
 
-    def power_on(self) -> None:
+    def power_on(self, *, clock_ahead: timedelta = timedelta()) -> None:
         assert self._qemu is None
         machine, folder = self.architecture.machine, self._folder
         network = (
@@ -57,6 +58,7 @@ class QemuMachine:
             *(f"qemu-system-{machine}", "-M", _BOARDS[machine], "-accel", "tcg"),
             *("-cpu", self.architecture.cpu, "-smp", "1"),
             *("-m", str(self._memory_mib), "-nodefaults", "-display", "none"),
+            *("-rtc", f"base={datetime.now(UTC) + clock_ahead:%Y-%m-%dT%H:%M:%S}"),
             *("-kernel", folder / "vmlinuz", "-initrd", folder / "initrd.gz"),
             *("-append", f"console={_CONSOLES[machine]} quiet mitigations=off norandmaps"),
             *("-drive", f"file={folder}/disk.img,format=raw,if=none,id=disk"),
@@ -79,11 +81,11 @@ class QemuMachine:
         self._qemu.wait(WAIT_S)
         self._qemu = None
 
-    def wait_login(self) -> None:
+    def wait_login(self, *, user: str = USER) -> None:
         def logs_in():
             assert self._qemu.poll() is None, (self._folder / "console.log").read_text()
             # QEMU accepts a connection before the guest has a network, and it may stay silent.
-            return self._ssh("true", USER, connect_s=60).returncode == 0
+            return self._ssh("true", user, connect_s=60).returncode == 0
 
         wait_until(logs_in, "login", poll_s=2)
 
@@ -98,12 +100,16 @@ class QemuMachine:
         script = f'umask 077; mkdir -p "$(dirname {path})"; cat > {path}'
         self._ssh(script, USER, data).check_returncode()
 
+    def ssh_command(self, *more: str, user: str = USER, connect_s: int = 300) -> tuple[str, ...]:
+        """Return the command that logs in, with `more` options."""
+        options = [f"-o{option}" for option in (*_SSH_OPTIONS, f"ConnectTimeout={connect_s}")]
+        login = ("-i", str(self._folder / "key"), "-p", str(self._ssh_port), f"{user}@127.0.0.1")
+        return ("ssh", "-F", "/dev/null", *options, *more, *login)
+
     def _ssh(
         self, script: str, user: str, stdin: bytes = b"", *, connect_s: int = 300
     ) -> subprocess.CompletedProcess:
-        options = [f"-o{option}" for option in (*_SSH_OPTIONS, f"ConnectTimeout={connect_s}")]
-        login = ("-i", self._folder / "key", "-p", str(self._ssh_port), f"{user}@127.0.0.1")
-        argv = ("ssh", "-F", "/dev/null", *options, *login, script)
+        argv = (*self.ssh_command(user=user, connect_s=connect_s), script)
         return subprocess.run(argv, input=stdin, capture_output=True, timeout=WAIT_S, check=False)
 
 

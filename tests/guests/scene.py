@@ -45,9 +45,7 @@ class GuestScene:
         self.machine.run(f"cat lab/{agent}.toml >> .local/share/akshi/runtime.toml")
 
     def add_python_runtime(self) -> None:
-        code = image.python_runtime(self.machine.architecture)
-        self.machine.write("runtime.code", code.read_bytes())
-        self.machine.run(f"{image.VENV}/bin/python lab/python_runtime.py keep runtime.code")
+        add_python_runtime(self.machine)
 
     def add_documents(self) -> None:
         """Type the commands of the tutorial."""
@@ -62,6 +60,12 @@ class GuestScene:
         assert answer.startswith(outside.MODEL_ANSWER)
         assert "Documents/lease.pdf, page 2" in answer
         assert "The rent is 940 euros a month." in self.outside.prompts[-1]
+
+
+def add_python_runtime(machine: QemuMachine) -> None:
+    code = image.python_runtime(machine.architecture)
+    machine.write("runtime.code", code.read_bytes())
+    machine.run(f"{image.VENV}/bin/python lab/python_runtime.py keep runtime.code")
 
 
 @contextmanager

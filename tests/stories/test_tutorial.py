@@ -84,9 +84,14 @@ def test_the_tutorial_has_few_commands_and_no_file_to_write():
         assert not re.search(r"[|;&$`>]", step.typed), step.typed
 
 
+def test_the_tutorial_mentions_the_questions_that_need_systemd_or_a_real_network():
+    assert "Start the node at boot" in PAGE.text
+    assert "Let the two nodes find each other" in PAGE.text
+
+
 def test_the_assistant_answers_from_the_documents_on_the_desktop():
     with world.directory() as directory, serving(script) as servers, ExitStack() as stack:
-        servers.ollama = {"llama3.2:latest": TOOLS}
+        servers.ollama = {"qwen3:14b": TOOLS}
         server = new_machine(directory / "s", servers, stack)
         desktop = new_machine(directory / "d", servers, stack)
         (directory / "d" / "Documents").mkdir()
@@ -100,5 +105,11 @@ def test_the_assistant_answers_from_the_documents_on_the_desktop():
                 (wrapped,) = re.findall(r"^akshi:[0-9A-Za-z\n]+$", screen, re.M)
                 invitation = unwrapped(wrapped)
                 (code,) = re.findall(r"recovery code: (\S+)", screen)
+            if step.typed.endswith((" chat", " join")):  # the tests have no systemd
+                assert "after each reboot" in screen
+        for environment, assistant in ((server, "self/assistant"), (desktop, "server/assistant")):
+            with Terminal("chat", env=environment) as terminal:
+                terminal.say("", at=f"which one? [{assistant}]")
+                terminal.see(f"chat with {assistant}")
         (note,) = (directory / "s" / "akshi-notes").iterdir()
         assert "milk" in note.read_text()

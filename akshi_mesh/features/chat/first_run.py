@@ -13,11 +13,16 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from akshi_mesh.cli import init, output
-from akshi_mesh.cli.background_node import has_chosen_address, start_node
+from akshi_mesh.cli.background_node import (
+    has_chosen_address,
+    start_node,
+    stop_node,
+    with_last_config,
+)
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import LISTEN_DEFAULT
-from akshi_mesh.errors import OperatorError, Unreachable
+from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat.keyboard import type_ahead
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.config_change import changing
@@ -29,6 +34,9 @@ if TYPE_CHECKING:
 LINK_S: Final = 5.0  # for a node that has just started to reach its peers
 POLL_S: Final = 0.2
 _OWN_ASSISTANT: Final = f"self/{ASSISTANT}"
+_CHATS_ARE_KEPT: Final = (
+    "Chats are kept on your devices, and you and the assistant can search them."
+)
 
 
 def prepare(session: Session) -> "list[AgentListing]":
@@ -52,11 +60,7 @@ def _prepare(session: Session) -> "list[AgentListing]":
     listings = _listings(session, wait_s=LINK_S if was_stopped else 0)
     agents = [agent for listing in listings for agent in listing.agents]
     if not agents and (is_new or _wants_assistant(listings)):
-        command_hooks().offer_first_model(session)
-        command_hooks().set_up_assistant(session)
-        _offer_messenger(session)
-        if message := command_hooks().offer_ask_less(session):
-            type_ahead(message)
+        _create_assistant(session, is_node_unused=was_stopped and len(listings) == 1)
         own, *_ = _listings(session, wait_s=0)
         # The web may have added the research agent, which is not the one to chat with.
         assistants = tuple(agent for agent in own.agents if agent.address == _OWN_ASSISTANT)
@@ -65,6 +69,28 @@ def _prepare(session: Session) -> "list[AgentListing]":
     if states == [(_OWN_ASSISTANT, "no-model")]:
         _complete_assistant(session)
     return listings
+
+
+def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
+    """Add a model and the assistant. `is_node_unused` means that the node runs only for them."""
+    try:
+        command_hooks().offer_first_model(session)
+    except UsageError:
+        if is_node_unused:
+            stop_node(session)
+            output.note("stopped the node, which has nothing to do without a model")
+        raise
+    command_hooks().set_up_assistant(session)
+    if session.home.revocation_path.exists():
+        init.hint_revocation(session.home)
+    _offer_messenger(session)
+    # A line that answers neither question is the first message of a script that expects none.
+    if message := command_hooks().offer_ask_less(session):
+        output.hint("to start the node at boot: akshi-node service install")
+    else:
+        message = command_hooks().offer_boot(session)
+    if message:
+        type_ahead(message)
 
 
 def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":
@@ -88,7 +114,7 @@ def _wants_assistant(listings: "list[AgentListing]") -> bool:
     if silent and (seen_ms := next(listing.seen_ms for listing in listings if listing.why)):
         reason = f"{silent[0]} is off or unreachable since {output.when(seen_ms)}"
     question = escape_text(f"{reason}. Set up an assistant on this device?")
-    return click.confirm(question, default=not silent, err=True)
+    return click.confirm(f"{_CHATS_ARE_KEPT}\n{question}", default=not silent, err=True)
 
 
 def _complete_assistant(session: Session) -> None:
@@ -104,14 +130,12 @@ def _offer_node(session: Session, *, is_new: bool) -> None:
     question = "Your node is not running. Start it in the background?"
     if is_new:
         question = "Set up an assistant, on a node that keeps running in the background?"
+        question = f"{_CHATS_ARE_KEPT}\n{question}"
     if not click.confirm(question, default=True, err=True):
         return
     if is_new:
-        init.ensure_node(session)
-        init.hint_revocation(session.home)
-    last_config = session.home.last_config()
-    if session.config_path is None and last_config != session.home.config_path.resolve():
-        session = replace(session, config_path=last_config)
+        init.ensure_node(session, shows_did=False)
+    session = with_last_config(session)
     if not has_chosen_address(session):
         _avoid_taken_port(session)
     if not start_node(session, listen=None, is_quiet=True):

@@ -235,6 +235,7 @@ def join(
         joined = _join_devices(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
         if asks:
             command_hooks().offer_models(session)
+            command_hooks().offer_boot(session)
         if not session.as_json:
             command_hooks().note_copies(session)
             _print_device_steps(joined, was_asked=asks)

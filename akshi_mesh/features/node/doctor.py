@@ -126,7 +126,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
     yield from _isolation(config)
     yield from check_advisories(session.home, config)
     if session.home.exists:
-        yield from home_hooks().service_findings(session.home)
+        yield from home_hooks().service_findings(session.home, config)
     yield from _running(session, config)
     if session.home.exists:
         with suppress(OperatorError, AkshiError, OSError):  # an earlier finding reports the cause
@@ -248,7 +248,11 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        yield passed("node", "not running")
+        if config is not None and config.agents:
+            stopped = passed("node", "not running, so no agent answers and no reminder is sent")
+            yield {**stopped, "remedy": NoNode.hint, "is_warning": True}
+        else:
+            yield passed("node", "not running")
         if config is not None and config.mesh.bind is not None:
             yield network_checks.port_finding(config.mesh.bind.host, config.mesh.bind.port)
         return

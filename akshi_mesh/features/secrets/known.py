@@ -40,8 +40,8 @@ from akshi_mesh.features.secrets.vault import (
 )
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled_ms
-from identity.errors import KeyFileError, PassphraseNeeded
-from identity.files import load_node_key
+from identity.errors import KeyFileError
+from identity.files import is_key_sealed
 from sandbox.audit import AuditCoalescer, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, MalformedInput, PortRefused
 from sandbox.pacing.rate import TokenBucket
@@ -377,17 +377,9 @@ def key_source(home: Home) -> KeySource:
         environ=os.environ,
         passphrase=ask_secrets,
         new_passphrase=ask_new,
-        wants_passphrase=lambda: _is_key_sealed(home),
+        wants_passphrase=lambda: is_key_sealed(home.path),
         keyring=system_keyring,
     )
-
-
-def _is_key_sealed(home: Home) -> bool:
-    try:
-        load_node_key(home.path)
-    except PassphraseNeeded:
-        return True
-    return False
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -16,14 +16,16 @@ from typing import TYPE_CHECKING, Annotated, Final
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.background_node import start_node, stop_node
 from akshi_mesh.cli.keep import keep, note_other_config
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.service import lingering
+from akshi_mesh.features.service import handover, lingering
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.installation import installed_command
 from identity.files import replace_file
+from sandbox.builtin import ASSISTANT
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
@@ -69,6 +71,7 @@ WantedBy={target}
 
 # Environment variables that the unit inherits. They hold paths, never secrets.
 _KEPT_PATHS: Final = ("AKSHI_PASSPHRASE_FILE", "SSL_CERT_FILE", "SSL_CERT_DIR")
+_INSTALL: Final = "akshi-node service install"
 _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"}
 
 
@@ -94,6 +97,8 @@ def install(
 ) -> None:
     """Start the node now and at every boot, as a systemd service.
 
+    The service takes over from a node that runs in the background.
+
     Example: akshi-node service install
     """
     session.require_home()
@@ -101,33 +106,65 @@ def install(
         raise UsageError("--listen cannot be combined with --print, which changes nothing")
     # Validate the configuration now, so that errors do not end up hidden in systemd's journal.
     config = session.config().with_command_line(listen=listen, peers=())
-    text = unit(session.home, config.source if session.config_path else None, _variables(config))
     _note_differences(session, config)
     if only_print:
-        output.print_lines(*text.splitlines())
+        output.print_lines(*_unit_for(session, config).splitlines())
         return
     _require_systemd()
-    if session.home.is_held() and not unit_path(session.home).exists():
-        raise Refused(
-            "cannot install the service: the node is already running outside systemd",
-            hint="akshi-node stop",
-        )
+    require_replaceable(session, config)
     keep(session, listen=listen)
+    install_unit(session, config)
+
+
+def install_unit(session: Session, config: "Config") -> None:
+    """Write, enable and start the unit, and print the result."""
     path = unit_path(session.home)
     path.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(path, text.encode(), mode=0o644)
+    replace_file(path, _unit_for(session, config).encode(), mode=0o644)
     _systemctl("daemon-reload")
     _systemctl("enable", path.name)
     starts = not _scope() or lingering.enable()
-    _systemctl("restart", path.name)
-    state = "and starts with the machine" if starts else f"but {lingering.CONSEQUENCE}"
-    session.answer(
-        {"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} is running, {state}"
-    )
+    state = "is running, and starts with the machine"
+    if not handover.is_detached(session.home):
+        _systemctl("restart", path.name)
+        state = state if starts else f"is running, but {lingering.CONSEQUENCE}"
+    elif starts:
+        _take_over(session, path)
+    else:  # the background node outlives a logout, and the service would not
+        state = "does not start with the machine yet; the node keeps running in the background"
+    session.answer({"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} {state}")
     options = " ".join(_scope())
     output.note(f"to follow the log: journalctl {options} -u {path.name} -f".replace("  ", " "))
     if not starts:
         output.hint(lingering.remedy())
+
+
+def require_replaceable(session: Session, config: "Config") -> None:
+    """Raise Refused if the node is running, and a service with `config` cannot take over."""
+    why = ""
+    if handover.is_detached(session.home):
+        why = handover.obstacle(session, config, _missing_variables(config))
+    elif session.home.is_held() and not unit_path(session.home).exists():
+        why = "the node is already running outside systemd"
+    if why:
+        raise Refused(f"cannot install the service: {why}", hint="akshi-node stop")
+
+
+def _take_over(session: Session, path: Path) -> None:
+    """Replace the background node with the unit at `path`, or restore it if the unit fails."""
+    with output.progress("moving the node into the service"):
+        stop_node(session)
+        try:
+            _systemctl("restart", path.name)
+        except Refused as failure:
+            refusal = failure
+        else:
+            return
+    _systemctl("disable", "--now", path.name)
+    path.unlink()
+    if start_node(session, listen=None, is_quiet=True):
+        output.note("the service did not start, so the node runs in the background again")
+    raise refusal
 
 
 def remove(session: Session) -> None:
@@ -137,7 +174,7 @@ def remove(session: Session) -> None:
     """
     path = unit_path(session.home)
     if not path.exists():
-        raise Refused("no service is installed for this home", hint="akshi-node service install")
+        raise Refused("no service is installed for this home", hint=_INSTALL)
     _require_systemd()
     _systemctl("disable", "--now", path.name)
     path.unlink()
@@ -145,21 +182,27 @@ def remove(session: Session) -> None:
     session.answer({"unit": str(path)}, text=f"removed {path.name}")
 
 
-def findings(home: Home) -> "list[Finding]":
-    """Report whether the systemd unit for `home` starts at boot. Empty if there is no unit."""
+def findings(home: Home, config: "Config | None") -> "list[Finding]":
+    """Report whether the node starts at boot. A missing unit is only reported for an assistant."""
     path = unit_path(home)
     if not os.path.exists(path):  # noqa: PTH110 - it never raises
-        return []
-    why = f"{path.name} starts with the machine"
+        has_assistant = config and any(agent.builtin == ASSISTANT for agent in config.agents)
+        if not (has_assistant and has_manager()):
+            return []
+        return [_warning("not installed, so the assistant stays off after a reboot", _INSTALL)]
     if not os.path.lexists(path.with_name(f"{_target()}.wants") / path.name):
-        why = f"{path.name} is disabled, and does not start with the machine"
-    elif _scope() and not lingering.is_enabled():
-        why = (
-            f"{path.name} needs lingering, or else {lingering.CONSEQUENCE}; run: "
-            f"{lingering.remedy()}"
-        )
-    # Either may be the owner's choice, so `doctor` does not fail for it.
+        return [_warning(f"{path.name} is disabled, and does not start with the machine", _INSTALL)]
+    if _scope() and not lingering.is_enabled():
+        remedy = lingering.remedy()
+        why = f"{path.name} needs lingering, or else {lingering.CONSEQUENCE}; run: {remedy}"
+        return [_warning(why, remedy)]
+    why = f"{path.name} starts with the machine"
     return [{"what": "service", "ok": True, "why": why, "remedy": ""}]
+
+
+def _warning(why: str, remedy: str) -> "Finding":
+    # This may be the owner's choice, so `doctor` does not fail for it.
+    return {"what": "service", "ok": True, "why": why, "remedy": remedy, "is_warning": True}
 
 
 def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = None) -> str:
@@ -179,6 +222,10 @@ def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = N
     command = " ".join(map(_quoted, argv))
     text = UNIT.format(command=command, target=_target())
     return text.replace("\nUMask=", f"\n{environment}UMask=")
+
+
+def _unit_for(session: Session, config: "Config") -> str:
+    return unit(session.home, config.source if session.config_path else None, _variables(config))
 
 
 def _variables(config: "Config") -> dict[str, str]:
@@ -205,15 +252,20 @@ def _note_differences(session: Session, config: "Config") -> None:
             f"{listen} is only reachable from this machine; to accept remote connections, "
             "add --listen :4820"
         )
-    needed = {source.variable for source in config.secrets if source.variable}
-    needed |= {
-        name for agent in config.agents for server in agent.mcp_servers for name in server.env
-    }
-    if names := ", ".join(sorted(needed - _variables(config).keys())):
+    if names := _missing_variables(config):
         output.note(f"the service does not inherit {names} from this shell")
         output.hint(
             "store each value in the vault (docs/reference/secrets.md), or in a systemd drop-in"
         )
+
+
+def _missing_variables(config: "Config") -> str:
+    """List the environment variables that `config` needs, and that the service does not get."""
+    needed = {source.variable for source in config.secrets if source.variable}
+    needed |= {
+        name for agent in config.agents for server in agent.mcp_servers for name in server.env
+    }
+    return ", ".join(sorted(needed - _variables(config).keys()))
 
 
 def unit_path(home: Home) -> Path:
@@ -239,6 +291,16 @@ def _target() -> str:
 def _quoted(word: str) -> str:
     """Quote `word` for an ExecStart line, where systemd expands %, $ and C escapes."""
     return '"' + "".join(_ESCAPES.get(character, character) for character in word) + '"'
+
+
+def has_manager() -> bool:
+    """Return whether a service manager answers. A user's does not after `su`, for example."""
+    try:
+        _require_systemd()
+        _systemctl("show", "--property=Version")
+    except Refused:
+        return False
+    return True
 
 
 def _require_systemd() -> None:

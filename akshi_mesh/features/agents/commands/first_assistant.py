@@ -1,14 +1,13 @@
 """Add an assistant with memory, reminders and notes, for the first run of `chat`."""
 
 import os
-import select
-import sys
 from pathlib import Path
 from typing import Final
 
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.late_question import ask_late
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
@@ -57,22 +56,17 @@ def set_up_assistant(session: Session) -> None:
 def offer_ask_less(session: Session) -> str:
     """Ask whether the new assistant gets `ask_less`. Return the typed line if it is no answer.
 
-    Scripts for release 0.7 do not expect this question. It therefore comes last, and is skipped if
-    input is already waiting. Anything but yes or no is the first message of the chat.
+    Scripts for release 0.7 do not expect this question, so it comes after theirs.
     """
-    typed = "no"
-    is_typed_ahead, _, _ = select.select([sys.stdin], [], [], 0)
-    if not is_typed_ahead:
-        question = (
-            f"The assistant can ask for approval less often. {operations.ASK_LESS_EFFECT}\n"
-            f"{operations.ASK_LESS_COST}\nAsk less? [Y/n]"
-        )
-        typed = click.prompt(question, default="yes", show_default=False, err=True).strip()
-    if typed.lower() in ("y", "yes", ""):
+    answer = ask_late(
+        f"The assistant can ask for approval less often. {operations.ASK_LESS_EFFECT}\n"
+        f"{operations.ASK_LESS_COST}\nAsk less?"
+    )
+    if answer.is_yes:
         session.call(operations.change_labels, ASSISTANT, ask_less=True)
         return ""
     output.hint(f"for fewer approvals: akshi-node agents labels {ASSISTANT} --ask-less")
-    return "" if typed.lower() in ("n", "no") else typed
+    return answer.other_text
 
 
 def _ask_notes_folder(session: Session) -> str | None:

@@ -9,7 +9,7 @@ import pytest
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.chat import first_run
 from akshi_mesh.features.directory.operations import AgentHealth, AgentListing, ListedAgent
-from akshi_mesh.process.home import shared_cache
+from akshi_mesh.process.home import Home, shared_cache
 from akshi_mesh.program.main import main
 from akshi_mesh.transport.address import Address
 from tests.akshi_mesh.features.agents.terminal import terminal
@@ -50,8 +50,11 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
                 screen.see("ollama pull")
                 screen.see(f"akshi-node --home {home} chat")
                 assert screen.process.wait(world.WAIT_S) == 2
+            without_model = " ".join(screen.rows)
+            assert not Home(home).is_held()
             servers.ollama = {"nomic-embed-text": ["embedding"], "llama3.2:latest": TOOLS}
             with chat() as screen:
+                screen.say("", at="Start it in the background?")
                 screen.say("", at="Set up an assistant on this device? [Y/n]")
                 screen.say("", at="Use llama3.2:latest in Ollama? [Y/n]")
                 screen.say("", at="[Asia/Tokyo]")
@@ -65,9 +68,11 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
                 screen.see("anyone who can read")
                 screen.say("", at="[~/akshi-notes]")
                 screen.say("", at="Let it read the web?")
+                screen.see("revocation")
                 screen.say("", at="messenger")
                 screen.see("reversible")
                 screen.say("", at="Ask less? [Y/n]")
+                screen.see("after each reboot")
                 screen.say("Add milk to my shopping list")
                 screen.see("Noted.")
             with chat() as screen:
@@ -75,6 +80,10 @@ def test_enter_throughout_leads_to_an_answer_and_interruptions_resume(home):
                 assert not any("?" in row for row in screen.rows)
         finally:
             world.typed(home, "stop")
+    assert "did:key" not in without_model
+    assert "revocation" not in without_model
+    assert "starting the node" in without_model
+    assert "Chats are kept" in without_model
     (spec,) = ConfigEdit(home / "runtime.toml").check().agents
     (note,) = (home.parent / "akshi-notes").iterdir()
     assert "milk" in note.read_text()
@@ -148,9 +157,9 @@ NONE_HERE = AgentListing("self", (), "")
 ABSENT = AgentListing("server", (), "there is no link to the node", is_absent=True)
 
 
-def prepare(monkeypatch, results, *answers, is_running=True):
+def prepare(monkeypatch, results, *answers, is_running=True, hooks=None):
     """Run `prepare` on a node whose calls return `results`. Return the steps that it took."""
-    hooks = Mock()
+    hooks = hooks or Mock()
     session = Mock(call=Mock(side_effect=results))
     session.home.is_held.return_value = is_running
     monkeypatch.setattr(first_run, "command_hooks", lambda: hooks)
@@ -169,6 +178,14 @@ def listing(node, state="ready"):
 def test_started_node_waits_for_the_assistant_on_another_device(monkeypatch):
     results = [[NONE_HERE, ABSENT], [NONE_HERE, listing("server")]]
     assert prepare(monkeypatch, results, is_running=False) == ["offer_node"]
+
+
+@pytest.mark.parametrize(("typed", "is_offered"), [("", True), ("a first message", False)])
+def test_chat_that_creates_the_assistant_offers_the_service_last(monkeypatch, typed, is_offered):
+    hooks = Mock(**{"offer_ask_less.return_value": typed, "offer_boot.return_value": ""})
+    monkeypatch.setattr(first_run, "type_ahead", hooks.type_ahead)
+    steps = prepare(monkeypatch, [[NONE_HERE], [listing("self")]], "", hooks=hooks)
+    assert steps[-2:] == ["offer_ask_less", "offer_boot" if is_offered else "type_ahead"]
 
 
 def test_enter_adds_no_second_assistant_while_a_device_is_offline(monkeypatch):

@@ -8,7 +8,7 @@ import struct
 import subprocess
 import termios
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 import pyte
@@ -91,14 +91,16 @@ def wait_listed(ann: Node) -> None:
 class Terminal:
     """A command running on its own terminal, with an emulated screen."""
 
-    def __init__(self, *arguments: str, **options: object) -> None:
+    def __init__(
+        self, *arguments: str, command: Sequence[str] = COMMAND, **options: object
+    ) -> None:
         self.screen = pyte.Screen(100, 120)
         self._stream = pyte.ByteStream(self.screen)
         self._read = 0  # rows that `see` has passed
         self._ours, theirs = pty.openpty()
         fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 120, 100, 0, 0))
         self.process = subprocess.Popen(
-            ["setsid", "--ctty", "env", "--default-signal=INT", "TERM=xterm", *COMMAND, *arguments],
+            ["setsid", "--ctty", "env", "--default-signal=INT", "TERM=xterm", *command, *arguments],
             stdin=theirs,
             stdout=theirs,
             stderr=theirs,

@@ -100,13 +100,13 @@ def test_install_warns_and_hints_when_lingering_is_denied(home, systemctl, login
 
 
 def test_doctor_says_whether_the_unit_starts_with_the_machine(home, systemctl, logind, capsys):
-    assert commands.findings(home) == []
+    assert commands.findings(home, None) == []
     main(["service", "install", "--home", str(home.path)])
     path = commands.unit_path(home)
-    assert "is disabled" in commands.findings(home)[0]["why"]
+    assert "is disabled" in commands.findings(home, None)[0]["why"]
     path.with_name("default.target.wants").mkdir()
     (path.with_name("default.target.wants") / path.name).symlink_to(path)
-    assert commands.findings(home)[0]["why"] == f"{path.name} starts with the machine"
+    assert commands.findings(home, None)[0]["why"] == f"{path.name} starts with the machine"
     (logind / "linger").unlink()
     capsys.readouterr()
     main(["doctor", "--json", "--home", str(home.path)])

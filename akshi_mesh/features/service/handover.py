@@ -1,0 +1,53 @@
+"""Decide whether a service can replace a running node, and behave as that node does."""
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.cli.passphrase import FILE_VARIABLE
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.spend import operations as spend
+from identity.files import is_key_sealed
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
+    from akshi_mesh.process.home import Home
+
+
+_DETACH: Final = frozenset({"--detach", "-d"})
+_SAVED_BY_KEEP: Final = frozenset({"--listen", "--peer"})
+
+
+def is_detached(home: "Home") -> bool:
+    """Return whether the node runs in the background, where no terminal or supervisor owns it."""
+    return bool(_options(home) & _DETACH)
+
+
+def obstacle(session: Session, config: "Config", missing_variables: str) -> str:
+    """Return why a service with `config` cannot replace the detached node, or an empty string."""
+    options = _options(session.home)
+    unsaved = options & ({"--hold"} if "--keep" in options else {"--hold", *_SAVED_BY_KEEP})
+    if unsaved:
+        return f"the node was started with {min(unsaved)}, which the service would not have"
+    last = session.home.last_config()
+    if last is not None and last.resolve() != Path(config.source or "").resolve():
+        return f"the node was started with another configuration file, {last}"
+    if missing_variables:
+        return f"the service would not inherit {missing_variables}"
+    if is_key_sealed(session.home.path) and not os.getenv(FILE_VARIABLE):
+        return f"the node's key has a passphrase, so the service needs {FILE_VARIABLE}"
+    if session.call(spend.show).forced:
+        return f"the service would not inherit {spend.SWITCH_VARIABLE}"
+    return ""
+
+
+def _options(home: "Home") -> set[str]:
+    """Return the words of the running node's command line, without the values after `=`."""
+    holder = home.lock_holder()
+    if holder is None or holder.elsewhere or not holder.is_running:
+        return set()
+    try:
+        words = Path(f"/proc/{holder.pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return set()
+    return {os.fsdecode(word).partition("=")[0] for word in words}
