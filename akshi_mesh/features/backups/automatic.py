@@ -93,7 +93,7 @@ def _check_folder(session: Session, typed: Path) -> Path:
         raise UsageError(f"{typed} is inside the node's home", hint=hint)
     config = session.last_config()
     readable = [path for spec in config.agents for path in (*spec.filesystem_allowed, *spec.read)]
-    for used in (*folders.writable_folders(config), *readable):
+    for used in (*folders.writable_folders(config), *map(Path, readable)):
         if folder.is_relative_to(os.path.realpath(used)):
             raise UsageError(f"{typed} is inside {used}, which an agent uses", hint=hint)
     existing = folder if folder.exists() else folder.parent

@@ -23,7 +23,7 @@ from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
 from sync.support import RELEASE
 
-NICENESS: Final = 19
+NICENESS: Final = 5  # yields to the node, but is not starved on a busy machine
 TIME_STEP_MS: Final = 2_000  # some file systems round the time of a file down by this much
 LEFT_OUT_MAX: Final = 8  # sentences that `status` shows
 

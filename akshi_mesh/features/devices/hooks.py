@@ -30,7 +30,8 @@ def _stored_group(home: Home) -> StoredGroup:
 
     state = GroupState(home.security / FILE_NAME, me=did_of(home).public_key)
     members = state.members()
-    names = {key: device.name for key, device in (*members.items(), *state.known.items())}
+    names = {key: device.name for key, device in members.items()}
+    names |= {key: device.name for key, device in state.known.items()}
     full_devices = [key for key, device in members.items() if device.is_full]
     group_id = state.group.id if state.group and members else None
     return StoredGroup(group_id, list(members), full_devices, state.removed, names)
