@@ -5,7 +5,7 @@ Spec: docs/spec/copies.md §6.
 
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,21 +15,26 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import start_node
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
+from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.backups import installing, sealed
 from akshi_mesh.features.backups.choosing import ChosenCopy
-from akshi_mesh.features.backups.free_ports import choose_free_ports
+from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
 from akshi_mesh.features.backups.installing import RestoreOptions
 from akshi_mesh.features.backups.report import report_restore
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.process.home import Home, did_of
-from identity.errors import IdentityError
+from akshi_mesh.transport.address import Address
+from identity.errors import AkshiError, IdentityError
 from identity.keys import Did, SigningKey
 
 
@@ -72,7 +77,9 @@ def restore_device(
         keeps_chats = keeps_chats or (not yes and _still_has_phone(session, staged))
         known = (known_generations(witness, copy.device) for witness in copy.witnesses)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))
-        notes = choose_free_ports(staged.config_path, _ports_of(session, copy.witnesses))
+        neighbors = _listening_nodes(session, copy.witnesses)
+        ports = [address.port for address in neighbors.values()]
+        notes = choose_free_ports(staged.config_path, ports)
         shown: list[str] = []
         confirm = partial(_confirm_paths, shown, yes=yes)
         options = RestoreOptions(
@@ -82,14 +89,16 @@ def restore_device(
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
         output.remember_node(home=home.path, config=None)
+    _introduce(restored, neighbors)
     notes += (note for note in made.notes if note not in shown)
     report_restore(restored, replace(made, notes=tuple(notes)))
     _note_old_machine(home)
     if yes or not click.confirm("Start it now?", default=True, err=True):
         output.hint("akshi-node run --detach")
-    elif not start_node(restored, listen=None, is_quiet=True):
+    elif start_node(restored, listen=None, is_quiet=True):
+        command_hooks().offer_boot(restored)
+    else:
         raise Unreachable("restored the node, but could not start it", hint="akshi-node doctor")
-    output.hint("to start it at boot: akshi-node service install")
 
 
 def _second_home(first: Home, device: bytes) -> Home:
@@ -136,10 +145,11 @@ def _refuse_stolen(copy: ChosenCopy) -> None:
 
 def _still_has_phone(session: Session, staged: Home) -> bool:
     """Ask whether the copy's chats stay paired, if it has any."""
-    channels = replace(session, home=staged, config_path=None).call(channel_operations.list_)
-    owners = ", ".join(sorted({channel.owner for channel in channels if channel.owner}))
+    read_config = replace(session, home=staged, config_path=None).last_config
+    channels = call_offline(staged, read_config, channel_operations.list_, {})
+    is_paired = any(channel.owner for channel in channels)
     question = "Do you still have the phone that it chats with?"
-    return bool(owners) and click.confirm(question, default=None, err=True)
+    return is_paired and click.confirm(question, default=None, err=True)
 
 
 def _confirm_paths(shown: list[str], lines: Sequence[str], *, yes: bool) -> None:
@@ -150,14 +160,34 @@ def _confirm_paths(shown: list[str], lines: Sequence[str], *, yes: bool) -> None
         click.confirm("Restore the folders there?", default=True, abort=True, err=True)
 
 
-def _ports_of(session: Session, homes: Sequence[Home]) -> list[int]:
-    """Return the ports that the nodes on this machine need, even if they are stopped now."""
-    ports = []
+def _listening_nodes(session: Session, homes: Sequence[Home]) -> dict[Did, Address]:
+    """Return where the nodes on this machine listen, even if they are stopped now."""
+    addresses = {}
     for home in homes:
-        with suppress(OperatorError):
-            if address := replace(session, home=home, config_path=None).last_config().mesh.listen:
-                ports.append(address.port)
-    return ports
+        neighbor = replace(session, home=home, config_path=None)
+        with suppress(OperatorError, AkshiError):
+            if home.is_held():
+                address = parse_listen(neighbor.call(node_operations.status)["listen"] or "off")
+            else:
+                address = neighbor.last_config().mesh.bind
+            if address is not None:
+                addresses[did_of(home)] = address
+    return addresses
+
+
+def _introduce(restored: Session, neighbors: Mapping[Did, Address]) -> None:
+    """Tell the restored node where its devices on this machine listen.
+
+    They dial the dead machine's address, and may have accepted no connections from that machine.
+    """
+    with suppress(OperatorError, AkshiError):  # `report_restore` reports a bad configuration
+        trusted = restored.call(trust_operations.list_)
+        known = {peer.did for peer in trusted if peer.state == "trusted"}
+        for did, address in neighbors.items():
+            if str(did) in known:
+                is_wildcard = address.host in ("", "0.0.0.0", "::")  # noqa: S104
+                reachable = Address(LOOPBACK, address.port) if is_wildcard else address
+                restored.call(trust_operations.add, str(did), address=str(reachable))
 
 
 def _note_old_machine(home: Home) -> None:

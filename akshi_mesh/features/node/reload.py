@@ -39,6 +39,7 @@ CHANGES_LIVE: Final = frozenset(
         "[discovery] lan",
         "[identity]",
         "[audit]",
+        "[backups]",
         "[approval]",
         "[spend]",
         "[router]",

@@ -114,7 +114,11 @@ def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):
                 terminal.see(str(notes))
                 terminal.say("", at="Restore the folders there?")
                 terminal.say("", at="Start it now?")
-                terminal.see("service install")
+                terminal.see("starting the node")
+                terminal.press("n\r")  # no service
+                while terminal.read():
+                    pass
+                assert "renamed" not in str(terminal.rows)
             phone.send("Still there?")
             phone.see("Still there?")
             prompt = str(model.requests[-1])
@@ -122,6 +126,7 @@ def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):
             assert "quinces" in prompt
             assert (notes / "shopping-list.md").read_text() == "- rhubarb\n"
             assert "Call Ada" in world.typed(home, "schedule", "list").out
+            world.wait_until(lambda: laptop.is_linked(server.did), "the restored server")
             assert "laptop has the copy" in world.typed(home, "backup", "--now").out
         finally:
             world.typed(home, "stop")
