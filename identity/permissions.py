@@ -30,7 +30,8 @@ from identity.cbor import Length, Record
 from identity.errors import Malformed
 from identity.keys import Did
 
-ACTS: Final = ("a2a", "journal", "keeper", "inference")
+ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader")
+JOURNAL_ACTS: Final = ("journal", "reader")  # each lets a node sync a journal
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
 CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
@@ -59,8 +60,8 @@ class Right:
     """Permission to use the agents, journals or models whose names match a glob.
 
     `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
-    for a fleet's members) or "inference" (call models). Matching is case-sensitive, and the only
-    wildcard is `*`, for zero or more characters.
+    for a fleet's members), "reader" (only read a journal) or "inference" (call models). Matching is
+    case-sensitive, and the only wildcard is `*`, for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -89,6 +90,15 @@ class Right:
     def parse(cls, text: str) -> Self:
         act, _, glob = text.partition(":")
         return cls(act, glob)
+
+    @classmethod
+    def parse_portable(cls, text: str) -> Self:
+        """Parse a permission for a grant or an invitation, which older releases must read too."""
+        right = cls.parse(text)
+        if right.act == "reader":
+            why = "a grant or invitation cannot include it; use `journal share --read-only`"
+            raise Malformed("right", why, text=text)
+        return right
 
     def __str__(self) -> str:
         return f"{self.act}:{self.glob}"

@@ -47,6 +47,7 @@ from identity.trust_json import (
     VERSION_MAX,
     fleet_from_object,
     fleet_to_object,
+    read_device_journals,
     read_dids,
     read_document,
     trusted_from_object,
@@ -92,6 +93,8 @@ class TrustStore:
     revoked: frozenset[bytes] = frozenset()
     accepted_forks: frozenset[bytes] = frozenset()
     fleets: Mapping[bytes, Fleet] = field(default_factory=lambda: MappingProxyType({}))
+    # True for a journal that is shared with all own devices, and False once the owner ended that.
+    device_journals: Mapping[str, bool] = field(default_factory=lambda: MappingProxyType({}))
 
     def __iter__(self) -> Iterator[Trusted]:
         return iter(sorted(self._trusted.values(), key=lambda trusted: trusted.public_key))
@@ -339,19 +342,34 @@ class TrustStore:
         """Return a copy that no longer tolerates `author`'s conflicting journal histories."""
         return replace(self, accepted_forks=self.accepted_forks - {author})
 
+    def shared_with_devices(self) -> list[str]:
+        """Return the journals that are shared with all of the owner's devices."""
+        return [name for name, is_shared in self.device_journals.items() if is_shared]
+
+    def with_device_journal(self, journal: str, *, is_shared: bool) -> "TrustStore":
+        """Return a copy that shares `journal` with all own devices, or has stopped doing so."""
+        journals = MappingProxyType({**self.device_journals, journal: is_shared})
+        return replace(self, device_journals=journals)
+
     def to_json(self) -> str:
         """Return the text of security/trust.json: sorted and indented by two spaces."""
         entries = [trusted_to_object(trusted) for trusted in self]
         fleets = [fleet_to_object(self.fleets[key]) for key in sorted(self.fleets)]
         tag_entries = [line for fleet in fleets for line in fleet["lines"]]
         document = {
-            "version": version_for([*entries, *tag_entries], has_fleets=bool(fleets)),
+            "version": version_for(
+                [*entries, *tag_entries],
+                has_fleets=bool(fleets),
+                has_device_journals=bool(self.device_journals),
+            ),
             "trusted": entries,
             "revoked": sorted(str(Did(key)) for key in self.revoked),
             "accepted_forks": sorted(str(Did(key)) for key in self.accepted_forks),
         }
         if fleets:
             document["fleets"] = fleets
+        if self.device_journals:
+            document["device_journals"] = dict(sorted(self.device_journals.items()))
         return json.dumps(document, indent=2) + "\n"
 
     @classmethod
@@ -366,7 +384,8 @@ class TrustStore:
         document = read_document(text)
         if type(document.get("version")) is int:
             check_format("security/trust.json", document["version"], newest=VERSION_MAX)
-        if set(document) - {"fleets"} != {"version", "trusted", "revoked", "accepted_forks"}:
+        required = set(document) - {"fleets", "device_journals"}
+        if required != {"version", "trusted", "revoked", "accepted_forks"}:
             raise Malformed(
                 "trust",
                 "expected version, trusted, revoked and accepted_forks as the top-level keys",
@@ -378,6 +397,9 @@ class TrustStore:
         store = cls(
             revoked=read_dids(document["revoked"], "revoked"),
             accepted_forks=read_dids(document["accepted_forks"], "accepted_forks"),
+            device_journals=MappingProxyType(
+                read_device_journals(document.get("device_journals", {}))
+            ),
         )
         trusted: dict[bytes, Trusted] = {}
         petnames: set[str] = set()

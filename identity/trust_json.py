@@ -3,6 +3,7 @@
 The parsers raise only Malformed.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
@@ -14,7 +15,7 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 5
+VERSION_MAX: Final = 6
 # The format version that introduced each field. Unlisted fields need the newest version.
 _FIRST_VERSIONS: Final = {
     **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
@@ -24,19 +25,23 @@ _FIRST_VERSIONS: Final = {
     "rate": 4,
     "aliases": 5,
 }
-_INFERENCE_RIGHT_VERSION: Final = 4
+_RIGHT_VERSIONS: Final = {"inference": 4, "reader": 6}  # the others need version 1
+_DEVICE_JOURNALS_VERSION: Final = 6
+_JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2
 
 
-def version_for(entries: Iterable[Mapping[str, Any]], *, has_fleets: bool) -> int:
+def version_for(
+    entries: Iterable[Mapping[str, Any]], *, has_fleets: bool, has_device_journals: bool = False
+) -> int:
     """Return the lowest trust.json format version that can hold these node and tag entries.
 
     Writing the lowest version keeps the file readable by older releases.
     """
-    needed = [2 if has_fleets else 1]
+    needed = [2 if has_fleets else 1, _DEVICE_JOURNALS_VERSION if has_device_journals else 1]
     for entry in entries:
         needed += [_FIRST_VERSIONS.get(field, VERSION_MAX) for field in entry]
-        if any(right.startswith("inference:") for right in entry.get("rights", ())):
-            needed.append(_INFERENCE_RIGHT_VERSION)
+        acts = (right.partition(":")[0] for right in entry.get("rights", ()))
+        needed += [_RIGHT_VERSIONS.get(act, 1) for act in acts]
     return max(needed)
 
 
@@ -175,6 +180,15 @@ def read_dids(value: object, where: str) -> frozenset[bytes]:
     if len(keys) != len(value):
         raise Malformed("trust", f"{where}: a DID is listed twice")
     return keys
+
+
+def read_device_journals(value: object) -> dict[str, bool]:
+    if type(value) is not dict or any(type(flag) is not bool for flag in value.values()):
+        raise Malformed("trust", "device_journals must map journal names to true or false")
+    for name in value:
+        if not _JOURNAL_NAME.fullmatch(name):
+            raise Malformed("trust", f"device_journals: {name[:80]!r} is not a journal name")
+    return value
 
 
 def _text(value: object, where: str) -> str:

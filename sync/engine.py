@@ -478,6 +478,7 @@ class SyncEngine:
                 windows=Feature.WINDOWS.wire_name in event.hello.features,
                 holes=Feature.JOURNAL_HOLES.wire_name in event.hello.features,
                 members=Feature.MEMBER_JOURNALS.wire_name in event.hello.features,
+                devices=Feature.DEVICE_JOURNALS.wire_name in event.hello.features,
             )
             self.after_commit(self.journals.handle(supports, now))
             return True

@@ -36,6 +36,7 @@ class Feature(Enum):
     """
 
     AGENT_ENTRIES = ("agent-entries", "exchange the journal entries of agents")
+    DEVICE_JOURNALS = ("device-journals", "join a journal that all your devices share")
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
     LONG_TASKS = ("long-tasks", "accept a task that lasts more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")

@@ -149,15 +149,25 @@ class AgentInfo(TypedDict):
     timezone: NotRequired[str]
 
 
+class JournalShare(TypedDict):
+    """A node, a fleet tag (`@TAG`) or all own devices, with which a journal is shared."""
+
+    kind: Literal["node", "tag", "devices"]
+    name: str
+    read_only: bool
+
+
 class JournalInfo(TypedDict):
     """A journal and the number of its entries stored on this node.
 
     `shared_with` lists the connected peers that sync it. `offered_by` lists the peers that would
-    sync it after `journal accept`.
+    sync it after `journal accept`. `shares` lists everyone who may sync it, connected or not.
+    `scope` is only the setting in runtime.toml, and is "local" if there is none.
     """
 
     name: str
     scope: Literal["local", "mesh"]
+    shares: list[JournalShare]
     shared_with: list[str]
     offered_by: list[str]
     entries: int

@@ -1,9 +1,10 @@
 """The trusted nodes, as features see them; `features/trust/service.py` implements this."""
 
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from identity.grants import Grant
 from identity.keys import Did
 from identity.membership import Membership, RevocationList
 from identity.trust import Trusted, TrustStore
@@ -131,6 +132,9 @@ class TrustedNodes(Protocol):
         """
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
+
+    def honoured_grants(self) -> Iterable[Grant]:
+        """Return the valid grants that give access to this node."""
 
     def is_open_to_others(self, agent: str) -> bool:
         """Return whether any node but the owner's devices may send tasks to `agent`."""

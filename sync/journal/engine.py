@@ -21,6 +21,7 @@ from identity.envelope import Author
 from identity.errors import IdentityError
 from sync.clock import Moment
 from sync.errors import JournalError
+from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.entry import SIZE_MAX, LogName
 from sync.journal.fork_search import ForkLocated, ForkSearch, Outcome, UnsignedEntries, leaf_at
@@ -113,6 +114,10 @@ class JournalEngine(JournalWriter):
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         self._receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
         self.retention = JournalRetention(store, quotas)
+        # Returns the journals to announce to a peer as shared with all own devices.
+        self.device_journals = self._sharing.device_journals
+        # Called when a peer changes its own announcement. It must not use the engine.
+        self.on_device_offer: Hook[[], None] = Hook(lambda: None)
         self._wants = Wants()
         self._former: dict[bytes, JournalLink] = {}  # for `backlog`; the oldest comes first
         self._search = ForkSearch(store, network=network)
@@ -156,13 +161,8 @@ class JournalEngine(JournalWriter):
                 if peer in self._sharing.links:
                     self._sharing.links[peer].reads_mutual = False
                 return []
-            case PeerSupports(peer, windows, holes, members):
-                if peer in self._sharing.links:
-                    self._sharing.links[peer].reads_holes = holes
-                    self._sharing.links[peer].reads_members = members
-                    if windows:
-                        self._wants.widen(peer)
-                return []
+            case PeerSupports():
+                return self._on_supports(event)
             case LevelAsked(peer):
                 return self._ask_level(peer)
             case PolicyChanged():
@@ -261,6 +261,25 @@ class JournalEngine(JournalWriter):
             for peer, link in self._sharing.links.items()
         }
 
+    def offered_to_devices(self) -> dict[bytes, frozenset[str]]:
+        """Map each connected peer to the journals that it claims to share with all own devices."""
+        return {peer: link.for_devices for peer, link in self._sharing.links.items()}
+
+    def may_write(self, node: bytes, journal: str) -> bool:
+        """Return whether a permission lets `node` write to `journal`."""
+        return self._sharing.admission.admits_node(journal, node)
+
+    def refusing(self, journal: str) -> list[bytes]:
+        """Return the connected peers that refuse `journal` entries of this node or its agents."""
+        return [
+            peer
+            for peer, link in self._sharing.links.items()
+            if any(
+                name == journal and self.store.node_of(author) == self._me
+                for name, author in link.refused
+            )
+        ]
+
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""
         mine, theirs = self.announced().get(peer, (frozenset(), frozenset()))
@@ -289,6 +308,20 @@ class JournalEngine(JournalWriter):
         self._sharing.tree.forget()
         self._wants.lost(peer)
         self._search.lost(peer)
+
+    def _on_supports(self, supports: PeerSupports) -> list[Effect]:
+        link = self._sharing.links.get(supports.peer)
+        if link is None:
+            return []
+        link.reads_holes = supports.holes
+        link.reads_members = supports.members
+        if supports.windows:
+            self._wants.widen(link.peer)
+        announced = self._sharing.names_for_devices(link)
+        link.reads_devices = supports.devices
+        # The first `Names` was sent before the peer's features were known.
+        is_outdated = announced != self._sharing.names_for_devices(link)
+        return [self._sharing.send_names(link)] if is_outdated else []
 
     def _policy_changed(self) -> list[Effect]:
         self._wants.clear_skips()  # an author may now fall under a different quota
@@ -334,7 +367,10 @@ class JournalEngine(JournalWriter):
         except JournalError as failure:
             return [Misbehaved(peer, str(failure))]
         match message:
-            case messages.Names(names, only_own):
+            case messages.Names(names, only_own, for_devices):
+                if link.for_devices != frozenset(for_devices):
+                    link.for_devices = frozenset(for_devices)
+                    self.on_device_offer()
                 link.only_theirs = frozenset(only_own)
                 return self._on_names(link, names)
             case messages.Digest():

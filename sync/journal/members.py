@@ -41,6 +41,9 @@ class MemberPolicy(Protocol):
     def may_write(self, membership: Membership, journal: str) -> bool:
         """Return whether `membership` is currently valid and has a tag with access to `journal`."""
 
+    def is_reader(self, membership: Membership, journal: str) -> bool:
+        """Return whether `journal` is shared with the member, but only for reading."""
+
     def is_keeper(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may supply any current or former fleet member's entries."""
 
@@ -61,6 +64,9 @@ class NoFleets:
         return None
 
     def may_write(self, membership: Membership, journal: str) -> bool:  # noqa: ARG002 - interface
+        return False
+
+    def is_reader(self, membership: Membership, journal: str) -> bool:  # noqa: ARG002 - interface
         return False
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - interface

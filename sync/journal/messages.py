@@ -77,18 +77,21 @@ class Names(Record):
     """A message that lists the journals that the sender shares.
 
     For journals in `only_own`, the sender wants to receive only the logs that its own node wrote.
+    It shares those in `for_devices` with all of its owner's devices.
     """
 
     names: Annotated[tuple[str, ...], 1, Length(0, NAMES_MAX)]
     only_own: Annotated[tuple[str, ...], 2, OPTIONAL, Length(0, NAMES_MAX)] = ()
+    for_devices: Annotated[tuple[str, ...], 3, OPTIONAL, Length(0, NAMES_MAX)] = ()
 
     def check(self) -> None:
         for name in self.names:
             check_name(name)
-        if not set(self.only_own) <= set(self.names):
-            raise JournalError(
-                "the field 'only_own' lists a journal that is not in the field 'names'"
-            )
+        for key, subset in (("only_own", self.only_own), ("for_devices", self.for_devices)):
+            if not set(subset) <= set(self.names):
+                raise JournalError(
+                    f"the field {key!r} lists a journal that is not in the field 'names'"
+                )
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +301,7 @@ class PeerSupports:
     windows: bool
     holes: bool
     members: bool = False
+    devices: bool = False
 
 
 @dataclass(frozen=True, slots=True)

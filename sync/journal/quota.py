@@ -1,7 +1,7 @@
 """Limit journal disk usage per remote node and per local agent.
 
 A full quota stays full until the owner raises it or entries are removed. See docs/spec/journal.md
-§9.
+§10.
 """
 
 from collections.abc import Callable, Sequence

@@ -124,9 +124,10 @@ class Admission:
 
     def _takes_member(self, journal: str, node: bytes, source: EntrySource) -> bool:
         membership = self._latest(node, source.chain, self._store.membership(node))
-        return membership is not None and (
-            self._members.is_keeper(source.peer, journal)
-            or self._members.may_write(membership, journal)
+        if membership is None or self._members.is_reader(membership, journal):
+            return False
+        return self._members.is_keeper(source.peer, journal) or self._members.may_write(
+            membership, journal
         )
 
     def keep_membership(self, author: bytes, source: EntrySource) -> None:

@@ -7,10 +7,11 @@ entries are sent along a tree (`push_tree.py`) immediately.
 import hashlib
 import math
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.entry import LOG_ID_BYTES, LogName
 from sync.journal.members import MemberPolicy
@@ -57,6 +58,7 @@ class Sharing:
         self._policy = policy
         self._members = members
         self._me = me
+        self.device_journals: Hook[[bytes], Collection[str]] = Hook(lambda _peer: ())
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
@@ -119,7 +121,12 @@ class Sharing:
         link.asked.clear()
         only_own = tuple(name for name in link.mine if self._members.is_write_only(link.peer, name))
         link.only_mine = frozenset(only_own)
-        return link.send_effect(messages.Names(link.mine, only_own))
+        return link.send_effect(messages.Names(link.mine, only_own, self.names_for_devices(link)))
+
+    def names_for_devices(self, link: "JournalLink") -> tuple[str, ...]:
+        """Return the journals to announce on `link` as shared with all own devices."""
+        shared = self.device_journals(link.peer) if link.reads_devices else ()
+        return tuple(name for name in link.mine if name in shared)
 
     def rows(self, link: "JournalLink") -> list[Row]:
         """Return a summary row for each log shared over this link, sorted by log ID."""
@@ -360,6 +367,8 @@ class JournalLink:
     # Journals for which this node or the peer is write-only. Only that side's logs are synced.
     only_mine: frozenset[str] = frozenset()
     only_theirs: frozenset[str] = frozenset()
+    for_devices: frozenset[str] = frozenset()  # which of `theirs` it shares with all own devices
+    reads_devices: bool = False  # supports that field of `Names`
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
     progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
 

@@ -20,6 +20,7 @@ CRASH_STEPS_MAX = 40  # Maximum number of steps between scheduling a crash and t
 IDLE_CRASH_S = 20.0
 SHORT_LIFE_MS = (1_000, 60_000)
 QUESTIONS_FROM_SEED = 24
+READ_ONLY_FROM_SEED = 39  # earlier seeds keep their runs, on which tests rely
 AFTER_FORK = "after the fork"
 ALL_CRASHES = ("crash", "crash", "power", "backup")
 
@@ -39,6 +40,7 @@ class Plan:
         forked: Whether one node signs two conflicting journal histories.
         shares_commits: Whether commits are batched across tasks, as on a busy node.
         questions: Whether agents ask their senders for input.
+        read_only: Whether one node refuses entries that all other nodes store and offer to it.
         written_back: The probability that a commit reaches the disk without an fsync.
     """
 
@@ -54,6 +56,7 @@ class Plan:
     forked: bool = False
     shares_commits: bool = False
     questions: bool = False
+    read_only: bool = False
     written_back: float = 0.1
     works: int = 32
     notes: int = 16
@@ -77,7 +80,11 @@ class Plan:
             cls("backups and clocks", crash_kind=("crash", "backup"), wrong_clocks=True),
             cls("trust and impatience", distrusts=True, short_lived=True),
         )
-        return replace(plans[seed % len(plans)], questions=seed >= QUESTIONS_FROM_SEED)
+        return replace(
+            plans[seed % len(plans)],
+            questions=seed >= QUESTIONS_FROM_SEED,
+            read_only=seed >= READ_ONLY_FROM_SEED,
+        )
 
     @property
     def is_gentle(self) -> bool:

@@ -20,7 +20,7 @@ from sync.tasks.views import TaskView
 from testnet.world import stored
 from testnet.world.guest import Job
 from testnet.world.network import short
-from testnet.world.site import AGENTS, SLOTS, Site, TaskRequest
+from testnet.world.site import AGENTS, NEWS, SLOTS, Site, TaskRequest
 
 if TYPE_CHECKING:
     from testnet.world.process import Process
@@ -232,6 +232,9 @@ class Oracle:
 
     def audit(self, site: Site) -> None:
         """Check a simulated node's entire database. Runs periodically and after every crash."""
+        if site.reader is not None:
+            authors = {log[1] for log in stored.logs(site, (NEWS,))}
+            self.check(site.reader not in authors, f"{site.name} stored the entries of a reader")
         for text, times in stored.effects(site).items():
             most = 1 + self.redone[site.index][text]
             self.check(
@@ -294,6 +297,15 @@ class Oracle:
             if mine != theirs:
                 differ = set(mine) ^ set(theirs)
                 return f"{first.name} and {other.name} differ in {len(differ)} logs"
+        return self._news_divergence([first, *others])
+
+    def _news_divergence(self, sites: list[Site]) -> str:
+        """Name a node that lacks a part of `NEWS`, other than the logs of its own reader."""
+        held = {site.name: set(stored.logs(site, (NEWS,))) for site in sites}
+        everything = set().union(*held.values())
+        for site in sites:
+            if any(log[1] != site.reader for log in everything - held[site.name]):
+                return f"{site.name} lacks entries of {NEWS}"
         return ""
 
     def check_final_state(self) -> None:

@@ -27,6 +27,7 @@ WORKER = "worker"
 NOTES = "notes"
 AGENTS = (BOSS, WORKER)
 JOURNALS = (BOSS, WORKER, NOTES)  # the journal of an agent has the agent's name
+NEWS = "news"  # with `Plan.read_only`, the first node shares it read-only with the last
 SLOTS = 2
 BACKUPS_KEPT = 3
 OUTSIDE = EndpointRule.parse("stub.example")
@@ -105,6 +106,8 @@ class Site:
     skew_ms: int = 0
     epochs: int = 0
     trusted: dict[bytes, None] = field(default_factory=dict)
+    journals: tuple[str, ...] = JOURNALS
+    reader: bytes | None = None  # the node that may only read `NEWS`
     backups: list[bytes] = field(default_factory=list)
     requests: list[TaskRequest | NoteRequest] = field(default_factory=list)
     losses: int = 0  # Number of times that the disk reverted to an earlier state.
@@ -183,13 +186,15 @@ class Site:
         return peer
 
     def mesh_journals(self) -> Collection[str]:
-        return JOURNALS
+        return self.journals
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
-        return journal in JOURNALS and peer in self.trusted
+        return journal in self.journals and peer in self.trusted
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
-        return node == self.me or (journal in JOURNALS and node in self.trusted)
+        if journal == NEWS and node == self.reader:
+            return False
+        return node == self.me or self.may_sync(node, journal)
 
 
 # Not an `Exception`, so that the node's error handlers cannot catch it.

@@ -30,8 +30,9 @@ def entries(site: Site) -> Iterator[Written]:
         " WHERE e.seq < l.visible ORDER BY n.name, e.time, l.author, l.epoch, e.seq"
     )
     for journal, author, data in rows:
-        entry = Entry.parse(data)
-        yield Written(journal, author, entry.text, entry.task_id)
+        if journal in JOURNALS:
+            entry = Entry.parse(data)
+            yield Written(journal, author, entry.text, entry.task_id)
 
 
 def effects(site: Site) -> Counter[str]:
@@ -44,7 +45,7 @@ def effects(site: Site) -> Counter[str]:
     return found
 
 
-def logs(site: Site) -> list[LogFact]:
+def logs(site: Site, journals: tuple[str, ...] = JOURNALS) -> list[LogFact]:
     """Return the size, root hash and state of each log in a simulated node's shared journals.
 
     Nodes with equal results have the same entries.
@@ -54,7 +55,7 @@ def logs(site: Site) -> list[LogFact]:
         " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
         " ORDER BY n.name, l.author, l.epoch"
     )
-    return [row for row in rows if row[0] in JOURNALS]
+    return [row for row in rows if row[0] in journals]
 
 
 @dataclass(frozen=True, slots=True)

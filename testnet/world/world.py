@@ -22,7 +22,7 @@ from testnet.world.guest import text_of
 from testnet.world.network import Network
 from testnet.world.oracle import Oracle, PromiseBroken
 from testnet.world.process import Process
-from testnet.world.site import NOTES, Crashed, NoteRequest, Site, TaskRequest
+from testnet.world.site import NEWS, NOTES, Crashed, NoteRequest, Site, TaskRequest
 
 EPOCH_MS = 1_800_000_000_000  # the wall clock at the start; any fixed time works
 LINES_KEPT = 4_000  # Older trace lines only contribute to the digest.
@@ -75,6 +75,10 @@ class World:
         for site in self.sites:
             site.configure_agents(self.sites)
             self._connect_disk(site)
+            if self.plan.read_only:
+                site.journals += (NEWS,)
+        if self.plan.read_only and nodes > 1:
+            self.sites[0].reader = self.sites[-1].me
         self._by_key = {site.me: site for site in self.sites}
         self.faults = Faults(self)
 
@@ -247,9 +251,10 @@ class World:
         mesh = process.mesh
         if not stored.effects(site)[note.text]:
             with mesh.transaction():
-                mesh.journals.append(
-                    NOTES, site.me, tag="note", text=note.text, originator=site.did, now=now
-                )
+                for journal in (NOTES, NEWS) if NEWS in site.journals else (NOTES,):
+                    mesh.journals.append(
+                        journal, site.me, tag="note", text=note.text, originator=site.did, now=now
+                    )
                 mesh.after_commit(mesh.journals.flush(now))
         site.disk.flush()
         self.oracle.notes[note.text] = site
@@ -257,6 +262,8 @@ class World:
     def fork_site(self, site: Site, forked_copy: Site, process: Process) -> None:
         """Boot `forked_copy` as a clone of `site`, and make their journals conflict."""
         forked_copy.configure_agents(self.sites)
+        forked_copy.journals = site.journals
+        forked_copy.reader = site.reader
         forked_copy.disk.restore(site.disk.image())
         forked_copy.disk.settle()
         self._connect_disk(forked_copy)

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from identity.keys import SigningKey
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -56,6 +57,7 @@ def test_journal_is_offered_accepted_and_unshared(nodes: tuple[Node, Node]) -> N
         "entries": 2,
         "logs": 2,
         "frozen": 0,
+        "shares": [{"kind": "node", "name": "bob", "read_only": False}],
         "shared_with": ["bob"],
         "offered_by": [],
     }
@@ -170,3 +172,93 @@ def test_journal_accepted_without_index_is_searchable_once_it_is_turned_on(
     )
     bob.must("reload")
     assert "kettle" in bob.must("journal", "search", "readings", "kettle").out
+
+
+def test_share_is_listed_while_its_peer_or_this_node_is_off() -> None:
+    with world.directory() as parent:
+        ada = world.node(parent, "ada")
+        with world.running(ada):
+            ada.must("trust", "add", str(SigningKey.from_seed(bytes(32)).did), "--name", "bob")
+            ada.must("journal", "append", "notes", "one")
+            ada.must("journal", "share", "notes", "--with", "bob")
+            assert "notes  shared  1 entry, with bob\n" in ada.must("status").out
+        row = ada.must("journal", "list").out.split()
+        assert (row[:2], row[-2:]) == (["notes", "shared"], ["with", "bob"])
+        assert (journal(ada, "notes") or {})["scope"] == "local"
+
+
+def test_read_only_share_refuses_the_readers_entries_until_it_is_widened(
+    nodes: tuple[Node, Node],
+) -> None:
+    ada, bob = nodes
+    share = ("journal", "share", "news", "--with", "bob")
+    ada.must("journal", "append", "news", "headline")
+    ada.must(*share)
+    assert ada.must(*share, "--read-only").out == "news (1 entry) is offered to bob, read-only\n"
+    assert "with bob (read-only)" in ada.must("journal", "list").out
+    world.wait_until(lambda: journal(bob, "news"), "offer")
+    bob.must("journal", "accept", "news")
+    world.wait_until(lambda: "headline" in entries(bob, "news"), "entry of ada")
+    bob.must("journal", "append", "news", "rumor")
+    world.wait_until(lambda: "ada refuses" in bob.must("journal", "read", "news").err, "refusal")
+    read = ada.must("journal", "read", "news")
+    assert "rumor" not in read.out
+    assert "bob may only read" in read.err
+    assert "trust add" not in read.err
+
+    ada.must(*share)
+    world.wait_until(lambda: "rumor" in entries(ada, "news"), "entry of bob")
+    ada.must(*share, "--read-only")
+    ada.must("journal", "unshare", "news", "--with", "bob")
+    assert (journal(ada, "news") or {})["shares"] == []
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "journal share x",
+        "journal share x --with bob --devices",
+        "journal share x --devices --read-only",
+        "journal share x --with @tag --read-only",
+        "journal unshare x --devices",
+        "invite --allow reader:x",
+        "grant make bob --allow reader:x --until 1h",
+    ],
+)
+def test_unclear_share_is_refused(nodes: tuple[Node, Node], words: str) -> None:
+    done = nodes[0].type(*words.split())
+    assert done.code == 2
+    assert "--devices" in done.err or "--read-only" in done.err or "your devices" in done.err
+
+
+def test_one_command_shares_a_journal_with_present_and_later_devices() -> None:
+    with world.directory() as parent:
+        desk, laptop, later = (world.node(parent, name) for name in ("desk", "laptop", "later"))
+        with world.running(desk, laptop, later):
+            line = desk.must("devices", "add", "laptop", "--own-name", "desk").out
+            assert laptop.join(line, "--accept").code == 0
+            laptop.must("journal", "append", "diary", "private")
+            desk.must("journal", "share", "diary", "--devices")
+            desk.must("journal", "append", "notes", "from desk")
+            said = desk.must("journal", "share", "notes", "--devices")
+            assert said.out == "notes (1 entry) is shared with your devices: laptop\n"
+            world.wait_until(lambda: "from desk" in entries(laptop, "notes"), "entry of desk")
+            laptop.must("journal", "append", "notes", "from laptop")
+
+            assert later.join(laptop.must("devices", "add", "later").out, "--accept").code == 0
+            world.wait_until(lambda: entries(later, "notes").count("from") == 2, "both entries")
+            later.must("journal", "append", "notes", "from later")
+            world.wait_until(lambda: entries(desk, "notes").count("from") == 3, "all entries")
+            assert "with own devices" in later.must("status").out
+            assert "devices-shared" in later.must("audit", "tail", "--json").out
+
+            assert (journal(laptop, "diary") or {})["shares"] == []
+            assert "private" not in entries(desk, "diary")
+            before = desk.must("trust", "list").out
+            assert (
+                desk.type("journal", "share", "notes", "--with", "later", "--read-only").code == 3
+            )
+            assert desk.must("trust", "list").out == before
+            assert "--devices" in desk.type("journal", "unshare", "notes", "--with", "later").err
+            later.must("journal", "unshare", "notes", "--devices")
+            assert (journal(later, "notes") or {})["shares"] == []

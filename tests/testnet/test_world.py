@@ -4,9 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from sync.journal.members import EntrySource
+from sync.journal.receiver import Admission
 from testnet.__main__ import EXIT_VIOLATION, replay, simulate
-from testnet.world.faults import Plan
+from testnet.world import stored
+from testnet.world.faults import READ_ONLY_FROM_SEED, Plan
 from testnet.world.oracle import Oracle
+from testnet.world.site import NEWS
 from testnet.world.world import RunReport, World
 
 pytestmark = pytest.mark.slow(first=True)
@@ -57,6 +61,23 @@ def test_world_keeps_every_promise_with_shared_commits(seed: int) -> None:
 def test_forked_author_is_frozen_everywhere_but_remains_a_peer(seed: int) -> None:
     """Every honest node freezes it at the same entry, with proof. Links and tasks continue."""
     live(seed, forked=True)
+
+
+def test_readers_entries_reach_every_node_but_the_one_that_shares_read_only() -> None:
+    world = World(READ_ONLY_FROM_SEED, nodes=NODES)
+    world.run()
+    reader = world.sites[-1].me
+    has = [any(log[1] == reader for log in stored.logs(site, (NEWS,))) for site in world.sites]
+    assert has == [False, True, True]
+
+
+def test_world_notices_admission_by_link_instead_of_author(monkeypatch: pytest.MonkeyPatch) -> None:
+    def takes(self: Admission, journal: str, _author: bytes, source: EntrySource) -> bool:
+        return self.admits_node(journal, source.peer)
+
+    monkeypatch.setattr(Admission, "takes", takes)
+    with pytest.raises(AssertionError, match="stored the entries of a reader"):
+        World(READ_ONLY_FROM_SEED, nodes=NODES).run()
 
 
 def test_same_seed_gives_the_same_world() -> None:

@@ -58,7 +58,7 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
     """Raise BadRequest or Malformed unless every proposed permission can be granted."""
     check_tags((proposal.askers | proposal.deployers) - {"*"})
     for right in proposal.rights:
-        Right.parse(right)
+        Right.parse_portable(right)
     if proposal.rights:
         await host.call(trust.check_scope, caps=sorted(proposal.caps), spend=_spend(proposal))
     if proposal.agents:

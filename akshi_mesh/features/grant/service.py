@@ -508,7 +508,7 @@ class GrantService(StoredGrants):
         if until_ms > self.wall_ms() + LIFE_MS_MAX:
             raise BadRequest("a grant is valid for at most a day", hint="--until 24h")
         holder = self.trust.find(did)
-        rights = [Right.parse(text) for text in allow]
+        rights = [Right.parse_portable(text) for text in allow]
         scope = read_scope(caps, spend, self.trust.store)
         issuer = None if source is None else self.trust.find(source)
         parent = None

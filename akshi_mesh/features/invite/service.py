@@ -290,7 +290,7 @@ class InviteService:
             raise BadRequest("an invitation is valid for at most 7 days", hint="--expires 7d")
         at = tuple(map(Address.parse, addresses)) or self._reached_at()
         brokers, neighbours = self._other_ways(at, direct=direct)
-        rights = tuple(sorted(set(map(Right.parse, allow))))
+        rights = tuple(sorted(set(map(Right.parse_portable, allow))))
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:
             raise BadRequest(
                 f"an invitation can have at most {RIGHTS_MAX} permissions and "

@@ -17,6 +17,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.journal_rows import scope_of, shares_of
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
@@ -116,19 +117,30 @@ def drop(
         output.hint(f"akshi-node journal unshare {journal} --with {shlex.quote(peer)}")
 
 
-def _show_shared(session: Session, shared: SharedJournal, _: Given) -> None:
+def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     entries = output.plural(shared.entries, "entry")
+    if given.get("devices"):
+        _show_devices(session, shared, entries)
+        return
     if shared.state == "kept":
         _show_kept(session, shared, entries)
         return
     text = f"{shared.journal} ({entries}) is shared with {shared.peer}"
     if shared.state != "shared":
         text = f"{shared.journal} ({entries}) is offered to {shared.peer}"
-    session.answer(shared, text=text)
+    session.answer(shared, text=f"{text}, read-only" if shared.read_only else text)
     if session.as_json or shared.state == "shared":
         return
     when = "" if shared.state == "offered" else "once it is connected, "
     output.note(f"{when}{shared.peer} accepts with: akshi-node journal accept {shared.journal}")
+
+
+def _show_devices(session: Session, shared: SharedJournal, entries: str) -> None:
+    devices = ", ".join(shared.devices) or "none yet"
+    text = f"{shared.journal} ({entries}) is shared with your devices: {devices}"
+    session.answer(shared, text=text)
+    if shared.devices and not session.as_json:
+        output.note("a device that already uses this name, or runs 0.7, only lists an offer")
 
 
 def _show_kept(session: Session, shared: SharedJournal, entries: str) -> None:
@@ -233,11 +245,11 @@ def _print_journals(journals: Sequence[JournalInfo]) -> None:
 def _row(journal: JournalInfo) -> Sequence[str]:
     return (
         journal["name"],
-        journal["scope"],
+        scope_of(journal),
         output.plural(journal["entries"], "entry"),
         output.plural(journal["logs"], "log"),
         f"{journal['frozen']} frozen" if journal["frozen"] else "",
-        f"with {', '.join(journal['shared_with'])}" if journal["shared_with"] else "",
+        shares_of(journal),
         f"offered by {', '.join(journal['offered_by'])}" if journal["offered_by"] else "",
     )
 

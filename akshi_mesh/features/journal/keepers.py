@@ -29,6 +29,7 @@ from identity.envelope import SKEW_MS
 from identity.errors import AkshiError, IdentityError
 from identity.keys import Did
 from identity.membership import Membership
+from identity.permissions import JOURNAL_ACTS, matches
 from identity.trust import EVERY_MEMBER
 from sandbox.formats.hints import run_on
 from sandbox.pacing.backoff import Backoff
@@ -103,6 +104,17 @@ class KeeperPolicy:
             return False
         lines = trust.store.fleets[membership.fleet].lines_for(membership.tags)
         return any(line.covers("journal", journal) for line in lines)
+
+    def is_reader(self, membership: Membership, journal: str) -> bool:
+        store = self._trust.store
+        lines = store.fleets[membership.fleet].lines_for(membership.tags)
+        entry = store.get(membership.key)
+        rights = (entry.rights if entry else frozenset()).union(*(line.rights for line in lines))
+        return {
+            right.act
+            for right in rights
+            if right.act in JOURNAL_ACTS and matches(right.glob, journal)
+        } == {"reader"}
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
         return bool(self._trust.store.fleets) and self._trust.covers(peer, "keeper", journal)

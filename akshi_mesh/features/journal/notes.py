@@ -9,7 +9,7 @@ alone      no connected peer shares the journal                known from the li
 behind     no keeper of a fleet's journal has answered          known from the links
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from akshi_mesh.features.journal.operations import (
@@ -74,6 +74,16 @@ def open_forks(database: Database, journal: str | None) -> list[tuple[str, bytes
         (journal,),
     )
     return [(name, author, index) for name, author, index in rows]
+
+
+def refusal_notes(*, readers: Sequence[str], refusing: Sequence[str]) -> list[Note]:
+    """Return notes on `readers` whose entries this node refuses, and peers that refuse its own."""
+    texts = [f"{name} may only read, so its entries are refused" for name in readers[:SHOWN_MAX]]
+    texts += [
+        f"{name} refuses the entries of this node; its share may be read-only"
+        for name in refusing[:SHOWN_MAX]
+    ]
+    return [{"text": text, "hint": ""} for text in texts]
 
 
 def shared_notes(

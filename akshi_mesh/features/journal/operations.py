@@ -94,6 +94,8 @@ class SharedJournal:
         state: `shared` if the peer also shares the journal; `offered` if it must accept first;
             `away` if it is offline and will see the offer later; `kept` if `peer` is a tag.
         keepers: the names of the nodes that currently have that tag; `self` is this node.
+        read_only: whether this node refuses the peer's entries.
+        devices: the names of the present own devices, if `peer` is ``own devices``.
     """
 
     journal: str
@@ -101,6 +103,8 @@ class SharedJournal:
     entries: int
     state: Literal["shared", "offered", "away", "kept"]
     keepers: tuple[str, ...] = ()
+    read_only: bool = False
+    devices: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,8 +120,9 @@ class DroppedJournal:
 CLIENT_PAGE_MAX: Final = 50
 
 With = Annotated[
-    str, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
+    str | None, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
 ]
+Devices = Annotated[bool, "All your own devices, including those that you add later."]
 
 operations = Operations("journal")
 
@@ -132,18 +137,35 @@ async def list_(journals: "JournalService") -> list[JournalInfo]:
 
 
 @operations.changes()
-async def share(journals: "JournalService", journal: str, peer: With) -> SharedJournal:
-    """Share a journal with a trusted node.
+async def share(
+    journals: "JournalService",
+    journal: str,
+    peer: With = None,
+    *,
+    devices: Devices = False,
+    read_only: Annotated[bool, "Let the node read the journal, but refuse its entries."] = False,
+) -> SharedJournal:
+    """Share a journal with a trusted node, or with all your devices.
 
-    That node accepts it with one command.
+    A node accepts it with one command. With `--devices`, your devices need none.
 
     With `--with @TAG`, the members of a fleet with that tag keep the journal for this node.
 
     Example: akshi-node journal share notes --with bob
     """
+    _check_one_target(peer, devices=devices)
+    if read_only and (peer is None or peer.startswith("@")):
+        raise BadRequest("--read-only applies to a single node: use it with --with NAME")
+    if peer is None:
+        return journals.share_with_devices(journal)
     if peer.startswith("@"):
         return await journals.share_with_keepers(journal, peer[1:])
-    return journals.share(journal, peer)
+    return journals.share(journal, peer, read_only=read_only)
+
+
+def _check_one_target(peer: str | None, *, devices: bool) -> None:
+    if devices == (peer is not None):
+        raise BadRequest("expected either --with PEER or --devices")
 
 
 @operations.changes()
@@ -159,7 +181,7 @@ async def accept(
         Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
     ] = True,
 ) -> SharedJournal:
-    """Accept a journal that a peer offers: both then read and write it.
+    """Accept a journal that a peer offers, and share it in return.
 
     Example: akshi-node journal accept diary --from bob
     """
@@ -167,11 +189,16 @@ async def accept(
 
 
 @operations.changes(urgent=True)
-async def unshare(journals: "JournalService", journal: str, peer: With) -> Done:
+async def unshare(
+    journals: "JournalService", journal: str, peer: With = None, *, devices: Devices = False
+) -> Done:
     """Stop sharing a journal with a node. Both keep the entries that they have.
 
     Example: akshi-node journal unshare notes --with bob
     """
+    _check_one_target(peer, devices=devices)
+    if peer is None:
+        return {"note": journals.unshare_with_devices(journal)}
     if peer.startswith("@"):
         return {"note": journals.unshare_with_keepers(journal, peer[1:])}
     return {"note": journals.unshare(journal, peer)}

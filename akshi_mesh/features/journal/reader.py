@@ -233,6 +233,7 @@ class JournalReader:
         return {
             "name": name,
             "scope": self.scopes.get(name) or "local",
+            "shares": [],
             "shared_with": [],
             "offered_by": [],
             "entries": counts["entries"],

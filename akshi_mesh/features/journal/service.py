@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.api.shapes import JournalInfo
+from akshi_mesh.api.shapes import JournalInfo, JournalShare
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.index_setting import turn_index_off
-from akshi_mesh.features.journal.notes import SHOWN_MAX, shared_notes
+from akshi_mesh.features.journal.notes import SHOWN_MAX, refusal_notes, shared_notes
 from akshi_mesh.features.journal.operations import (
     DroppedJournal,
     EntryInfo,
@@ -27,9 +27,11 @@ from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
+from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.files import load_trust
 from identity.keys import Did
+from identity.permissions import JOURNAL_ACTS
 from identity.trust import Fleet, Right, TrustStore, check_tags
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
@@ -129,6 +131,8 @@ class JournalService:
     def listed(self) -> list[JournalInfo]:
         """Return the journals of this node, and those that connected peers offer."""
         found = {info["name"]: info for info in self.reader().journals()}
+        for name, shares in self._shares().items():
+            found.setdefault(name, self._empty(name))["shares"] = shares
         announced = self.mesh.journals.announced() if self.mesh else {}
         for peer, (mine, theirs) in sorted(announced.items()):
             for name in theirs:
@@ -136,10 +140,20 @@ class JournalService:
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
         return [found[name] for name in sorted(found)]
 
+    def _shares(self) -> dict[str, list[JournalShare]]:
+        return shares_by_journal(
+            self.trusted(),
+            self.trust.honoured_grants() if self.trust else (),
+            scopes=self._scopes,
+            now_ms=self.trust.now_ms() if self.trust else self.clock().wall_ms,
+            name_of=self._peer_name,
+        )
+
     def _empty(self, name: str) -> JournalInfo:
         return {
             "name": name,
             "scope": self._scopes.get(name) or "local",
+            "shares": [],
             "shared_with": [],
             "offered_by": [],
             "entries": 0,
@@ -159,17 +173,44 @@ class JournalService:
         exist here yet qualifies. An existing journal needs an explicit `journal share`.
         """
         assert self.trust is not None, "the node runs"
-        right = Right("journal", journal)
-        is_shared = any(right in trusted.rights for trusted in self.trust.store)
+        store = self.trust.store
+        rights = {Right(act, journal) for act in JOURNAL_ACTS}
+        is_shared = journal in store.device_journals or any(
+            rights & entry.rights for entry in store
+        )
         return not (journal in self._scopes or is_shared or self.why_private(journal))
 
-    def share(self, journal: str, who: str) -> SharedJournal:
+    def may_join(self, journal: str) -> bool:
+        """Return whether another own device may make this node share `journal` with all of them."""
+        return self.may_share(journal) and journal not in self._shares()
+
+    def share_with_devices(self, journal: str) -> SharedJournal:
+        """Share `journal` with all present and future own devices. Raises like `share`."""
+        trust = self.trust
+        assert trust is not None, "the node runs"
+        self._check_not_local(check_name(journal))
+        trust.replace(trust.store.with_device_journal(journal, is_shared=True))
+        names = sorted(map(trust.name_of, filter(trust.is_own_device, trust.store.own_devices())))
+        entries = JournalView(self.database).counts(journal)["entries"]
+        return SharedJournal(journal, OWN_DEVICES, entries, "offered", devices=tuple(names))
+
+    def unshare_with_devices(self, journal: str) -> str:
+        """Undo `share_with_devices` on this node, and return a message. Raises NotFound."""
+        assert self.trust is not None, "the node runs"
+        if journal not in self.trust.store.shared_with_devices():
+            why = f"the journal {journal[:64]!r} is not shared with all your devices"
+            raise NotFound(why, hint="akshi-node journal list")
+        self.trust.replace(self.trust.store.with_device_journal(journal, is_shared=False))
+        return f"{journal!r} is no longer shared with all your devices; they keep their entries"
+
+    def share(self, journal: str, who: str, *, read_only: bool = False) -> SharedJournal:
         """Give a trusted node access to `journal`, and offer the journal to it.
 
         Raises:
             JournalError: the journal name is invalid.
             NotFound: no node is named `who`.
-            Denied: the node is not trusted, or the journal is configured as local.
+            Denied: the node is not trusted, the journal is configured as local, or `read_only` is
+                set but another permission lets the node write.
         """
         trust = self.trust
         mesh = self.mesh
@@ -183,13 +224,25 @@ class JournalService:
         # Sharing must not let a fleet member outlast its revocation, or change the kind of an
         # existing trust entry.
         as_member = bool(trust.members.get(peer) or trust.store.get(peer))
-        trust.add(str(Did(peer)), allow=[f"journal:{journal}"], as_member=as_member)
+        before = trust.store
+        given = Right("reader" if read_only else "journal", journal)
+        replaced = Right("journal" if read_only else "reader", journal)
+        trust.add(str(Did(peer)), allow=[str(given)], as_member=as_member)
+        if (entry := trust.store.get(peer)) and replaced in entry.rights:
+            trust.replace(trust.store.without_right(peer, replaced))
+        if read_only and mesh.journals.may_write(peer, journal):
+            trust.replace(before)
+            raise Denied(
+                f"could not share {journal!r} read-only: {who} may write to it as an own device, "
+                "or through a wildcard, tag or grant",
+                hint="akshi-node journal list",
+            )
         announced = mesh.journals.announced().get(peer)
         state: Literal["shared", "offered", "away"] = "away"
         if announced is not None:
             state = "shared" if journal in announced[1] else "offered"
         entries = JournalView(self.database).counts(journal)["entries"]
-        return SharedJournal(journal, self._peer_name(peer), entries, state)
+        return SharedJournal(journal, self._peer_name(peer), entries, state, read_only=read_only)
 
     async def share_with_keepers(self, journal: str, tag: str) -> SharedJournal:
         """Make the fleet members with `tag` keepers, which store and forward `journal`.
@@ -271,10 +324,16 @@ class JournalService:
                 hint=hint,
             )
         if why := self.why_private(journal):
+            is_for_devices = (
+                self.trust.is_own_device(peers[0])
+                and journal in engine.offered_to_devices()[peers[0]]
+            )
             raise Denied(
                 f"cannot accept the offer: the journal {journal!r} {why}, and {names[0]} "
                 "would read it",
-                hint=f"akshi-node journal share {journal} --with {names[0]}",
+                hint=f"akshi-node journal share {journal} --devices"
+                if is_for_devices
+                else f"akshi-node journal share {journal} --with {names[0]}",
             )
         if not index:
             assert self.turn_index_off is not None, "the node runs"
@@ -298,8 +357,24 @@ class JournalService:
             NotFound: no node is named `who`.
         """
         assert self.trust is not None, "the node runs"
-        self.trust.remove_right(who, f"journal:{journal}")
-        if self.trust.covers(self.trust.find(who), "journal", journal):
+        peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
+        entry = self.trust.store.get(peer) if peer else None
+        held = [act for act in JOURNAL_ACTS if entry and Right(act, journal) in entry.rights]
+        is_device = (
+            entry is not None
+            and entry.approves
+            and journal in self.trust.store.shared_with_devices()
+        )
+        if is_device and not held:
+            raise Denied(
+                f"could not unshare {journal!r} with only {who}: all your devices share it",
+                hint=f"akshi-node journal unshare {journal} --devices",
+            )
+        for act in held or ["journal"]:  # without a permission, this raises the explanation
+            self.trust.remove_right(who, f"{act}:{journal}")
+        if is_device:
+            return f"{who} still has access, because all your devices share {journal!r}"
+        if peer and any(self.trust.covers(peer, act, journal) for act in JOURNAL_ACTS):
             return (
                 f"{who} still has access through a broader permission: akshi-node trust show {who}"
             )
@@ -410,19 +485,31 @@ class JournalService:
             for node in sorted(older)[:SHOWN_MAX]
         ]
         upgrades: list[Note] = [{"text": str(error), "hint": error.hint} for error in errors]
-        return upgrades + shared_notes(
-            journal,
-            is_mesh=self._scopes.get(journal) == "mesh"
-            or any(journal in mine for mine, _ in self.mesh.journals.announced().values()),
-            is_empty=is_empty and not (self.keepers and self.keepers.policy.keeps(journal)),
-            refused={
-                author: node
-                for author, node in refused.items()
-                if node not in older or node == author
-            },
-            offering=offering,
-            me=self._as_grantee(Did(self.mesh.me), offering),
-            name_of=self._peer_name,
+        trust = self.trust
+        readers = {
+            node for node in refused.values() if trust and trust.covers(node, "reader", journal)
+        }
+        read_only = refusal_notes(
+            readers=sorted(map(self._peer_name, readers)),
+            refusing=sorted(map(self._peer_name, self.mesh.journals.refusing(journal))),
+        )
+        return (
+            upgrades
+            + read_only
+            + shared_notes(
+                journal,
+                is_mesh=self._scopes.get(journal) == "mesh"
+                or any(journal in mine for mine, _ in self.mesh.journals.announced().values()),
+                is_empty=is_empty and not (self.keepers and self.keepers.policy.keeps(journal)),
+                refused={
+                    author: node
+                    for author, node in refused.items()
+                    if node not in readers and (node not in older or node == author)
+                },
+                offering=offering,
+                me=self._as_grantee(Did(self.mesh.me), offering),
+                name_of=self._peer_name,
+            )
         )
 
     def _as_grantee(self, me: Did, peers: Iterable[bytes]) -> str:
@@ -490,11 +577,22 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
     node.hooks.may_share.fill(service.may_share)
+    _build_device_shares(node, service)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
     node.runs += search.run, trimmer.run
     node.follow(use)
     return service
+
+
+def _build_device_shares(node: "NodeContext", service: JournalService) -> None:
+    from akshi_mesh.features.journal.device_shares import DeviceShares  # loads the engines
+
+    shares = DeviceShares(node.trust, node.mesh.journals, service.may_join)
+    node.mesh.journals.device_journals.fill(shares.announced_to)
+    node.mesh.journals.on_device_offer.fill(shares.changed.notify)
+    node.trust.listen(lambda _before, _after: shares.changed.notify())
+    node.runs.append(shares.run)
 
 
 def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":

@@ -25,6 +25,7 @@ from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.links import Links
 from identity.keys import Did, twin
+from identity.permissions import JOURNAL_ACTS
 from identity.trust import Trusted, TrustStore
 from sandbox.pacing.ticks import wait_tick
 from sync.clock import is_correction
@@ -128,7 +129,7 @@ class TrustEffects:
         store = self.trust.store
         given = [line.rights for fleet in store.fleets.values() for line in fleet.lines]
         given += [entry.rights for entry in map(store.get, others) if entry and entry.as_member]
-        if any(right.act == "journal" for rights in given for right in rights) and any(
+        if any(right.act in JOURNAL_ACTS for rights in given for right in rights) and any(
             self.links.is_linked(key) or not self.trust.members.get(key) for key in others
         ):
             self.journals_changed()

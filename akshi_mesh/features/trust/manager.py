@@ -350,6 +350,10 @@ class TrustManager:
         """Yield every explicitly given permission, even if its holder has not connected yet."""
         return self._rights_with(self._store)
 
+    def honoured_grants(self) -> Iterable[Grant]:
+        """Return the valid grants that give access to this node."""
+        return self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
+
     def is_open_to_others(self, agent: str) -> bool:
         """Return whether any node but the owner's devices may send tasks to `agent`."""
         others = (entry for entry in self._store if not entry.approves)
@@ -358,8 +362,7 @@ class TrustManager:
     def _rights_with(self, entries: Iterable[Trusted]) -> Iterator[Right]:
         """Yield the permissions of `entries`, and those of all fleet tags and valid grants."""
         lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
-        grants = self.grants.honoured(self._store, self.now_ms()) if self.grants else ()
-        hops = (grant.links[0] for grant in grants)
+        hops = (grant.links[0] for grant in self.honoured_grants())
         sources: Iterable[Trusted | TagLine | GrantHop] = chain(entries, lines, hops)
         for source in sources:
             yield from source.rights

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from akshi_mesh.features.trust.manager import TrustManager
-from identity.trust import Right
+from identity.permissions import JOURNAL_ACTS, Right
 from sandbox.formats.hints import run_on
 from sync.tasks.messages import REFUSED_RIGHT
 
@@ -69,23 +69,34 @@ class PeerPolicy:
     def mesh_journals(self) -> Collection[str]:
         """Return the names of the journals that this node may share with peers.
 
-        A journal qualifies if its configured scope is "mesh", or if a peer's permission names it
-        without a wildcard and its scope is not "local". Data flow checks rely on the result
-        including every journal that `may_sync` allows.
+        A journal qualifies if its configured scope is "mesh". Unless its scope is "local", it also
+        qualifies if it is shared with own devices, or if a permission names it without a wildcard.
+        Data flow checks rely on the result including every journal that `may_sync` allows.
         """
         rights = self._trust.named_rights()
-        named = {right.glob for right in rights if right.act == "journal" and "*" not in right.glob}
-        return (self._mesh | named) - self._local
+        globs = (right.glob for right in rights if right.act in JOURNAL_ACTS)
+        named = {glob for glob in globs if "*" not in glob}
+        return self._mesh.union(named, self._trust.store.shared_with_devices()) - self._local
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` may share `journal`.
+        """Return whether `peer` may read `journal`."""
+        return self._may_write(peer, journal) or self._has(peer, "reader", journal)
+
+    def author_admitted(self, journal: str, node: bytes) -> bool:
+        return node == self._me or self._may_write(node, journal)
+
+    def _may_write(self, node: bytes, journal: str) -> bool:
+        is_for_devices = self._trust.store.device_journals.get(journal, False)
+        if is_for_devices and journal not in self._local and self._trust.is_own_device(node):
+            return True
+        return self._has(node, "journal", journal)
+
+    def _has(self, peer: bytes, act: str, journal: str) -> bool:
+        """Return whether `peer` has the permission `act` on `journal`.
 
         A pattern such as ``journal:*`` only covers journals that the configuration shares.
         Otherwise it would expose every journal that is created later.
         """
         if journal in self._mesh:
-            return self._trust.covers(peer, "journal", journal)
-        return journal not in self._local and self._trust.names(peer, Right("journal", journal))
-
-    def author_admitted(self, journal: str, node: bytes) -> bool:
-        return node == self._me or self.may_sync(node, journal)
+            return self._trust.covers(peer, act, journal)
+        return journal not in self._local and self._trust.names(peer, Right(act, journal))

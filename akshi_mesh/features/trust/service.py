@@ -385,6 +385,10 @@ def trust_changes(before: TrustStore, after: TrustStore) -> Iterator[Change]:
             yield "changed" if key in were else "added", str(Did(key)), _facts(are[key])
     for key in sorted(after.accepted_forks - before.accepted_forks):
         yield "fork-accepted", str(Did(key)), ()
+    for journal, is_shared in sorted(
+        after.device_journals.items() - before.device_journals.items()
+    ):
+        yield "devices-shared" if is_shared else "devices-unshared", journal, ()
     for key in sorted(before.fleets.keys() | after.fleets.keys()):
         yield from _fleet_changes(str(Did(key)), before.fleets.get(key), after.fleets.get(key))
 

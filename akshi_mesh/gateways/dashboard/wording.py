@@ -56,6 +56,8 @@ def right(text: str) -> str:
             return f"send tasks to {'any agent' if glob == '*' else glob}"
         case "journal":
             return "share any journal" if glob == "*" else f"share the journal {glob}"
+        case "reader":
+            return "read any journal" if glob == "*" else f"read the journal {glob}"
         case "inference":
             return "use any model" if glob == "*" else f"use the model {glob}"
         case _:

@@ -92,7 +92,7 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
 
     They outlive the agent, and would apply to any new agent with the same name.
     """
-    rights = (f"a2a:{name}", f"journal:{name}")
+    rights = (f"a2a:{name}", f"journal:{name}", f"reader:{name}")
     for peer in node.call(trust_operations.list_):
         for right in (right for right in peer.allow if right in rights):
             who = peer.name or peer.did

@@ -187,3 +187,20 @@ def test_fsck_keeps_valid_membership_and_reports_corrupt_one(written):
         assert repair_journals(database, network=NETWORK).lost == 0
     assert check_journals(database, network=NETWORK).is_sound
     assert fleet.at(fleet.one) == ["ann", "clerk"]
+
+
+@pytest.mark.parametrize("by_tag", [False, True])
+def test_keeper_cannot_supply_the_entries_of_a_reader(written, by_tag):
+    fleet = written
+    reads = {Right("reader", "notes")}
+    trust = fleet.trust[fleet.two]
+    if not by_tag:
+        trust.replace(trust.store.add(fleet.ann.id, rights=reads))
+    fleet.line(fleet.two, "ci", reads if by_tag else ())
+    fleet.write(fleet.one, "keeper")
+    fleet.meet(fleet.one, fleet.two)
+    assert fleet.at(fleet.two) == ["keeper"]
+
+    fleet.line(fleet.two, "ci", reads | WRITES)
+    fleet.meet(fleet.one, fleet.two)
+    assert fleet.at(fleet.two) == ["ann", "clerk", "keeper"]

@@ -73,6 +73,7 @@ def test_journal_reader_lists_reads_and_verifies_store(tmp_path: Path) -> None:
         {
             "name": "notes",
             "scope": "mesh",
+            "shares": [],
             "shared_with": [],
             "offered_by": [],
             "entries": ENTRIES,

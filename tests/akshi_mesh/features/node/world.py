@@ -93,6 +93,7 @@ class FixedNode:
                 {
                     "name": "notes",
                     "scope": "mesh",
+                    "shares": [{"kind": "node", "name": "bob", "read_only": False}],
                     "shared_with": ["bob"],
                     "offered_by": [],
                     "entries": 2,

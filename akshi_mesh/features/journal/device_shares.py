@@ -1,0 +1,64 @@
+"""Join the journals that another own device shares with all devices (docs/spec/journal.md §9)."""
+
+from collections.abc import Callable, Collection
+from typing import Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.process.containment import contained
+from sandbox.pacing.signal import Signal
+from sync.journal.engine import JournalEngine
+
+log = structlog.get_logger()
+
+# Half of the names that a link carries, so that a stolen device cannot crowd out all other shares.
+JOINED_MAX: Final = 64
+RETRY_S: Final = 10.0  # after the trust file could not be written
+
+
+class DeviceShares:
+    """Tells own devices which journals all of them share, and joins those that they announce.
+
+    `may_join` returns whether a journal is unused here, so that sharing it exposes nothing.
+    """
+
+    def __init__(
+        self, trust: TrustedNodes, engine: JournalEngine, may_join: Callable[[str], bool]
+    ) -> None:
+        self._trust = trust
+        self._engine = engine
+        self._may_join = may_join
+        self.changed = Signal()
+
+    def announced_to(self, peer: bytes) -> Collection[str]:
+        return self._trust.store.shared_with_devices() if self._trust.is_own_device(peer) else ()
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Join new journals whenever an announcement or the trust file changes, until cancelled."""
+        task_status.started()
+        while True:
+            await self.changed.wait()
+            with contained("journal.not_joined"):
+                self.join()
+                continue
+            await trio.sleep(RETRY_S)
+            self.changed.notify()
+
+    def join(self) -> None:
+        """Share each announced journal with all own devices, unless it is in use or was left."""
+        for peer, names in self._engine.offered_to_devices().items():
+            if not self._trust.is_own_device(peer):
+                continue
+            store = self._trust.store
+            room = max(0, JOINED_MAX - len(store.shared_with_devices()))
+            unknown = sorted(names.difference(store.device_journals)) if room else []
+            joined = list(filter(self._may_join, unknown))[:room]
+            for name in joined:
+                store = store.with_device_journal(name, is_shared=True)
+            self._trust.replace(store)
+            for name in joined:
+                log.info("journal.joined", journal=name, by=self._trust.name_of(peer))
