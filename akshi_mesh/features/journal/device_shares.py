@@ -7,7 +7,7 @@ import structlog
 import trio
 
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from akshi_mesh.process.containment import contained
+from identity.errors import AkshiError
 from sandbox.pacing.signal import Signal
 from sync.journal.engine import JournalEngine
 
@@ -42,11 +42,12 @@ class DeviceShares:
         task_status.started()
         while True:
             await self.changed.wait()
-            with contained("journal.not_joined"):
+            try:
                 self.join()
-                continue
-            await trio.sleep(RETRY_S)
-            self.changed.notify()
+            except AkshiError as error:
+                log.warning("journal.not_joined", why=str(error))
+                await trio.sleep(RETRY_S)
+                self.changed.notify()
 
     def join(self) -> None:
         """Share each announced journal with all own devices, unless it is in use or was left."""
