@@ -97,3 +97,25 @@ def test_copies_skip_a_member_on_0_7_and_say_so(tmp_path):
         assert "cannot hold the sealed copies" in turned_on.stderr
         assert (old.ask("new/echo", "ping"), new.ask("old/echo", "pong")) == ("ping", "pong")
         assert not old.post("status")["refusals"]
+
+
+def test_device_on_0_7_sees_new_kinds_of_share_as_ordinary_offers(tmp_path):
+    old = new_node(tmp_path / "old", "59b397eb")
+    new = new_node(tmp_path / "new")
+
+    def offers():
+        return {row["name"] for row in old.post("journal_list") if row["offered_by"]}
+
+    with new.running("--listen", "127.0.0.1:0"), old.running("--listen", "127.0.0.1:0"):
+        added = new.run("devices", "add", "old", "--own-name", "new")
+        old.command("join", "--accept", typed=added.stdout)
+        new.command("journal", "append", "news", "headline")
+        new.command("journal", "share", "news", "--with", "old", "--read-only")
+        new.command("journal", "share", "plans", "--devices")
+        wait_for(lambda: offers() >= {"news", "plans"})
+        old.command("journal", "accept", "news")
+        old.command("journal", "append", "news", "rumor")
+        wait_for(lambda: "headline" in old.command("journal", "read", "news"))
+        wait_for(lambda: "may only read" in new.run("journal", "read", "news").stderr)
+        assert "rumor" not in new.command("journal", "read", "news")
+        assert not old.post("status")["refusals"]

@@ -7,8 +7,8 @@ import structlog
 import trio
 
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from identity.errors import AkshiError
 from sandbox.pacing.signal import Signal
+from sync.errors import StorageUnavailable
 from sync.journal.engine import JournalEngine
 
 log = structlog.get_logger()
@@ -44,7 +44,7 @@ class DeviceShares:
             await self.changed.wait()
             try:
                 self.join()
-            except AkshiError as error:
+            except StorageUnavailable as error:
                 log.warning("journal.not_joined", why=str(error))
                 await trio.sleep(RETRY_S)
                 self.changed.notify()

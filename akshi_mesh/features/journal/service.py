@@ -25,9 +25,9 @@ from akshi_mesh.features.journal.operations import (
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
+from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
-from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.files import load_trust
 from identity.keys import Did
