@@ -438,6 +438,8 @@ ELSEWHERE = {  # other tests run these as printed
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
     "journal share X --with X": "tests/promises/test_shared_journals.py",
+    "journal share X --devices": "tests/promises/test_shared_journals.py",
+    "journal unshare X --devices": "tests/promises/test_shared_journals.py",
     "journal proof X --output fork.tar.gz": "tests/akshi_mesh/features/audit/test_verify_audit.py",
     "mcp approve X/X X": "tests/akshi_mesh/features/mcp/test_commands.py",
     "microvm": "Makefile",
