@@ -3,7 +3,7 @@
 import pytest
 
 from tests.akshi_mesh.features.channels.mail_servers import needs_dovecot
-from tests.stories import messengers
+from tests.stories import messengers, restored_deltachat
 from tests.testnet.namespaces import in_namespaces
 
 pytestmark = [pytest.mark.slow, needs_dovecot]
@@ -11,3 +11,7 @@ pytestmark = [pytest.mark.slow, needs_dovecot]
 
 def test_phone_pairs_asks_approves_exchanges_files_and_gets_a_reminder():
     assert in_namespaces(messengers.__name__) == ["telegram", "deltachat", "bursts"]
+
+
+def test_deltachat_stays_paired_after_a_restore_and_repeats_no_task():
+    assert in_namespaces(restored_deltachat.__name__) == ["restored"]
