@@ -18,7 +18,7 @@ FILE_BYTES_MAX: Final = 1 << 20
 FOLDERS: Final = ".folders"
 FOLDERS_MAX: Final = 256  # the owner reads one line for each at a restore
 _PATH_CHARS_MAX: Final = 4096  # PATH_MAX on Linux
-_STORED: Final = re.compile(re.escape(FOLDERS) + "/[0-9a-z]{1,64}")
+_STORED: Final = re.compile(r"\.folders/[0-9a-z]{1,64}")
 
 
 @dataclass(frozen=True, slots=True)
