@@ -259,6 +259,7 @@ class Link:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""
         try:
             with self._scope:
+                await trio.lowlevel.checkpoint_if_cancelled()  # a write would prevent the BYE
                 await self._until_lost(self._dispatch_early)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._until_lost, self._write)

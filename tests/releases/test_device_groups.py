@@ -1,10 +1,15 @@
 """Device groups with nodes of older releases."""
 
 import re
+import shutil
 from contextlib import ExitStack
 
 import pytest
 
+from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
+from akshi_mesh.process.home import Home
+from identity.keys import Did
+from identity.recovery_code import recovery_key
 from tests.releases.nodes import Node, wait_for
 from tests.releases.record import dialling, new_node, trust
 
@@ -118,4 +123,28 @@ def test_device_on_0_7_sees_new_kinds_of_share_as_ordinary_offers(tmp_path):
         wait_for(lambda: "headline" in old.command("journal", "read", "news"))
         wait_for(lambda: "may only read" in new.run("journal", "read", "news").stderr)
         assert "rumor" not in new.command("journal", "read", "news")
+        assert not old.post("status")["refusals"]
+
+
+def test_member_on_0_7_keeps_working_with_a_restored_device(tmp_path):
+    old = new_node(tmp_path / "old", "59b397eb")
+    server, laptop = (new_node(tmp_path / name) for name in ("server", "laptop"))
+    with old.running("--listen", "127.0.0.1:0"), laptop.running("--listen", "127.0.0.1:0"):
+        with server.running("--listen", "127.0.0.1:0"):
+            notes = ""
+            for node in (old, server):
+                added = laptop.run("devices", "add", node.home.name, "--own-name", "laptop")
+                node.command("join", "--accept", typed=added.stdout)
+                notes += added.stderr
+        restored = Node(tmp_path / "restored")
+        shutil.copytree(server.home, restored.home, ignore=shutil.ignore_patterns("*.sock"))
+        key = Did.parse(server.did).public_key
+        code = re.search(r"recovery code: (\S+)", notes)[1]
+        begin_generation(Home(restored.home), key, recovery_key(code), ())
+
+        with restored.running("--listen", "127.0.0.1:0", *dialling(old)):
+            wait_for(lambda: known_generations(Home(laptop.home), key))
+            wait_for(lambda: "server" in old.command("trust", "list"))
+            for asker, target in ((old, "server"), (old, "laptop"), (restored, "old")):
+                assert asker.ask(f"{target}/echo", "ping") == "ping"
         assert not old.post("status")["refusals"]

@@ -1,0 +1,67 @@
+"""A screened connection is not used until its HELLO has passed."""
+
+import trio
+
+from akshi_mesh.transport.link import HELLO_S
+from akshi_mesh.transport.screening import Screen, Verdict
+from akshi_mesh.transport.wire import ENVELOPE, HELLO, SYNC
+from tests.akshi_mesh.transport.world import start_virtual, trusting
+
+
+async def screening_pair(nursery, judge, *first_messages):
+    """Start a node that screens its peer, and a peer that sends `first_messages` on each link."""
+    screener, peer = trusting(1, 2)
+    await start_virtual(nursery, [screener, peer])
+    screener.links.screen_for.fill(lambda _key: Screen(lambda: b"my hello", judge))
+    peer.sink.on_up = lambda key: [peer.links.send(key, *message) for message in first_messages]
+    return screener, peer
+
+
+async def test_link_that_passes_delivers_its_hello_and_what_followed(autojump_clock, nursery):
+    sent = [(HELLO, b"hello"), (ENVELOPE, b"task")]
+    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""), *sent)
+    peer.dial(screener)
+    await trio.sleep(1)
+    assert [message[1:] for message in screener.sink.received] == sent
+
+
+async def test_refused_peer_gets_only_the_last_messages_and_is_dialed_again(
+    autojump_clock, nursery
+):
+    verdict = Verdict("superseded", [(SYNC, b"record")])
+    sent = [(HELLO, b"hello"), (ENVELOPE, b"task")]
+    screener, peer = await screening_pair(nursery, lambda _hello: verdict, *sent)
+    screener.dial(peer)
+    await trio.sleep(30)
+    assert not screener.sink.events
+    assert not screener.sink.received
+    assert {body for *_, body in peer.sink.received} == {b"my hello", b"record"}
+    assert len(peer.sink.downs) > 1
+    assert screener.links.info(peer.pk).last_failure == "superseded"
+
+
+async def test_peer_that_sends_no_hello_gets_no_link(autojump_clock, nursery):
+    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""))
+    peer.dial(screener)
+    await trio.sleep(HELLO_S + 1)
+    assert "no HELLO" in peer.sink.downs[0]
+    assert not screener.sink.events
+
+
+async def test_peer_that_sends_something_else_first_gets_no_link(autojump_clock, nursery):
+    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""), (ENVELOPE, b"task"))
+    peer.dial(screener)
+    await trio.sleep(1)
+    assert "not HELLO" in peer.sink.downs[0]
+    assert not screener.sink.received
+
+
+async def test_peer_that_loses_its_trust_during_screening_gets_no_link(autojump_clock, nursery):
+    def judge(_hello):
+        screener.trusted.clear()
+        return Verdict("")
+
+    screener, peer = await screening_pair(nursery, judge, (HELLO, b"hello"))
+    peer.dial(screener)
+    await trio.sleep(1)
+    assert not screener.sink.events
