@@ -80,7 +80,7 @@ from akshi_mesh.transport.reconnect_policy import (
 )
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, Relay, RelayStream
-from akshi_mesh.transport.screening import Screen, screen_link
+from akshi_mesh.transport.screening import HelloScreen, screen_link
 from akshi_mesh.transport.stalls import Stalls
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
 from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, STREAM, SYNC
@@ -199,10 +199,7 @@ class Links:
     ) -> None:
         self._me = key.public_key
         self._is_trusted = is_trusted
-        self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
-        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
-        self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
-        self.screen_for: Hook[[bytes], Screen | None] = Hook(lambda _peer: None)
+        self._add_hooks()
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
@@ -240,6 +237,12 @@ class Links:
         self._down_since: dict[bytes, float] = {}  # peers without a link
         self._stalls = Stalls()
         self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
+
+    def _add_hooks(self) -> None:
+        self.may_dial: Hook[[bytes], bool] = Hook(self._is_trusted)
+        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
+        self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
+        self.screen_for: Hook[[bytes], HelloScreen | None] = Hook(lambda _peer: None)
 
     @property
     def brokers(self) -> Brokers:
@@ -706,7 +709,7 @@ class Links:
             self._tidy(peer)
 
     async def _passes(
-        self, screen: Screen, link: Link, connection: Connection, *, dialled_by_us: bool
+        self, screen: HelloScreen, link: Link, connection: Connection, *, dialled_by_us: bool
     ) -> bool:
         """Return whether `link` may be used, once its HELLO has arrived. Otherwise, close it."""
         peer = connection.peer

@@ -14,7 +14,7 @@ from akshi_mesh.transport.link import Link
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HelloVerdict:
     """Why a HELLO is refused, or an empty string, and what a refused peer is told."""
 
     why_not: str
@@ -22,7 +22,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class Screen:
+class HelloScreen:
     """The check of one peer's connections.
 
     Attributes:
@@ -31,10 +31,10 @@ class Screen:
     """
 
     hello: Callable[[], bytes]
-    judge: Callable[[bytes], Verdict]
+    judge: Callable[[bytes], HelloVerdict]
 
 
-async def screen_link(link: Link, screen: Screen, objection: Callable[[], str]) -> str | None:
+async def screen_link(link: Link, screen: HelloScreen, objection: Callable[[], str]) -> str | None:
     """Return None if `link` may be run. Otherwise, end it and return why.
 
     `objection` returns any other reason to refuse a peer whose HELLO has passed.

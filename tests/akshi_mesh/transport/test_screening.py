@@ -3,7 +3,7 @@
 import trio
 
 from akshi_mesh.transport.link import HELLO_S
-from akshi_mesh.transport.screening import Screen, Verdict
+from akshi_mesh.transport.screening import HelloScreen, HelloVerdict
 from akshi_mesh.transport.wire import ENVELOPE, HELLO, SYNC
 from tests.akshi_mesh.transport.world import start_virtual, trusting
 
@@ -12,14 +12,14 @@ async def screening_pair(nursery, judge, *first_messages):
     """Start a node that screens its peer, and a peer that sends `first_messages` on each link."""
     screener, peer = trusting(1, 2)
     await start_virtual(nursery, [screener, peer])
-    screener.links.screen_for.fill(lambda _key: Screen(lambda: b"my hello", judge))
+    screener.links.screen_for.fill(lambda _key: HelloScreen(lambda: b"my hello", judge))
     peer.sink.on_up = lambda key: [peer.links.send(key, *message) for message in first_messages]
     return screener, peer
 
 
 async def test_link_that_passes_delivers_its_hello_and_what_followed(autojump_clock, nursery):
     sent = [(HELLO, b"hello"), (ENVELOPE, b"task")]
-    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""), *sent)
+    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(""), *sent)
     peer.dial(screener)
     await trio.sleep(1)
     assert [message[1:] for message in screener.sink.received] == sent
@@ -28,7 +28,7 @@ async def test_link_that_passes_delivers_its_hello_and_what_followed(autojump_cl
 async def test_refused_peer_gets_only_the_last_messages_and_is_dialed_again(
     autojump_clock, nursery
 ):
-    verdict = Verdict("superseded", [(SYNC, b"record")])
+    verdict = HelloVerdict("superseded", [(SYNC, b"record")])
     sent = [(HELLO, b"hello"), (ENVELOPE, b"task")]
     screener, peer = await screening_pair(nursery, lambda _hello: verdict, *sent)
     screener.dial(peer)
@@ -41,7 +41,7 @@ async def test_refused_peer_gets_only_the_last_messages_and_is_dialed_again(
 
 
 async def test_peer_that_sends_no_hello_gets_no_link(autojump_clock, nursery):
-    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""))
+    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(""))
     peer.dial(screener)
     await trio.sleep(HELLO_S + 1)
     assert "no HELLO" in peer.sink.downs[0]
@@ -49,7 +49,9 @@ async def test_peer_that_sends_no_hello_gets_no_link(autojump_clock, nursery):
 
 
 async def test_peer_that_sends_something_else_first_gets_no_link(autojump_clock, nursery):
-    screener, peer = await screening_pair(nursery, lambda _hello: Verdict(""), (ENVELOPE, b"task"))
+    screener, peer = await screening_pair(
+        nursery, lambda _hello: HelloVerdict(""), (ENVELOPE, b"task")
+    )
     peer.dial(screener)
     await trio.sleep(1)
     assert "not HELLO" in peer.sink.downs[0]
@@ -59,7 +61,7 @@ async def test_peer_that_sends_something_else_first_gets_no_link(autojump_clock,
 async def test_peer_that_loses_its_trust_during_screening_gets_no_link(autojump_clock, nursery):
     def judge(_hello):
         screener.trusted.clear()
-        return Verdict("")
+        return HelloVerdict("")
 
     screener, peer = await screening_pair(nursery, judge, (HELLO, b"hello"))
     peer.dial(screener)

@@ -12,7 +12,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.backups.generations.files import Generations
 from akshi_mesh.features.backups.generations.notices import CONFLICT, TAKE_OVER, notice_of
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.transport.screening import Screen, Verdict
+from akshi_mesh.transport.screening import HelloScreen, HelloVerdict
 from identity.errors import IdentityError, KeyFileError, Malformed
 from identity.generations import GENERATION_BYTES_MAX, Generation
 from identity.keys import Did
@@ -84,16 +84,16 @@ class GenerationExchange:
 
     # --- before a link is used --------------------------------------------------------------------
 
-    def screen_for(self, peer: bytes) -> Screen | None:
+    def screen_for(self, peer: bytes) -> HelloScreen | None:
         if not (self._stored.known and self._current.of(peer)):
             return None
-        return Screen(partial(self._node.mesh.hello_for, peer), partial(self._judge, peer))
+        return HelloScreen(partial(self._node.mesh.hello_for, peer), partial(self._judge, peer))
 
-    def _judge(self, peer: bytes, body: bytes) -> Verdict:
+    def _judge(self, peer: bytes, body: bytes) -> HelloVerdict:
         try:
             hello = unpack_hello(body)
         except Malformed as wrong:
-            return Verdict(str(wrong))
+            return HelloVerdict(str(wrong))
         claimed = self._verified(peer, hello.generation)
         if claimed:
             self._learn(claimed)
@@ -101,9 +101,9 @@ class GenerationExchange:
         shown = current.of(peer) if Feature.GENERATIONS.wire_name in hello.features else []
         messages = [(GENERATION, generation.encode()) for generation in shown]
         if not current.is_superseded(peer, claimed):
-            return Verdict("", messages)
+            return HelloVerdict("", messages)
         self._node.router.refused(peer, SUPERSEDED)
-        return Verdict(SUPERSEDED, messages)
+        return HelloVerdict(SUPERSEDED, messages)
 
     # --- on a link --------------------------------------------------------------------------------
 
