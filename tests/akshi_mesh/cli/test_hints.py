@@ -494,6 +494,7 @@ ELSEWHERE = {  # other tests run these as printed
     "schedule remove X": "tests/akshi_mesh/features/schedule/test_real_node.py",
     "secrets set proxy": "tests/akshi_mesh/features/proxy/test_service.py",
     "service install": "tests/akshi_mesh/features/service/test_commands.py",
+    "backup --take-over": "tests/akshi_mesh/features/backups/test_standing_down.py",
     "service remove": "tests/akshi_mesh/features/service/test_commands.py",
     "stop --home X": "tests/akshi_mesh/features/backups/test_backup.py",
     "task remove X --conversation X --yes": "tests/promises/test_forgetting.py",

@@ -23,7 +23,7 @@ def take_over(session: Session) -> None:
     group = home_hooks().stored_group(home).id or Generations.load(home).group
     if not group:
         why = "this node is not in a device group, so no other machine can have replaced it"
-        raise Refused(why, hint="akshi-node run")
+        raise Refused(why)
     did = did_of(home)
     output.note("any other machine with this device's key will stand down; its data is not merged")
     recovery = read_recovery_key(str(Did(group)))
