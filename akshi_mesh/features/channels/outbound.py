@@ -1,5 +1,6 @@
 """Collect what agents have for the owner, and put it into a channel's outbox."""
 
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -7,16 +8,19 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import StoredPost
+from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.channels.confirmations import ChatConfirmations, confirmation_messages
 from akshi_mesh.features.channels.messenger import ChatText
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.parts import content_of, parts_in
 from akshi_mesh.features.channels.rendering import with_hint
 from akshi_mesh.features.channels.store import ChannelStore, ChatTask
+from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.blobs import blob_at, kind_of
+from identity.errors import AkshiError
 from identity.keys import Did
 from sandbox.formats.file_names import portable, with_letters_only
 from sandbox.pacing.signal import Signal
@@ -171,6 +175,7 @@ class PostCollector:
         self._node = node
         self._store = store
         self._outbox = outbox
+        self._is_assistant = False
 
     async def collect(self) -> None:
         """Wait for new posts, and put them into the outbox."""
@@ -186,15 +191,28 @@ class PostCollector:
             messages = confirmation_messages(post.text.split("\n"), self._outbox.limits)
         elif is_from_agent:
             messages = await self._outbox.render(post.text, is_literal=post.reason == "reminder")
+        is_detached = is_from_agent and await self._detaches_posts()
         with self._store.database.transaction():
             self._store.update(post_number=post.number)
             if is_from_agent:
-                self._outbox.add_post(post, messages)
+                self._outbox.add_post(post, messages, is_detached=is_detached)
             elif is_own and not post.is_read:
                 # The owner chose the chat as a destination for one agent's text only.
                 author = f"{self._node.name_of(post.peer)}/{post.agent}"
                 text = f"{author} has a new message for you in the dashboard."
                 self._outbox.say(f"news {post.id.hex()}", text, is_silent=post.is_silent)
+
+    async def _detaches_posts(self) -> bool:
+        """Return whether the agent's posts leave the chat's current conversation alone.
+
+        A user's own bot may rely on getting the answer to a post in that post's conversation.
+        """
+        row = self._store.row
+        if not row.is_conversational:
+            return False
+        with suppress(OperatorError, AkshiError):  # then the agent's last answer still holds
+            self._is_assistant = await self._node.call(chat.is_assistant, row.agent)
+        return self._is_assistant
 
 
 def _reason_of(info: TaskInfo) -> str:

@@ -36,6 +36,7 @@ FULL_WAIT_S: Final = 10.0
 BUSY_MS: Final = 600_000  # a post does not take over a conversation that was active so recently
 IDLE_HOURS: Final = 6  # shorter than a night, and longer than a meeting
 FOLLOW_UP_MS: Final = 600_000  # how long a frequent post keeps a chat from being idle
+DETACHED: Final = " detached"  # ends the keys of a post that leaves the current conversation alone
 log = structlog.get_logger()
 
 
@@ -83,11 +84,13 @@ class ChatOutbox:
                 self._store.enqueue(numbered, content, context_id=context_id)
         self.added.notify()
 
-    def add_post(self, post: StoredPost, messages: Sequence[ChatText]) -> None:
+    def add_post(
+        self, post: StoredPost, messages: Sequence[ChatText], *, is_detached: bool = False
+    ) -> None:
         """Add a post. It stays unread until it is delivered, so other services can announce it."""
         for number, message in enumerate(messages, start=1):
             mark = {"post": post.id.hex()} if number == len(messages) else {}
-            key = f"post {post.id.hex()} {number}"
+            key = f"post {post.id.hex()} {number}{DETACHED if is_detached else ''}"
             content = message._asdict() | {"is_silent": post.is_silent}
             self._store.enqueue(key, content | mark, context_id=post.context_id)
         self.added.notify()
@@ -149,16 +152,22 @@ class ChatOutbox:
             with self._store.database.transaction():
                 self._store.mark_sent(key, message_id)
                 if "post" in content:
-                    self._finish_post(bytes.fromhex(content["post"]))
+                    post_id = bytes.fromhex(content["post"])
+                    self._finish_post(post_id, is_detached=key.endswith(DETACHED))
             if "shown" in content:
                 await self._node.call(chat.mark_shown, self._store.row.agent, *content["shown"])
         finally:
             sent.set()
 
-    def _finish_post(self, post_id: bytes) -> None:
-        """Mark a delivered post as read. The owner's next message is probably about it."""
+    def _finish_post(self, post_id: bytes, *, is_detached: bool = False) -> None:
+        """Mark a delivered post as read. The owner's next message is probably about it.
+
+        So that message continues the post's conversation, or quotes the post if it is detached.
+        """
         posts = self._node.hooks.posts()
         posts.mark_read([post_id])
+        if is_detached:
+            return
         post = posts.get(post_id)
         now_ms = wall_ms()
         idle_ms = IDLE_HOURS * 3_600_000

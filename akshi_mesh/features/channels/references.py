@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.features.channels.messenger import (
     ChatEvent,
     ChatReference,
@@ -16,6 +17,7 @@ from akshi_mesh.features.channels.messenger import (
     get_kind,
     join_lines,
 )
+from akshi_mesh.features.channels.outbox import DETACHED, IDLE_HOURS
 from akshi_mesh.features.channels.rendering import AGENT_MARK, NODE_MARK
 from akshi_mesh.features.channels.store import ChannelStore
 from akshi_mesh.features.channels.voice import OWN_SPEECH
@@ -104,17 +106,31 @@ class ReferenceFinder:
         row = self.store.row
         # An empty context ID means that the owner sent /new, which also dismisses earlier posts.
         new_at_ms = 0 if row.context_id else row.active_ms
-        oldest_ms = max(event.at_ms - POST_AGE_MS_MAX, new_at_ms)
-        post_ids = dict.fromkeys(
-            key.split()[1] for key in self.store.posts_before(event.message_id)
-        )
+        keys = {key.split()[1]: key for key in self.store.posts_before(event.message_id)}
         references = []
-        for post_id in list(post_ids)[-POSTS_MAX:]:
+        for post_id, key in list(keys.items())[-POSTS_MAX:]:
             post = self.node.hooks.posts().get(bytes.fromhex(post_id))
-            if post and post.context_id != seen_context_id and post.at_ms >= oldest_ms:
-                heading = "You have just sent the user this message. They may be replying to it"
-                references.append(ChatReference(_framed(heading, post.text), post_id))
+            if post is None or post.context_id == seen_context_id or post.at_ms < new_at_ms:
+                continue
+            age_ms = event.at_ms - post.at_ms
+            if age_ms <= POST_AGE_MS_MAX:
+                heading = "You have just sent the user this message"
+            elif key.endswith(DETACHED) and _is_still_relevant(post, age_ms):
+                heading = "You sent the user this message earlier"
+            else:
+                continue
+            text = _framed(f"{heading}. They may be replying to it", post.text)
+            references.append(ChatReference(text, post_id))
         return references
+
+
+def _is_still_relevant(post: StoredPost, age_ms: int) -> bool:
+    """Return whether a detached post is quoted to a message that follows it after `age_ms`.
+
+    People answer a reminder once they have done it, however late. Other posts expire like a
+    conversation, or a briefing's label would cause approvals in the next day's unrelated requests.
+    """
+    return post.reason == "reminder" or age_ms <= IDLE_HOURS * 3_600_000
 
 
 def _without_private_lines(confirmation: str) -> str:

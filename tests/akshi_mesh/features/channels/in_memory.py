@@ -61,6 +61,7 @@ class RecordingNode:
         self.blobs = []
         self.confirmations = {}  # by task ID
         self.shown = []  # the task ID and number of each report that confirmations were shown
+        self.is_assistant = False  # or an error to raise
         self.did = ALICE.did
         self.me = ALICE.public_key
         self.agents = {"clerk"}
@@ -199,6 +200,11 @@ class RecordingNode:
 
     def _chat_mark_shown(self, _agent, task_id, number):
         self.shown.append((task_id, number))
+
+    def _chat_is_assistant(self, _agent):
+        if isinstance(self.is_assistant, Exception):
+            raise self.is_assistant
+        return self.is_assistant
 
     def _task_get(self, task_id):
         return self._tasks[task_id]

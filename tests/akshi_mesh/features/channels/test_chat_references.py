@@ -5,6 +5,7 @@ import time
 import pytest
 import telegram
 
+from akshi_mesh.api.errors import PeerSilent
 from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.features.channels.operations import MESSENGERS
 from sandbox.rules.origins import origin_of
@@ -42,14 +43,14 @@ async def latest(chat):
     return [(part.get("text") or part["filename"], origin_of(part)) for part in parts]
 
 
-async def post(chat, text, *, age_s=0, context_id="other"):
+async def post(chat, text, *, age_s=0, context_id="other", reason="reminder"):
     """Deliver a post, and return its ID."""
     posts = chat.node.hooks.posts()
     known = vars(posts).setdefault("known", {})
     post_id = bytes([len(known)]) * 32
     at_ms = int((time.time() - age_s) * 1_000)
     where = (chat.node.me, "clerk", context_id)
-    known[post_id] = StoredPost(len(known) + 1, post_id, *where, text, "reminder", at_ms, 0, 0)
+    known[post_id] = StoredPost(len(known) + 1, post_id, *where, text, reason, at_ms, 0, 0)
     posts.get = known.get
     chat.node._new_posts.send_nowait([known[post_id]])
     await chat.settle()
@@ -248,6 +249,71 @@ async def test_post_that_the_owner_does_not_point_at_stays_out(talking, mock_clo
         parts = await latest(chat)
         assert parts[-1] == ("next", "")
         assert "Bob" not in str(parts)
+
+
+async def paused_chat(chat, monkeypatch):
+    """Have one turn, after which posts arrive an hour later."""
+    await active(chat)
+    later_ms = int(time.time() + 3_600) * 1_000
+    monkeypatch.setattr("akshi_mesh.features.channels.outbox.wall_ms", lambda: later_ms)
+
+
+@pytest.mark.parametrize("reason", ["reminder", "scheduled"])
+async def test_assistants_post_joins_the_current_conversation_until_it_is_replied_to(
+    talking, mock_clock, monkeypatch, reason
+):
+    async with talking() as chat:
+        chat.node.is_assistant = True
+        await paused_chat(chat, monkeypatch)
+        post_id = await post(chat, "Call Bob", reason=reason)
+        delivered = chat.owner.received[-1]
+        chat.owner.send("done")
+        (text, origin), _ = await latest(chat)
+        assert ("> Call Bob" in text, origin) == (True, post_id)
+        await answered(chat)
+        chat.owner.send("Why?", reply_to=delivered)
+        await chat.settle()
+        first, second, third = (options["context_id"] for options in chat.node.options)
+        assert (second, third) == (first, "other")
+
+
+@pytest.mark.parametrize(
+    ("reason", "hours", "joins"),
+    [("reminder", 30, True), ("scheduled", 5, True), ("scheduled", 7, False)],
+)
+async def test_assistants_post_joins_a_late_message_in_a_new_conversation(
+    talking, mock_clock, reason, hours, joins
+):
+    async with talking() as chat:
+        chat.node.is_assistant = True
+        post_id = await post(chat, "Call Bob", age_s=hours * 3_600, reason=reason)
+        chat.owner.send("done")
+        assert [origin for _, origin in await latest(chat)] == [post_id] * joins + [""]
+        assert "just sent" not in str(chat.node.messages)
+        assert chat.node.options[0]["context_id"] != "other"
+
+
+@pytest.mark.parametrize(("is_assistant", "is_conversational"), [(False, True), (True, False)])
+async def test_post_of_a_bot_or_in_a_plain_channel_makes_its_conversation_current(
+    talking, mock_clock, monkeypatch, is_assistant, is_conversational
+):
+    async with talking(is_conversational=is_conversational) as chat:
+        chat.node.is_assistant = is_assistant
+        await paused_chat(chat, monkeypatch)
+        await post(chat, "Call Bob")
+        chat.owner.send("done")
+        assert await latest(chat) == [("done", "")]
+        assert chat.node.options[-1]["context_id"] == "other"
+
+
+async def test_assistant_on_a_silent_device_is_still_an_assistant(talking, mock_clock):
+    async with talking() as chat:
+        chat.node.is_assistant = True
+        first = await post(chat, "Call Bob")
+        chat.node.is_assistant = PeerSilent("desktop did not answer")
+        second = await post(chat, "Call Eve")
+        chat.owner.send("done")
+        assert [origin for _, origin in await latest(chat)] == [first, second, ""]
 
 
 async def test_untrusted_chat_states_no_origin(talking, mock_clock):
