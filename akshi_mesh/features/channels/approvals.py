@@ -73,6 +73,13 @@ class ChatApprovals:
         has_request = task["id"] in self.waiting_tasks.values()
         return has_request or task.get("wait_reason") in {"approval", "subtask"}
 
+    def is_blocking(self, task: TaskInfo) -> bool:
+        """Return whether `task` cannot run until another task's request is answered."""
+        others = {key: asker for key, asker in self.waiting_tasks.items() if asker != task["id"]}
+        if task.get("wait_reason") == "queue":  # another node does not say what is ahead of it
+            return any(open_task.id in others.values() for open_task in self._store.tasks())
+        return any(f"self/{word}" in others for word in (task["hint"] or "").split())
+
     async def _choices(self, infos: Sequence[ApprovalInfo]) -> list[ChatChoice]:
         """Return the answers to offer. This is asked again before one of them is applied."""
         info, *others = infos

@@ -97,7 +97,7 @@ class RunningChannel:
         self._store = store
         self._open_messenger = partial(kind.connect, node, store.row)
         self._approvals = ChatApprovals(node, store, self.outbox)
-        self._answers = AnswerCollector(node, store, self.outbox)
+        self._answers = AnswerCollector(node, store, self.outbox, self._approvals)
         self._posts = PostCollector(node, store, self.outbox)
         self._queue = MessageQueue(node, store, self.outbox, self._answers, self._approvals)
         commands = ChatCommands(node, store, before_stop=self._queue.drop_waiting)

@@ -9,6 +9,7 @@ from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.confirmations import ChatConfirmations, confirmation_messages
 from akshi_mesh.features.channels.messenger import ChatText
 from akshi_mesh.features.channels.outbox import ChatOutbox
@@ -46,7 +47,9 @@ class AnswerCollector:
         working: the tasks that are running, as of the last check.
     """
 
-    def __init__(self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox) -> None:
+    def __init__(
+        self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox, approvals: ChatApprovals
+    ) -> None:
         self.changed = Signal()
         self.working: list[ChatTask] = []
         self.started_working = Signal()
@@ -54,6 +57,7 @@ class AnswerCollector:
         self._node = node
         self._store = store
         self._outbox = outbox
+        self._approvals = approvals
 
     async def collect(self) -> None:
         """Check each open task once, then wait until one may have changed."""
@@ -109,16 +113,22 @@ class AnswerCollector:
             if self._store.by_key(key) is None:
                 text = _pause_of(info, is_trusted=self._store.row.is_trusted)
                 self._outbox.say(key, text, context_id=task.context_id)
+        elif self._approvals.is_blocking(info):
+            text = "Your message waits until you answer an earlier approval request."
+            self._explain_wait(task, info, f"blocked {task.id}", text)
         elif info["delivery"] in {"queued", "posted"}:
-            key = f"waiting {task.id}"
-            is_late = wall_ms() - info["created_ms"] > SILENT_MS
-            if is_late and info["why"] and self._store.by_key(key) is None:
+            if info["why"]:
                 text = f"Waiting: {_reason_of(info)}\nTo cancel it: /stop"
-                self._outbox.say(key, text, context_id=task.context_id)
+                self._explain_wait(task, info, f"waiting {task.id}", text)
         else:
             self._store.forget(f"paused {task.id}")  # a resumed task can be paused again
             return info.get("wait_reason") != "approval"
         return False
+
+    def _explain_wait(self, task: ChatTask, info: TaskInfo, key: str, text: str) -> None:
+        """Say once why a task is not running, unless it is new."""
+        if wall_ms() - info["created_ms"] > SILENT_MS and self._store.by_key(key) is None:
+            self._outbox.say(key, text, context_id=task.context_id)
 
     async def _add_output(self, task: ChatTask, info: TaskInfo, key: str) -> None:
         messages, files = await self._render(info)

@@ -258,6 +258,30 @@ async def test_task_that_needs_the_owner_does_not_block_and_is_shown(
         assert texts(chat)[2][0].count("a.example") == 1  # notes do not nest
 
 
+@pytest.mark.parametrize("is_conversational", [True, False])
+@pytest.mark.parametrize(
+    ("asker", "info", "count"),
+    [
+        (1, {"hint": "akshi-node approvals show apr-1"}, 1),
+        (1, {"wait_reason": "queue"}, 1),
+        (1, {}, 0),
+        (2, {"hint": "akshi-node approvals show apr-1"}, 0),
+        (3, {"wait_reason": "queue"}, 0),
+    ],
+    ids=["here", "on another device", "running", "own request", "unrelated request"],
+)
+async def test_message_behind_an_approval_gets_one_hint(
+    chatting, mock_clock, is_conversational, asker, info, count
+):
+    async with chatting(mock_clock, is_conversational=is_conversational) as chat:
+        await send(chat, "first", "/new")
+        await chat.ask(task_id=f"{asker:032x}")
+        await start(chat, "second", created_ms=0, **info)
+        await chat.settle(60)
+        hints = [sent for sent in chat.owner.received if "earlier approval" in sent["text"]]
+        assert len(hints) == count
+
+
 @pytest.mark.parametrize("cause", ["offline", "subtask", "step", "slow"])
 async def test_stalled_task_blocks_only_for_a_while(chatting, mock_clock, cause):
     async with chatting(mock_clock) as chat:
