@@ -4,7 +4,6 @@ A change takes two calls: `search` names the schedule for the approval request, 
 only if the words still select that schedule. Spec: "Changing schedules" in docs/spec/schedules.md.
 """
 
-import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,7 +11,6 @@ from functools import partial, reduce
 from operator import or_
 from typing import Final, Self
 
-from akshi_mesh.context.posts import NewPost
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.schedule import moving
 from akshi_mesh.features.schedule.conversational import parse_conversational
@@ -211,25 +209,12 @@ class ScheduleChanges:
         return self._stored.watcher_of(task_id) is not None
 
     @refuse_without_storage()
-    def pause(self, task: TaskRun, label: Label | None) -> str:
+    def pause(self, task: TaskRun) -> str:
         watcher = self._stored.watcher_of(task.id)
         if watcher is not None and not watcher.held:
-            text = (
-                f"The watcher “{_quoted(watcher.text)}” has paused itself. To resume it, tell the "
-                "assistant how often it should check."
-            )
-            post = NewPost(
-                key=secrets.token_bytes(32),
-                agent=watcher.agent,
-                context=watcher.conversation,
-                text=text,
-                label=label,
-                reason="scheduled",
-                is_silent=watcher.is_silent,
-            )
             with self._stored.runs.mesh.transaction(fsync=True):
                 self._stored.hold(watcher, PAUSED)
-                self._stored.runs.posts().add(post)
+                self._stored.runs.note_pause(task.id)
         return "The watcher is paused. The answer of this run is still delivered."
 
     async def set_zone(self, task: TaskRun, name: str) -> str:

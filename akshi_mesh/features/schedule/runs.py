@@ -86,6 +86,9 @@ _LATER_WATCH: Final = (
     "If the request names a condition and it is not met, or if nothing has changed since your last"
     f" report, answer exactly {QUIET}"
 )
+_PAUSED: Final = (
+    "\n\n(This watcher has paused itself. To resume it, tell the assistant how often to check.)"
+)
 log = structlog.get_logger()
 
 
@@ -208,7 +211,7 @@ class RunTracker:
             return f"\n\n{_FIRST_WATCH}", CLEAN
         if post is None:
             return f"\n\n{_WATCH}. You have not reported yet, so report the current state.", CLEAN
-        lines = truncate(post.text, LAST_RESULT_CHARS_MAX).split("\n")
+        lines = truncate(post.text.removesuffix(_PAUSED), LAST_RESULT_CHARS_MAX).split("\n")
         quoted = "\n".join(f"> {replace_unprintable(line)}" for line in lines)
         stored = self.labels.of_task(post.id)
         label = Label.unknown(HISTORY) if stored is None else stored.label
@@ -284,6 +287,11 @@ class RunTracker:
 
     # --- results ----------------------------------------------------------------------------------
 
+    def note_pause(self, task_id: bytes) -> None:
+        """Have a run's result say that its watcher is paused, in the caller's transaction."""
+        sql = "UPDATE schedule_runs SET note = ? WHERE task = ?"
+        self.database.execute(sql, (_PAUSED, task_id))
+
     def deliver_ended(self, exists: Callable[[str], bool]) -> None:
         """Deliver the results of the runs that have ended. `exists` looks up a schedule."""
         for row in self._rows("true"):
@@ -299,24 +307,31 @@ class RunTracker:
                     self.forget(row.schedule)
 
     def _deliver(self, row: _Row, task: TaskView) -> None:
-        if row.conversation is None or task.state is TaskState.CANCELED:
+        if row.conversation is None:
             return
         post_id, failed_ms = self._outcome(row.schedule)
         now_ms = self.clock().wall_ms
         name = f"The scheduled task {row.schedule}"
+        title = task.title.partition("\n")[0]
+        pause = _PAUSED if row.note == _PAUSED else ""  # the owner is told, however the run ended
+        if task.state is TaskState.CANCELED:
+            if pause:
+                self._post(row, task, f"{name} (“{title}”) was canceled.{pause}", "scheduled")
+            return
         if task.state is not TaskState.COMPLETED:
-            if failed_ms is None or abs(now_ms - failed_ms) >= FAILURE_REPEAT_MS:
-                title = task.title.partition("\n")[0]
-                self._post(row, task, f"{name} (“{title}”) failed: {task.reason}", "failure")
+            if pause or failed_ms is None or abs(now_ms - failed_ms) >= FAILURE_REPEAT_MS:
+                self._post(row, task, f"{name} (“{title}”) failed: {task.reason}{pause}", "failure")
                 failed_ms = now_ms
         else:
             answer = _answer_of(task)
             is_first_watch = row.is_watcher and not self._has_run(row.schedule)
-            if is_first_watch and answer.lstrip('*" \n').startswith(_BASELINE):
+            if is_first_watch and not pause and answer.lstrip('*" \n').startswith(_BASELINE):
                 row = row._replace(is_silent=True)
             last = self.posts().get(post_id) if post_id and row.is_watcher else None
-            if not is_quiet(answer) and (last is None or last.text != answer):
+            if not is_quiet(answer) and (last is None or last.text.removesuffix(_PAUSED) != answer):
                 post_id = self._post(row, task, answer + row.note, "scheduled")
+            elif pause:
+                self._post(row, task, f"{name} (“{title}”) has no news.{pause}", "scheduled")
             elif failed_ms is not None:
                 self._post(row, task, f"{name} works again, and has no news.", "scheduled")
             failed_ms = None

@@ -84,7 +84,7 @@ class ScheduleChangePort(Protocol):
     def may_pause(self, task_id: bytes) -> bool:
         """Return whether the task is the run of a watcher that can be paused."""
 
-    def pause(self, task: "TaskRun", label: Label | None) -> str:
+    def pause(self, task: "TaskRun") -> str:
         """Pause the watcher that started the task, and return a confirmation."""
 
     async def set_zone(self, task: "TaskRun", name: str) -> str:
@@ -217,7 +217,7 @@ class PauseWatcher(NamingCall):
         return Fault(FaultCode.NOT_ALLOWED, "only a watcher's run may pause that watcher")
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        return json_response(_port(context.ports).pause(context.task, _label(context)))
+        return json_response(_port(context.ports).pause(context.task))
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from sandbox.gate import Request, decide
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from sandbox.rules.time_zone import zone_of_place
 from tests.akshi_mesh.features.schedule.owner import LAPTOP, TASK, agents_port, posts, texts
+from tests.akshi_mesh.features.schedule.test_stored import end_run
 from tests.akshi_mesh.features.schedule.world import Node
 
 WEB = Label.from_outside("https://a.example")
@@ -224,15 +225,41 @@ def test_run_pauses_only_its_own_watcher_and_the_owner_is_told(agent):
     assert list(map(type, verdicts)) == [Allow, Deny, Deny]
     assert isinstance(agent.verdict(CancelMatch("news"), task=price), Deny)
     for _ in range(2):
-        agent.changes.pause(price, NOTES)
-    (post,) = posts(agent.node)
-    assert ("“Check the price” has paused" in post.text, post.is_private) == (True, True)
+        agent.changes.pause(price)
     agent.node.end_tasks()
     agent.node.restart()
     agent.wait(3_600)
+    (post,) = posts(agent.node)
+    assert ("has paused itself" in post.text, post.is_private) == (True, True)
     assert len(agent.node.open_tasks()) == 2
     assert not list(agent.node.service.warnings())
     assert agent.node.service.start_now("r1").next_ms == agent.node.wall_ms + 3_600_000
+
+
+@pytest.mark.parametrize(
+    ("answer", "start"),
+    [
+        ("It costs 149.", "It costs 149."),
+        ("First check: 149", "First check: 149"),
+        ("NOTHING_TO_REPORT", "The scheduled task assistant/r1 (“Check the price”) has no news."),
+    ],
+)
+def test_pause_notice_follows_the_result_in_one_post(agent, answer, start):
+    agent.add("Check the price\nTell me only if: it is under 160", "every 1h", "watch")
+    agent.wait(3_600)
+    (task_id,) = agent.node.tasks()
+    agent.changes.pause(replace(TASK, id=task_id))
+    assert posts(agent.node) == []
+    agent.node.restart()
+    end_run(agent.node, task_id, answer, NOTES)
+    (post,) = posts(agent.node)
+    assert post.text.startswith(f"{start}\n\n(This watcher has paused itself.")
+    assert (post.is_private, post.is_silent) == (True, False)
+    agent.node.service.start_now("r1")
+    (resumed,) = agent.node.open_tasks()
+    assert "paused" not in agent.node.texts[resumed]
+    end_run(agent.node, resumed, answer)
+    assert len(posts(agent.node)) == 1  # the result has not changed
 
 
 @pytest.mark.parametrize("place", ["EST", "UTC+2", "Etc/GMT+2", "local", "", "../Berlin"])

@@ -194,7 +194,7 @@ async def test_changes_are_stored_with_the_tasks_label(label):
     assert await result_of(MOVE, context, "run s1") == {"text": "done", "stored": ""}
     changes.change.assert_called_once_with(OWN_TASK, "Ann", "19:00", target="run s1", label=label)
     assert await result_of(PAUSE, context) == "paused"
-    changes.pause.assert_called_once_with(OWN_TASK, label)
+    changes.pause.assert_called_once_with(OWN_TASK)
 
 
 @pytest.mark.parametrize(("edition", "urls"), [("0.7", "https://a.example/x"), (None, None)])
