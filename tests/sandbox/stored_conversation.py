@@ -109,6 +109,7 @@ class StoredConversation:
             "load-conversation": lambda: self._store.conversation(self._task),
             "save-tool-history": lambda: self._store.save_tool_history(self._task, body),
             "save-notes": lambda: self._store.save_notes(self._task, body),
+            "message-times": dict,
             "part": lambda: {
                 "sections": [{"text": "The attached lease. " * 50}],
                 **{"notes": [], "next": None, "kind": "text", "pages": 0},

@@ -10,6 +10,7 @@ from tests.sandbox.reader.in_process import fetch_handler
 from tests.sandbox.reader.pdf_files import FULL_PAGE, line, pdf
 from tests.sandbox.scripted_model import Model
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
+from tests.sandbox.stored_conversation import StoredConversation
 
 
 def file(name: str, content: str | bytes) -> dict:
@@ -111,3 +112,35 @@ def test_follow_up_question_includes_earlier_attachments(ask, guest) -> None:
     assert ask(repeated) == "940"
     assert "from=earlier-attachment>\nFile lease.md" in ask.asked
     assert guest[0].Task("1", "ann", [repeated]).files == []
+
+
+def follow_ups(guest, edition, *, refuses_history=False):
+    """Send a lease in the second of four turns. Return the user's messages in each prompt."""
+
+    def model(request):
+        said = [message["content"] for message in request["messages"] if message["role"] == "user"]
+        if refuses_history and "Bye" in said[-1] and len(said) > 2:
+            raise guest[1].Refusal("invalid", "bad request")
+        prompts.append(said)
+        return {"text": "Done.", "model": "m", "finish": "stop"}
+
+    prompts = []
+    chat = StoredConversation(guest, model)
+    assistant = guest[0].Assistant("You help.", edition=edition)
+    lease = file("lease.md", "940")
+    for parts in (["Hi"], ["The rent?", lease], ["And the deposit?"], ["Bye"]):
+        chat.say(assistant, *parts)
+    return prompts
+
+
+@pytest.mark.parametrize(("edition", "index"), [("0.7", 1), (None, 3)])
+def test_earlier_attachment_stays_with_its_message_only_with_an_edition(guest, edition, index):
+    _, first, _, last = follow_ups(guest, edition)
+    assert [at for at, text in enumerate(last) if "File lease.md" in text] == [index]
+    assert (last[:2] == first) == bool(edition)  # which keeps a model server's cache valid
+
+
+def test_attachment_of_a_dropped_turn_precedes_the_remaining_turns(guest):
+    *_, (oldest, newest) = follow_ups(guest, "0.7", refuses_history=True)
+    assert "from=earlier-attachment>\nFile lease.md" in oldest
+    assert "lease" not in newest

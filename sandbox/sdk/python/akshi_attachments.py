@@ -33,6 +33,7 @@ _PAGE = re.compile(r"^\[page (\d+)\]$", re.MULTILINE)
 class _File:
     name: str
     is_new: bool
+    content: object = None  # identifies the file among a conversation's parts
     text: str = ""
     notes: list[str] = field(default_factory=list)
     is_cut: bool = False
@@ -48,6 +49,12 @@ class _File:
         page = "".join(f", up to page {number}" for number in _PAGE.findall(self.text)[-1:])
         seen = f"the model got only its first {len(self.text):,} characters{page}"
         return [*notes, f"it is too long, so {seen}; attach the part that matters"]
+
+    def shown(self, *, is_in_place: bool) -> str:
+        """Return the marked text. `is_in_place` means that it precedes its own message."""
+        missing = "".join(f"\n(Not read: {problem})" for problem in self.problems)
+        source = "attachment" if is_in_place else "earlier-attachment"
+        return marked(source, f"File {self.name}\n{self.text}{missing}") + "\n\n"
 
 
 class Attachments:
@@ -80,12 +87,19 @@ class Attachments:
     @property
     def text(self) -> str:
         """The files' text inside untrusted-content markers, to prepend to the user's message."""
-        shown = []
+        return "".join(file.shown(is_in_place=file.is_new) for file in self._files)
+
+    def texts_by_message(self, earlier: Sequence[Parts]) -> list[str]:
+        """Divide `text` among the user's `earlier` messages and the current one, which is last.
+
+        A file goes to the latest message that has it, or else to the first message.
+        """
+        places = {_content(part): at for at, parts in enumerate(earlier) for part in parts}
+        texts = [""] * (len(earlier) + 1)
         for file in self._files:
-            missing = "".join(f"\n(Not read: {problem})" for problem in file.problems)
-            source = "attachment" if file.is_new else "earlier-attachment"
-            shown.append(marked(source, f"File {file.name}\n{file.text}{missing}") + "\n\n")
-        return "".join(shown)
+            at = len(earlier) if file.is_new else places.get(file.content)
+            texts[at or 0] += file.shown(is_in_place=at is not None)
+        return texts
 
     @property
     def notice(self) -> str:
@@ -125,7 +139,7 @@ class Attachments:
 
 def _read(part: Json, room: int, *, is_new: bool) -> _File:
     name = part.get("filename") or part.get("mediaType") or "a file"
-    file = _File(" ".join(str(name).split())[:200], is_new)
+    file = _File(" ".join(str(name).split())[:200], is_new, _content(part))
     if not is_file(part):
         file.notes.append("it is a link, which is not shown or followed; attach the file itself")
         return file

@@ -3,6 +3,7 @@
     system prompt │ summary │ earlier turns │ attachments, request │ this turn's calls and results
 
 With `preambles`, each request starts with its time and new facts, and the system prompt is fixed.
+Each attachment then stays with its own request, so that earlier turns do not change.
 
 This module makes no host calls. `losses` names what was removed, so that the user can be told.
 """
@@ -68,13 +69,21 @@ class Prompt:
     def messages(self) -> list[Json]:
         conversation = self.conversation
         summary = summary_messages(conversation.notes.summary if self._shows_summary else "")
-        content = self._attachments.text + self._request["content"] + self.images.text
+        content = self._request["content"] + self.images.text
         request = self._request_with_images | {"content": content}
         turns = [*(turn.messages for turn in conversation.turns), [request, *self.added]]
-        if self._preambles is not None:
-            for turn, text in zip(turns, self._preambles.before(conversation.turns), strict=True):
-                turn[0] = turn[0] | {"content": text + turn[0]["content"]}
+        for turn, text in zip(turns, self._prefixes(), strict=True):
+            turn[0] = turn[0] | {"content": text + turn[0]["content"]}
         return [self._system, *summary, *(message for turn in turns for message in turn)]
+
+    def _prefixes(self) -> list[str]:
+        """Return the text that precedes the request of each earlier turn, and of this one."""
+        turns = self.conversation.turns
+        if self._preambles is None:
+            return [*("" for _ in turns), self._attachments.text]
+        files = self._attachments.texts_by_message([turn.files for turn in turns])
+        pairs = zip(self._preambles.before(turns), files, strict=True)
+        return [preamble + text for preamble, text in pairs]
 
     @property
     def size_bytes(self) -> int:
