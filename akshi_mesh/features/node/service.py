@@ -517,17 +517,6 @@ def build(
         service.bound = await _move_listener(node, service.bound, config)
         await _apply(node, agents, config)
 
-    peers = Peers(
-        node.links,
-        node.addresses,
-        node.trust,
-        node.mesh,
-        clock=now,
-        name_of=node.name_of,
-        has_discovery=node.hooks.has_discovery,
-        device_role=node.hooks.device_role,
-        seen_ms=node.hooks.last_seen_ms,
-    )
     service = NodeService(
         node.home,
         node.did,
@@ -535,7 +524,7 @@ def build(
         isolation=isolation,
         database=node.database,
         mesh=node.mesh,
-        peers=peers,
+        peers=_build_peers(node),
         supervisor=supervisor,
         databases=databases,
         running=node.tasks.running,
@@ -554,9 +543,23 @@ def build(
         stopping=stopping,
     )
     node.follow(use)
+    return service
+
+
+def _build_peers(node: NodeContext) -> Peers:
     node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
     node.links.explain.fill(partial(explain, node))
-    return service
+    return Peers(
+        node.links,
+        node.addresses,
+        node.trust,
+        node.mesh,
+        clock=now,
+        name_of=node.name_of,
+        has_discovery=node.hooks.has_discovery,
+        device_role=node.hooks.device_role,
+        seen_ms=node.hooks.last_seen_ms,
+    )
 
 
 async def _move_listener(
