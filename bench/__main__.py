@@ -86,10 +86,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         promises: Sequence[Promise] = PROMISES
         if options.peers:
             rig = real_work.Rig(running, options.long or 1.0, options.only or ())
-            promises = (
-                *real_work.promises(rig, options.rounds),
-                *journals.promises(options.long or 1.0, options.rounds),
-            )
+            beside_hypercore = journals.promises(options.long or 1.0, options.rounds)
+            promises = (*real_work.promises(rig, options.rounds), *beside_hypercore)
         elif options.long:
             promises = (
                 *distance.promises(options.long),

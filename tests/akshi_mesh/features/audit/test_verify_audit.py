@@ -163,6 +163,16 @@ def test_verifier_allows_only_pruned_records_to_be_missing() -> None:
     assert refused(files)
 
 
+def test_pruned_log_still_extends_an_earlier_checkpoint() -> None:
+    log = SmallLog(days=1)
+    log.note(300)
+    kept = log.files()["checkpoint"]
+    log.now_ms += 2 * 24 * 3600 * 1000
+    assert not log.retention.turn()
+    assert log.book.pruned_through == 300
+    assert not refused(log.files(), DID, kept)
+
+
 def test_verifier_detects_record_erased_beyond_pruned_range() -> None:
     log = SmallLog(days=1)
     log.note(10)
