@@ -35,7 +35,7 @@ SILENCE_S: Final = 300.0  # for one chunk on a slow link, or to verify a large p
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
 MACHINE_BYTES: Final = 16
 _OFFSET: Final = struct.Struct(">Q")
-_PART_ID: Final = re.compile(f"[0-9a-f]{{{2 * sealed.ID_BYTES}}}")
+_PART_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 ResultT = TypeVar("ResultT")
 
