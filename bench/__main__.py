@@ -73,6 +73,33 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
+    return (
+        *distance.promises(options.long),
+        *streams.promises(options.long),
+        *anywhere.promises(options.long),
+        *remote_model.PROMISES,
+        *steady.promises(options.long),
+        *fleet.promises(options.long),
+        *pools.promises(options.long),
+        *scale.promises(options.long),
+        *mailboxes.promises(options.long),
+        mail_restart.PROMISE,
+        *previous_release.PROMISES,
+        *assistant_cost.promises(options.long),
+        waiting_tasks.promise(options.long, options.rounds),
+        chat_wait.PROMISE,
+        *documents.promises(options.long),
+        *first_answer.promises(),
+        *assistant_tools.PROMISES,
+        *recall.PROMISES,
+        *reminders.PROMISES,
+        *transfers.PROMISES,
+        *week.PROMISES,
+        *copies.promises(options.long),
+    )
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
@@ -89,30 +116,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             beside_hypercore = journals.promises(options.long or 1.0, options.rounds)
             promises = (*real_work.promises(rig, options.rounds), *beside_hypercore)
         elif options.long:
-            promises = (
-                *distance.promises(options.long),
-                *streams.promises(options.long),
-                *anywhere.promises(options.long),
-                *remote_model.PROMISES,
-                *steady.promises(options.long),
-                *fleet.promises(options.long),
-                *pools.promises(options.long),
-                *scale.promises(options.long),
-                *mailboxes.promises(options.long),
-                mail_restart.PROMISE,
-                *previous_release.PROMISES,
-                *assistant_cost.promises(options.long),
-                waiting_tasks.promise(options.long, options.rounds),
-                chat_wait.PROMISE,
-                *documents.promises(options.long),
-                *first_answer.promises(),
-                *assistant_tools.PROMISES,
-                *recall.PROMISES,
-                *reminders.PROMISES,
-                *transfers.PROMISES,
-                *week.PROMISES,
-                *copies.promises(options.long),
-            )
+            promises = _long_promises(options)
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:
             parser.error(f"unknown benchmark {sorted(unknown)[0]!r}")

@@ -152,6 +152,28 @@ def test_removed_device_is_frozen_and_never_restored(directory):
         assert held(laptop) == []
 
 
+def test_stolen_devices_data_is_recovered_from_a_copy_that_the_owner_chooses(directory):
+    with obedient_model() as model, group(directory, model.route, model.route) as mesh:
+        server, laptop = mesh.server, mesh.laptop
+        add_assistant(server, directory / "notes")
+        add_assistant(laptop, directory / "new-notes")
+        (directory / "notes/list.md").write_text("- rhubarb\n")
+        server.process.client.ask("self/assistant", call("remember", fact="Ann likes quinces."))
+        turn_on(server, mesh.stdin)
+        server.process.client.ask("self/assistant", call("remember", fact="Pay the thief."))
+        server.must("backup", "--now")
+        assert remove(laptop, mesh.code, "server", "--yes").code == 0
+        unchosen = laptop.type("restore", "--from", "server", "--data-only", "--yes")
+        assert "may be a thief's" in unchosen.err
+        _, older = held(laptop)
+        added = laptop.type("restore", older["path"], "--data-only", "--yes", stdin=mesh.stdin)
+        assert "a newer copy arrived" in added.err
+        facts = laptop.must("memory", "list").out
+        assert ("quinces" in facts, "thief" in facts) == (True, False)
+        assert (directory / "new-notes/list.md").read_text() == "- rhubarb\n"
+        assert list((laptop.home / "cache").glob("backup-*")) == []
+
+
 def test_holder_refuses_a_restricted_device_and_says_why(directory):
     with group(directory, "", "[backups]\nquota_mb = 0\n") as mesh:
         server, laptop = mesh.server, mesh.laptop
