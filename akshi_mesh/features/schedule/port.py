@@ -46,7 +46,7 @@ _NOWHERE: Final = (
     " only see it by opening this conversation. To turn them on: akshi-node notify set --ntfy URL"
 )
 _NOT_NOTIFIED: Final = (
-    "Notifications are off, so you will only see it in this conversation. To turn them on:"
+    "Notifications are off, so you will only see it in an open chat. To turn them on:"
     " akshi-node notify set --ntfy URL"
 )
 
