@@ -61,7 +61,12 @@ class CopyPart:
 
 
 def write_part(
-    path: Path, content: Iterable[pieces.Piece], permit: CopyPermit, *, made_ms: int, base: bytes
+    path: Path,
+    content: Iterable[pieces.FilePiece],
+    permit: CopyPermit,
+    *,
+    made_ms: int,
+    base: bytes,
 ) -> bytes:
     """Write a part that still needs `sign_part`, and return its ID."""
     digest = hashlib.blake2b(digest_size=ID_BYTES)
