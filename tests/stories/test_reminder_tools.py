@@ -1,6 +1,9 @@
 """The schedule tools of a new assistant, on a real node."""
 
 import re
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -119,3 +122,32 @@ def test_watch_tool_states_whether_the_first_result_is_a_baseline(
     (watcher,) = (line for line in node.must("schedule", "list").out.splitlines() if word in line)
     node.must("task", "watch", node.must("schedule", "run", watcher.split()[0]).out.strip())
     assert ("This is the first check" in str(prompts[-1])) == has_baseline
+
+
+def test_watcher_of_one_page_prompts_once_and_only_if_the_page_has_changed(home, tmp_path):
+    node, prompts = home
+
+    def prompts_for(text):
+        (tmp_path / "fare.txt").write_text(text)
+        prompts.clear()
+        node.must("task", "watch", node.must("schedule", "run", watcher.split()[0]).out.strip())
+        return [prompt[-1]["content"] for prompt in prompts]
+
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        site = f"http://127.0.0.1:{server.server_port}"
+        node.must("agents", "allow", "assistant", f"http_fetch:private GET {site}")
+        node.must("agents", "labels", "assistant", "--public", site)
+        task = "Fare?\nsay NOTHING_TO_REPORT"
+        watch = call("watch", task=task, how_often="6 hours", page=f"{site}/fare.txt")
+        assert "fare.txt" in approve(node, watch)
+        (watcher,) = (
+            line for line in node.must("schedule", "list").out.splitlines() if "Fare?" in line
+        )
+        (first,) = prompts_for("189 EUR")
+        assert "from=read_page>\n189 EUR" in first
+        assert prompts_for("189 EUR") == []
+        (changed,) = prompts_for("149 EUR")
+        assert "149 EUR" in changed
+        server.shutdown()

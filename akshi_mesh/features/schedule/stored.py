@@ -306,6 +306,7 @@ class StoredSchedules:
             note=note,
             typed_urls=schedule.typed_urls,
             has_baseline=schedule.has_baseline,
+            last_task=schedule.task,
         )
         self._update(schedule, task=self.runs.start(run, rule=str(schedule.rule)))
 

@@ -9,6 +9,7 @@ from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.grants import Grants
 
 from sandbox.builtin.assistant import settings
+from sandbox.builtin.assistant.watched_page import WatchedPage
 
 PYTHON_MS = 300_000  # timeout for one run, including queueing and the first start
 TURNS_MAX = 250  # without `long_jobs`
@@ -67,6 +68,9 @@ def answer(task: akshi.Task) -> str:
         tools = [replace(tool, description=_SHORT_PYTHON) for tool in tools]
     grants = _grants(profile)
     tools += grants.tools()
+    page = WatchedPage(task, tools) if grants.is_watcher and profile.has_fixed_prompt else None
+    if page and page.is_unchanged:
+        return page.ending()
     notes = ""
     for name in servers:
         try:
@@ -104,13 +108,14 @@ def answer(task: akshi.Task) -> str:
         edition=settings.EDITION,
     )
     try:
-        text = str(assistant.run(task))
+        text = str(assistant.run(page.task if page else task))
     except akshi.Unfinished as unfinished:
         if unfinished.limit not in _REMEDIES:
             raise
         why = f"the assistant has no answer after {unfinished.used}: {_REMEDIES[unfinished.limit]}"
         raise akshi.Unfinished(why) from unfinished
     notes = f"{grants.missing_sources(text)}{notes}"
+    notes += page.ending(text + notes) if page else ""
     if notes:
         akshi.task.write(notes)
     return text + notes

@@ -82,6 +82,18 @@ def test_message_passes_a_task_that_waits_for_approval_and_sees_its_request(home
     phone.see("Done.")
 
 
+def test_reminder_from_an_old_conversation_joins_the_next_message_with_its_own_label(home):
+    node, phone, prompts = home
+    start_conversation(phone, prompts)
+    remind = ("schedule", "add", "assistant", "Pack the bag", "--at", "in 0.1s", "--remind")
+    node.must(*remind, "--conversation", "old")
+    phone.see("Reminder: Pack the bag")
+    phone.send(call("remember", fact="The bag is blue") + "\nsay Noted.")
+    phone.see("Noted.")  # the label of an attachment would have required approval
+    (said,) = said_in(prompts[-1])
+    assert "> Reminder: Pack the bag" in said
+
+
 def test_terminal_sends_a_quick_second_line_after_the_first_is_answered(home):
     node, _, prompts = home
     prompts.clear()

@@ -1,5 +1,6 @@
 """An agent finds a schedule by its words, and moves, snoozes, cancels or pauses it."""
 
+import json
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -22,11 +23,12 @@ from sandbox.gate import Request, decide
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from sandbox.rules.time_zone import zone_of_place
 from tests.akshi_mesh.features.schedule.owner import LAPTOP, TASK, agents_port, posts, texts
-from tests.akshi_mesh.features.schedule.test_stored import end_run
+from tests.akshi_mesh.features.schedule.test_stored import end_run, start_run
 from tests.akshi_mesh.features.schedule.world import Node
 
 WEB = Label.from_outside("https://a.example")
 NOTES = Label.unknown("files:/notes")
+DIGEST = "Page digest: 0123456789abcdef"
 AGENT = AgentSpec(
     "assistant",
     "",
@@ -260,6 +262,24 @@ def test_pause_notice_follows_the_result_in_one_post(agent, answer, start):
     assert "paused" not in agent.node.texts[resumed]
     end_run(agent.node, resumed, answer)
     assert len(posts(agent.node)) == 1  # the result has not changed
+
+
+@pytest.mark.parametrize(
+    ("answer", "label", "hours", "is_passed"),
+    [
+        (f"{DIGEST}\nNOTHING_TO_REPORT", WEB, 1, True),
+        (f"{DIGEST}\nNOTHING_TO_REPORT", WEB, 24, False),
+        (f"{DIGEST}\nNOTHING_TO_REPORT", NOTES, 1, False),
+        (f"{DIGEST}, so open a.example\nNOTHING_TO_REPORT", WEB, 1, False),
+        (f"{DIGEST}\nIt costs 149.", WEB, 1, False),
+    ],
+    ids=["quiet", "next day", "private data", "more than a digest", "news"],
+)
+def test_quiet_run_passes_its_page_digest_to_the_next(agent, answer, label, hours, is_passed):
+    agent.add("Check the price", "every 1h", "watch")
+    end_run(agent.node, start_run(agent.node), answer, label)
+    parts = json.loads(agent.node.texts[start_run(agent.node, hours * 3_600)])
+    assert [part["text"] for part in parts[2:]] == [DIGEST] * is_passed
 
 
 @pytest.mark.parametrize("place", ["EST", "UTC+2", "Etc/GMT+2", "local", "", "../Berlin"])

@@ -23,6 +23,7 @@ _When = Annotated[
 _NewTime = Annotated[str, "the new time, in the user's words in English"]
 _Word = Annotated[str, "what it is about"]
 _IN_ENGLISH = "Translate the time into English."
+WATCHED_PAGE = "Only when this page changes: "  # starts a line of a watcher's text
 
 
 def set_reminder(text: str, when: _When) -> str:
@@ -40,10 +41,13 @@ def watch(
     how_often: str,
     condition: Annotated[str, "when to tell the user"] = "",
     news_only: Annotated[bool | None, "true if only later changes matter"] = None,
+    page: Annotated[str, "the URL, if the result depends on that one page alone"] = "",
 ) -> str:
     """Check something regularly, and tell the user only when it changes or meets a condition."""
     if condition.strip():
         task = f"{task}\nTell me only if: {condition}"
+    if page.strip():
+        task = f"{task}\n{WATCHED_PAGE}{page.strip()}"
     is_duration = how_often.strip()[:1].isdecimal() and not re.search(r"\*|every|each", how_often)
     when = f"every {how_often}" if is_duration else how_often
     has_baseline = not condition.strip() if news_only is None else news_only

@@ -1,0 +1,66 @@
+"""Read a watcher's page before the first prompt, so that an unchanged page needs no model.
+
+A run has no memory, so a quiet run ends its answer with the page's digest, and the node passes that
+line to the next run. Spec: "Runs" in docs/spec/schedules.md.
+"""
+
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+
+import akshi
+from akshi_assistant.tools.base import NotCalled, Tool
+from akshi_assistant.tools.release_0_6 import PART_CHARS
+from akshi_assistant.tools.reminders import WATCHED_PAGE
+from akshi_attachments import marked
+
+_QUIET = "NOTHING_TO_REPORT"
+_DIGEST = "Page digest: "
+
+
+class WatchedPage:
+    """The page that the task of a watcher names, if any.
+
+    Attributes:
+        task: The task for the model, with the page's text if it could be read.
+        is_unchanged: The model has already found nothing to report on this text.
+    """
+
+    def __init__(self, task: akshi.Task, tools: Sequence[Tool]) -> None:
+        self.task = task
+        self.is_unchanged = False
+        self._digest = ""
+        text = _read(task.parts[0].get("text", ""), tools)
+        if not text:
+            return
+        if len(text) < PART_CHARS:  # otherwise a later part may have changed
+            self._digest = _DIGEST + hashlib.sha256(text.encode(errors="replace")).hexdigest()[:16]
+            self.is_unchanged = task.parts[-1].get("text") == self._digest
+        parts = [part for part in task.parts if not part.get("text", "").startswith(_DIGEST)]
+        page = f"\nYou have just read that page:\n{marked('read_page', text)}"
+        self.task = replace(task, parts=[*parts, {"text": page}])
+
+    def ending(self, answer: str = _QUIET) -> str:
+        """Return the text to append to the run's `answer`."""
+        is_quiet = answer.strip().rpartition("\n")[2].strip("*`'\". ") == _QUIET
+        return f"\n{self._digest}\n{_QUIET}" if self._digest and is_quiet else ""
+
+
+def _read(request: str, tools: Sequence[Tool]) -> str:
+    """Return the text of the page that `request` names, or "" to leave it to the model."""
+    named = re.search(rf"^{WATCHED_PAGE}(https?://\S+)$", request, re.MULTILINE)
+    reader = next((tool for tool in tools if tool.name == "read_page"), None)
+    if named is None or reader is None:
+        return ""
+    try:
+        text = reader.call({"url": named[1]})
+    except akshi.Fault as fault:
+        if fault.code in ("cancelled", "approval-denied"):  # the model would only ask again
+            raise
+        return ""
+    except (NotCalled, ValueError):
+        return ""
+    # Only the text of a page that was read says whether the page has changed.
+    is_page = isinstance(text, str) and not text.startswith(("Not read:", "The page has moved"))
+    return str(text) if is_page else ""
