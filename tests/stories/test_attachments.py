@@ -22,11 +22,12 @@ pytestmark = pytest.mark.slow
 
 
 class Parrot(BaseHTTPRequestHandler):
-    """A model that repeats the last message."""
+    """A model that repeats the last message, or the first request if the last one says "Again"."""
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        delta = {"content": body["messages"][-1]["content"]}
+        _, first, *_ = texts = [message["content"] for message in body["messages"]]
+        delta = {"content": first if "Again" in texts[-1] else texts[-1]}
         event = {"choices": [{"delta": delta, "finish_reason": "stop"}]}
         self.send_response(200)
         self.end_headers()
@@ -76,8 +77,8 @@ def test_cli_attachments_reach_model_in_current_and_next_turn(node) -> None:
     assert "[page 2]\nThe rent is 940." in answer
     assert "name | fee\nГаз и свет в квартире | 12" in answer
     assert answer.count("\n\nNot read:\n- all.zip: this kind of file is not read; save it") == 1
-    later = ask("And in words?")
-    assert "from=earlier-attachment>\nFile lease.pdf\n[page 1]\nCover" in later
+    later = ask("Again")
+    assert "from=attachment>\nFile lease.pdf\n[page 1]\nCover" in later
     assert "Not read:\n" not in later
 
 

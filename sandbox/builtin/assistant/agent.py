@@ -57,12 +57,16 @@ def _grants(profile: Profile) -> Grants:
     return Grants(is_owner=grants.is_owner, has_memory=grants.has_memory, edition=grants.edition)
 
 
+def _mcp_servers() -> list[str]:
+    try:
+        return [server["name"] for server in akshi.mcp.list_tools("*")[0]]
+    except akshi.Fault:  # the sender may not use tools here
+        return []
+
+
 def answer(task: akshi.Task) -> str:
     profile = profile_of(settings.EDITION)
-    try:
-        servers = [server["name"] for server in akshi.mcp.list_tools("*")[0]]
-    except akshi.Fault:  # the sender may not use tools here
-        servers = []
+    servers = _mcp_servers()
     tools = [_RUN_PYTHON] if settings.PYTHON else []
     if not profile.has_legacy_tools:
         tools = [replace(tool, description=_SHORT_PYTHON) for tool in tools]

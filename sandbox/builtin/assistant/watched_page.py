@@ -5,7 +5,6 @@ line to the next run. Spec: "Runs" in docs/spec/schedules.md.
 """
 
 import hashlib
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -49,12 +48,12 @@ class WatchedPage:
 
 def _read(request: str, tools: Sequence[Tool]) -> str:
     """Return the text of the page that `request` names, or "" to leave it to the model."""
-    named = re.search(rf"^{WATCHED_PAGE}(https?://\S+)$", request, re.MULTILINE)
+    url = request.partition(f"\n{WATCHED_PAGE}")[2].partition("\n")[0]
     reader = next((tool for tool in tools if tool.name == "read_page"), None)
-    if named is None or reader is None:
+    if reader is None or not url.startswith(("http://", "https://")):
         return ""
     try:
-        text = reader.call({"url": named[1]})
+        text = reader.call({"url": url})
     except akshi.Fault as fault:
         if fault.code in ("cancelled", "approval-denied"):  # the model would only ask again
             raise

@@ -70,6 +70,7 @@ class Attachments:
             for part in (*said, *others)
             if is_file(part) and not _is_image(part) and _content(part) not in contents
         }
+        self._resent = {_content(part) for part in others if is_earlier(part)}
         self._files: list[_File] = []
         for group in (new, list(earlier.values())[-EARLIER_MAX:]):
             self._read_all(group, is_new=group is new)
@@ -92,13 +93,15 @@ class Attachments:
     def texts_by_message(self, earlier: Sequence[Parts]) -> list[str]:
         """Divide `text` among the user's `earlier` messages and the current one, which is last.
 
-        A file goes to the latest message that has it, or else to the first message.
+        A file goes to the latest message that has it, or else to the first message. A chat client
+        does not say where a file that it re-sends came from, so that stays with the current one.
         """
         places = {_content(part): at for at, parts in enumerate(earlier) for part in parts}
         texts = [""] * (len(earlier) + 1)
         for file in self._files:
             at = len(earlier) if file.is_new else places.get(file.content)
-            texts[at or 0] += file.shown(is_in_place=at is not None)
+            fallback = len(earlier) if file.content in self._resent else 0
+            texts[fallback if at is None else at] += file.shown(is_in_place=at is not None)
         return texts
 
     @property
