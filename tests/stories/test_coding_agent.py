@@ -17,10 +17,10 @@ from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
     SCRIPT,
     chromium,  # noqa: F401 - a fixture
+    confirm,
     find_problems,
     home_of,
     log_in,
-    wait_idle,
 )
 from tests.coding import coder, git, model, repository, state_of, tracker
 from tests.promises.world import WAIT_S, directory, node, running, wait_until
@@ -468,8 +468,8 @@ def test_chat_shows_patch_and_dashboard_removes_workspace(both, chromium):  # no
     page.goto(f"{home_of(page)}/agents/coder")
     assert list(find_problems(page)) == []
     place = place_of(server, name)
-    wait_idle(page)
-    page.get_by_role("row", name=name).get_by_role("button", name="Remove").click()
+    row = page.get_by_role("row", name=name)
+    confirm(page, "Remove workspace", within=row)
     expect(page.get_by_text("Removed the workspace.")).to_be_visible()
     assert not place.exists()
     page.context.close()

@@ -30,6 +30,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     SCRIPT,
     SPEND,
     chromium,  # noqa: F401 - a fixture
+    confirm,
     find_problems,
     home_of,
     log_in,
@@ -160,7 +161,7 @@ def test_dashboard_sets_up_empty_node_for_chat_with_documents(directory, visit):
         expect(page.get_by_role("log")).to_contain_text(strict.TEXT)
 
         page.goto(f"{home_of(page)}/agents/documents")
-        press(page, "Remove the budget")
+        confirm(page, "Remove the budget")
         follow(page, "Chat")
         say(page, "Who has the air pump?")
         sees(page, "akshi-node agents allow documents --budget AMOUNT")
@@ -173,8 +174,7 @@ def test_dashboard_sets_up_empty_node_for_chat_with_documents(directory, visit):
         press(page, "Test xai")
         sees(page, "The model responded in")
         look(page, "models")
-        page.locator("summary", has_text="Remove").click()
-        press(page, "Remove xai")
+        confirm(page, "Remove xai")
         sees(page, "No model yet")
         assert home.must("secrets", "list", "--json").objects == []
     assert KEY not in home.process.config.read_text() + json.dumps(home.events("config.reloaded"))
@@ -235,8 +235,7 @@ def test_dashboard_adds_assistant_with_tools(directory, visit):
         expect(page.get_by_role("log")).to_contain_text("It is 5.")
         page.goto(f"{home_of(page)}/tools")
         follow(page, "sums")
-        page.locator("summary", has_text="Remove the server").click()
-        press(page, "Remove sums")
+        confirm(page, "Remove sums")
         sees(page, "No tools yet")
         assert home.must("secrets", "list", "--json").objects == []
 
@@ -276,7 +275,7 @@ def test_dashboard_can_allow_refused_request_in_place(directory, visit):
         assert laptop.ask("server/clerk", "now")["text"] == "noted: now"
 
         page.goto(f"{home_of(page)}/agents/clerk")
-        press(page, "Revoke")
+        confirm(page, "Revoke")
         sees(page, "clerk may no longer use journal")
         assert "no capability journal" in server.ask("self/clerk", "x")["why"]
 
@@ -365,7 +364,7 @@ def test_a_package_is_packed_added_updated_rolled_back_and_removed(directory, vi
         sees(page, "Requested but not granted: database")
         assert user.ask("self/clerk", "b")["text"] == "kept: b"
         follow(page, "Update, roll back or pack")
-        press(page, "Roll back clerk")
+        confirm(page, "Roll back clerk")
         sees(page, "clerk 1.0 was restored")
         assert user.ask("self/clerk", "c")["text"] == "noted: c"
         follow(page, "Remove")
@@ -399,7 +398,7 @@ def test_dashboard_shows_fleet_and_deploys_to_it(directory, visit):
         expect(page.locator("tbody tr").first).to_contain_text("offline")
         expect(page.get_by_role("row", name="gpu-1")).to_contain_text("via a broker")
         look(page, "fleet")
-        press(theirs, "Revoke")
+        confirm(theirs, "Revoke")
         sees(theirs, "need your approval again")
 
         theirs.goto(f"{home_of(theirs)}/peers")

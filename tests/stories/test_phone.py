@@ -10,6 +10,7 @@ from playwright.sync_api import expect
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture
+    confirm,
 )
 from tests.promises import world
 from tests.stories.phone import (
@@ -70,7 +71,7 @@ def test_approval_request_is_granted_on_phone(ports, new_phone, tmp_path):
         stranger.get_by_role("button", name="Menu").tap()
         stranger.get_by_role("link", name="Browsers").tap()
         sees(stranger, "Chat and approvals")
-        stranger.get_by_role("button", name="Remove phone").tap()
+        confirm(stranger, "Remove phone")
         sees(stranger, "Removed phone")
         sees(phone, "This dashboard is locked")
         assert "notify set --ntfy URL" in node.must("dashboard", "remove", "tablet").err

@@ -15,6 +15,7 @@ from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture
+    confirm,
     find_problems,
     home_of,
     log_in,
@@ -201,7 +202,7 @@ def test_briefing_reaches_ntfy_and_the_dashboard_and_can_be_answered(home, chrom
     page.get_by_role("link", name="Schedules", exact=True).click()
     expect(page.get_by_role("main")).to_contain_text("Created by assistant for laptop")
     assert list(find_problems(page)) == []
-    page.get_by_role("button", name=f"Remove {name}").click()
+    confirm(page, f"Remove {name}")
     expect(page.get_by_role("main")).to_contain_text(f"Removed {name}")
     page.context.close()
 

@@ -1,5 +1,6 @@
 """Describe the group's devices to the owner."""
 
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -134,6 +135,11 @@ class GroupListing:
         renames = self.state.group.renames(key) if self.state.group else []
         names = {rename.name for rename in renames}.union(entry.aliases if entry else ())
         return names | {self.state.members()[key].name} if key == self.node.me else names
+
+    def own_name(self) -> str:
+        if self.node.me in self.state.members():
+            return self.name_of(self.node.me)
+        return socket.gethostname().partition(".")[0]
 
     def name_of(self, key: bytes) -> str:
         entry = self.node.trust.store.get(key)

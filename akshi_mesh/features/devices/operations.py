@@ -143,6 +143,12 @@ async def list_(devices: "DevicesService") -> list[GroupDeviceInfo]:
 
 
 @operations.reads()
+async def own_name(devices: "DevicesService") -> str:
+    """Return this device's name in your device group, or else the machine's host name."""
+    return devices.listing.own_name()
+
+
+@operations.reads()
 async def routes(devices: "DevicesService") -> list[IndirectRoute]:
     """List the devices that can only reach each other while one third device is on."""
     return devices.listing.routes()

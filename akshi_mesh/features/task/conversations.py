@@ -28,6 +28,7 @@ from sync.tasks.conversations import (
     account_of_peer,
     sent_conversation,
 )
+from sync.tasks.delegated import is_delegated_name
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.lists import MS_MAX
 from sync.tasks.messages import NAME_CHARACTERS_MAX
@@ -58,6 +59,9 @@ def info_of(conversation: Conversation, table: ConversationTable) -> Conversatio
     ):
         info["device"] = str(Did(context.device))
         info["name"] = context.name
+    is_owners = conversation.account in (OF_DEVICES, account_of_client(None))
+    if is_owners and is_delegated_name(info.get("name", conversation.context_id)):
+        info["is_delegated"] = True
     expires_ms = table.expires_ms(conversation)
     if conversation.updated_ms and expires_ms is not None:
         info["expires_ms"] = expires_ms

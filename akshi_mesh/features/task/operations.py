@@ -263,6 +263,7 @@ class ConversationInfo(TypedDict):
         expires_ms: when this node deletes the conversation, unless a new message arrives; absent
             if there is no age limit.
         unread: how many posts the owner has not read; absent if there are none.
+        is_delegated: an agent started the conversation for the owner; absent otherwise.
     """
 
     context_id: str
@@ -273,6 +274,7 @@ class ConversationInfo(TypedDict):
     name: NotRequired[str]
     expires_ms: NotRequired[int]
     unread: NotRequired[int]
+    is_delegated: NotRequired[bool]
 
 
 class UnreadPost(TypedDict):

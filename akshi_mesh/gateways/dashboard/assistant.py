@@ -1,17 +1,18 @@
 """The switches on a built-in assistant's page: the web, folders, memory and other agents."""
 
-from typing import Any, Literal
+from contextlib import suppress
+from typing import Any
 
 import trio
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.memory import operations as memory_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.gateways.dashboard.view import View, pasted_path
 from sandbox.errors import MalformedInput
-from sandbox.rules.time_zone import LOCAL, zone_named
+from sandbox.rules.time_zone import LOCAL, zone_named, zone_of_place
 
 
 async def tools_of(view: View, name: str) -> dict[str, Any]:
@@ -26,6 +27,8 @@ async def tools_of(view: View, name: str) -> dict[str, Any]:
 def typed_zone(view: View) -> str | None:
     """Return the time zone in the settings form, or None to leave it as it is."""
     if zone := view.typed("timezone"):
+        with suppress(MalformedInput):  # the error below suggests a similar name
+            return zone_of_place(zone)
         try:
             return str(zone_named(zone) or LOCAL)
         except MalformedInput as unknown:
@@ -99,25 +102,3 @@ async def set_memory(view: View) -> Response:
     is_on = "off" not in view.form
     await view.call(operations.configure, view.path["name"], memory=is_on)
     return _done(view, "Memory is on." if is_on else "Memory is off. The stored facts were kept.")
-
-
-async def _shown_fact(view: View) -> int:
-    """Return the ID of the fact that a form was shown for."""
-    facts = await view.call(memory_operations.list_, agent=view.path["name"])
-    # SQLite reuses the ID of a deleted row, so the time tells an old page's fact from a new one.
-    shown = (view.path["id"], view.typed("at"))
-    fact = next((fact for fact in facts if (str(fact.id), str(fact.at_ms)) == shown), None)
-    if fact is None:
-        raise NotFound("this fact was already deleted")
-    return fact.id
-
-
-async def remove_fact(view: View) -> Response:
-    await view.call(memory_operations.remove, await _shown_fact(view))
-    return _done(view, "Deleted the fact.")
-
-
-async def mark_fact(view: View) -> Response:
-    kind: Literal["ordinary", "private"] = "ordinary" if "ordinary" in view.form else "private"
-    await view.call(memory_operations.mark, await _shown_fact(view), kind)
-    return _done(view, f"The fact is now {kind}.")

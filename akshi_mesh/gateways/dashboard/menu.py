@@ -5,6 +5,7 @@ Hidden pages remain available by URL, and the home page links to them.
 
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.features.spend.operations import SpendInfo
+from sandbox.builtin import ASSISTANT
 
 
 def unused_pages(
@@ -12,15 +13,11 @@ def unused_pages(
 ) -> frozenset[str]:
     """Return the URL paths of the dashboard pages that have nothing to show on this node."""
     agents = node["agents"]
-    is_in_fleet = bool(node.get("member"))
-    others = sum(not peer.get("device_role") for peer in node["peers"])  # not the owner's devices
     is_used = {
         "/tools": any(agent.get("mcp_servers") for agent in agents),
         "/packages": any(agent.get("version") for agent in agents),
-        "/devices": any(peer.get("device_role") for peer in node["peers"]),
+        "/memory": any(agent["name"] == ASSISTANT for agent in agents),
         "/schedules": bool(node.get("schedules")),
-        "/machines": is_in_fleet or others > 1,
-        "/peers": is_in_fleet or others > 0,
         "/browsers": has_browsers,
         "/channels": has_channels,
         "/journals": any(

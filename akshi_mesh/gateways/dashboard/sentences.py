@@ -65,7 +65,7 @@ _AGENT: Final = {
     "stopped": "You stopped {agent}",
     "restarted": "You restarted {agent}",
     "reloaded": "You reloaded {agent}",
-    "approved": "You approved the file of {agent}",
+    "approved": "The code of {agent} was approved",
     "developed": "You tried out {agent}",
     "purged": "You deleted the data of {agent}",
     "cleared": "You cleared the labels on the data that {agent} stored",

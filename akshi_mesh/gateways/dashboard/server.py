@@ -46,11 +46,13 @@ from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.dashboard.pairings import Pairings
+from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.gateways.dashboard import pages
 from akshi_mesh.gateways.dashboard.menu import unused_pages
+from akshi_mesh.gateways.dashboard.posts import unread_posts
 from akshi_mesh.gateways.dashboard.proxied import listening_at
 from akshi_mesh.gateways.dashboard.session import (
     LINK_S,
@@ -353,8 +355,12 @@ class Dashboard:
             session=session,
             templates=self._templates,
             unused=frozenset() if session.is_limited else await self._unused(status),
+            url=f"{request.url.path}?{request.url.query}" if request.method == "GET" else "/",
+            device_name=await self._api.call(CALLER, devices_operations.own_name),
         )
         try:
+            if request.method == "GET":
+                view = replace(view, posts=await unread_posts(view))
             if request.method == "POST" and not session.allows(form.get("csrf", "")):
                 raise Denied("this form has expired; go back and reload the page")
             if isinstance(route, Post) and route.is_slow:

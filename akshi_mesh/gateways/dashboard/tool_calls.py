@@ -23,6 +23,7 @@ SETTLED_MS: Final = 5_000  # this long after a result, all its audit records are
 STEPS_MAX: Final = 50  # latest steps per task; the task page shows the rest
 FOLDED_MIN: Final = 4  # this many downloads are collapsed into one row
 _NO_TOOLS: Final = ("inference.", "mcp.list-", "a2a.wait", "a2a.cancel")
+_BEFORE_EACH_ANSWER: Final = ("memory.recall", "memory.ordinary-facts")  # the model did not ask
 _ended: dict[str, list[ShownCall]] = {}  # cache by task ID; open pages poll often
 
 
@@ -144,4 +145,6 @@ def _is_tool(call: ShownCall) -> bool:
 
     Calls awaiting approval are displayed separately.
     """
+    if call.function in _BEFORE_EACH_ANSWER and call.kind == "fine":
+        return False
     return bool(call.capability) and call.kind != "you" and not call.function.startswith(_NO_TOOLS)

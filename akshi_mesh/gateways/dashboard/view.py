@@ -34,10 +34,11 @@ from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.features.peers.operations import PendingPeer
+from akshi_mesh.features.task.operations import UnreadPost
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
-from akshi_mesh.gateways.dashboard.wording import capability, right, writer
+from akshi_mesh.gateways.dashboard.wording import capability, infinitive, right, writer
 from akshi_mesh.presentation.escape import escape_text, unhidden
 from akshi_mesh.presentation.exact import mark_outer_newlines, revealed
 from akshi_mesh.presentation.prose import escape_prose
@@ -74,6 +75,15 @@ class Post:
 
 
 @dataclass(frozen=True, slots=True)
+class ShownPost:
+    """An unread post, with the address of its agent and its text, which may be shortened."""
+
+    info: UnreadPost
+    target: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class View:
     """One request from a logged-in browser.
 
@@ -101,6 +111,9 @@ class View:
     session: BrowserSession
     templates: jinja2.Environment
     unused: frozenset[str] = frozenset()  # pages that the menu leaves out
+    url: str = "/"  # the path and query that a form returns to
+    device_name: str = ""
+    posts: Sequence[ShownPost] = ()
     problem: ControlError | None = None
 
     def typed(self, name: str) -> str:
@@ -122,6 +135,11 @@ class View:
         names = {peer["did"]: peer["name"] or peer["did"] for peer in self.node["peers"]}
         return {**names, self.node["did"]: "you"}
 
+    def address_of(self, target: str) -> str:
+        """Replace the DID in `DID/AGENT` with the node's name, or with `self`."""
+        did, _, agent = target.partition("/")
+        return f"{'self' if did == self.node['did'] else self.names.get(did, did)}/{agent}"
+
     @property
     def waiting(self) -> dict[str, int]:
         """The number of items that need the owner's attention, by page path."""
@@ -131,7 +149,7 @@ class View:
             "/chat": self.node.get("unread_posts", 0),
             "/agents": sum(bool(agent["hint"] or lacks_of(agent)) for agent in self.node["agents"]),
             "/tasks": self.node["tasks_held"],
-            "/peers": len(self.knocks) + offers,
+            "/devices": len(self.knocks) + offers,
         }
         return {path: count if path in self.pages else 0 for path, count in counts.items()}
 
@@ -156,6 +174,9 @@ class View:
             zone=owner_zone(self.node),
             waiting=self.waiting,
             here=self.here,
+            url=self.url,
+            device_name=self.device_name,
+            posts=self.posts,
             pages=self.pages,
             unused={path for path in self.unused if not self._needs_entry(path)},
             csrf_token=self.session.csrf,
@@ -229,6 +250,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     found.filters["markdown"] = partial(to_html, shown=shown_as_prose)
     found.filters["prose"] = lambda text: escape(shown_as_prose(text))
     found.filters["revealed"] = shown_for_approval
+    found.filters["infinitive"] = infinitive
     found.globals["static"] = static_url
     for name in found.list_templates():
         found.get_template(name)

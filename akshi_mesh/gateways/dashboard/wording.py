@@ -1,5 +1,6 @@
 """Human-readable descriptions of audit events and permissions."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -27,6 +28,22 @@ _DEPLOYED: Final = {
 # Codes omitted from recent activity, because they are routine or duplicate another record.
 _ROUTINE_CODES: Final = frozenset({"invitation-used", "grant-shown", "card", "cancel"})
 _PROBLEM_CODES: Final = frozenset({"forked", "database", "workspace-refused"})
+# The verbs that start the titles of an assistant's steps. "Read" and "set" need no entry.
+_INFINITIVES: Final = {
+    **{f"{verb}ed": verb for verb in ("add", "ask", "attach", "cancel", "edit", "list")},
+    **{f"{verb}ed": verb for verb in ("remember", "research", "search", "total")},
+    **{f"{verb}d": verb for verb in ("move", "pause", "schedule", "use")},
+    "forgot": "forget",
+    "kept": "keep",
+}
+_FIRST_VERB: Final = re.compile(r"\A(\S+: )?(\w+)")  # a subtask's step starts with its agent
+
+
+def infinitive(title: str) -> str:
+    """Reword the title of a step that has not happened, so that it does not claim otherwise."""
+    return _FIRST_VERB.sub(
+        lambda found: (found[1] or "") + _INFINITIVES.get(found[2], found[2]), title
+    )
 
 
 def read_from(line: AuditLine) -> str:
@@ -225,6 +242,8 @@ def activity_line(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | N
             return ActivityLine(at_ms, agent, "paid", f"{amount} to {facts.get('payee', '')}")
         case "agent" if code.startswith("deploy-"):
             return _deployed(line, names)
+        case "agent" if code == "approved":
+            return None  # recorded when any agent first starts
         case _ if code in _ROUTINE_CODES:
             return None
         case _:

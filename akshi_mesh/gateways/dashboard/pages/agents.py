@@ -271,7 +271,5 @@ ROUTES = (
     Post("/agents/{name}/assistant/read-only", assistant.make_read_only, is_slow=True),
     Post("/agents/{name}/assistant/agent", assistant.add_agent, again=agent, is_slow=True),
     Post("/agents/{name}/assistant/memory", assistant.set_memory, is_slow=True),
-    Post("/agents/{name}/facts/{id}/remove", assistant.remove_fact),
-    Post("/agents/{name}/facts/{id}/mark", assistant.mark_fact),
     Post("/agents/{name}/{to}", change),
 )

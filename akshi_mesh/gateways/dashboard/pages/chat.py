@@ -28,6 +28,7 @@ from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, Task
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.pages.approvals import in_full, steps_of
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
+from akshi_mesh.gateways.dashboard.posts import unread_posts
 from akshi_mesh.gateways.dashboard.refusals import Offer, is_explained, offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import TaskWork, confirmations_of, tools_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
@@ -132,6 +133,7 @@ async def conversation(view: View) -> Response:
         await view.call(operations.mark_read, target, name)
         unread = await view.call(operations.unread)
         view = replace(view, node={**view.node, "unread_posts": len(unread)})
+        view = replace(view, posts=await unread_posts(view))
     earlier = await _conversations(view, target)
     kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
     turns = shown_turns(turns)
@@ -437,6 +439,12 @@ async def forget(view: View) -> Response:
     return view.go("/chat", flash=f"{flash} Any reminders and schedules for it remain.")
 
 
+async def mark_read(view: View) -> Response:
+    name = view.form.get("c", "")
+    await view.call(operations.mark_read, _target(view), name, post_id=view.typed("post"))
+    return view.go(view.back("/"))
+
+
 async def cancel(view: View) -> Response:
     await view.call(operations.cancel, view.form.get("task", ""))
     return view.go(path_of(_target(view), view.form.get("c", "")))
@@ -488,6 +496,7 @@ ROUTES = (
     Get("/chat/{node}/{agent}", conversation),
     Post("/chat/{node}/{agent}", send, is_slow=True),
     Post("/chat/{node}/{agent}/cancel", cancel),
+    Post("/chat/{node}/{agent}/read", mark_read),
     Post("/chat/{node}/{agent}/again", again),
     Get("/chat/{node}/{agent}/edit", edit),
     Post("/chat/{node}/{agent}/rename", rename, again=edit),

@@ -1,4 +1,4 @@
-"""The home page: pending actions, node health, reminders, recent changes and first steps."""
+"""The home page: a message box, what is waiting, what is coming up, and the node's health."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,22 +14,24 @@ from akshi_mesh.cli.output import describe_last_copy
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
+from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.inference import operations as inference_operations
 from akshi_mesh.features.schedule import operations as schedule_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
-from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row, short
+from akshi_mesh.gateways.dashboard.pages.peers import row, short
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
+from sandbox.builtin import ASSISTANT
 from sandbox.rules.budget import MICRO, Money
 
 HAPPENED_MAX: Final = 8
 READ_MAX: Final = 256  # audit records read; an MCP server adds one or two per tool
 SEARCH_DEPTH: Final = 5_000  # how many of the latest audit records are searched
-TASKS_MAX: Final = 5
+CONVERSATIONS_MAX: Final = 10  # searched for the assistant that the owner uses
 REMINDERS_MAX: Final = 5
 CHANGES_MAX: Final = 5
 NAMED_MAX: Final = 3  # down or unknown peers listed; the Peers page has the rest
@@ -69,8 +71,7 @@ async def home(view: View) -> Response:
     asks = await waiting(view)
     asking = {request["task_id"] for request in asks}  # these tasks are waiting for approval
     peers = [row(peer) for peer in node["peers"]]
-    is_drawn = "/peers" not in view.unused and 0 < len(peers) <= DRAWN_MAX
-    drawn, own_y, height = picture(peers) if is_drawn else ([], 0, 0)
+    reminders = await _reminders(view)
     is_new = not node["agents"] and not node["peers"]
     lacking = {
         agent["name"]: lacks[0]
@@ -83,7 +84,7 @@ async def home(view: View) -> Response:
         is_new=is_new,
         models=await view.call(inference_operations.routes) if is_new or lacking else [],
         lacking=lacking,
-        has_talked=bool(tasks),
+        target=await _chat_target(view),
         asks=asks,
         faults=[agent for agent in node["agents"] if agent["hint"]],
         health=[*_peers(node["peers"]), *_rest(view, spent, check)],
@@ -96,16 +97,52 @@ async def home(view: View) -> Response:
             for warning in node["warnings"]
             if not any(known in warning for known in _LISTED)
         ],
-        reminders=await _reminders(view),
-        changes=await view.call(task_operations.recent_changes, limit=CHANGES_MAX),
-        tasks=tasks[:TASKS_MAX],
+        reminders=reminders,
+        changes=await _changes(view, [item.text for item in (*reminders, *view.posts)]),
         held=[task for task in tasks if task["is_held"] and task["id"] not in asking],
-        drawn=drawn,
-        own_y=own_y,
-        height=height,
         happened=happened[:HAPPENED_MAX],
     )
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
+
+
+async def _chat_target(view: View) -> str:
+    """Return the agent that Home's message box writes to, or "" if there is none.
+
+    An assistant comes before any other agent, and the latest conversation's agent before the rest.
+    """
+    peers = view.node["peers"]
+    own = [f"self/{agent['name']}" for agent in view.node["agents"]]
+    trusted = {peer["did"] for peer in peers}
+    targets = []
+    for info in await view.call(task_operations.conversations, limit=CONVERSATIONS_MAX):
+        address = view.address_of(info["target"])
+        is_known = address in own or info["target"].partition("/")[0] in trusted
+        if is_known and not info.get("is_delegated"):
+            targets.append(address)
+    targets += own
+    if not any(map(_is_assistant, targets)) and any(peer.get("device_role") for peer in peers):
+        devices = await view.call(devices_operations.list_)
+        targets += (
+            view.address_of(f"{device.did}/{agent}")
+            for device in devices
+            for agent in device.agents
+        )
+    return max(targets, key=_is_assistant, default="")
+
+
+def _is_assistant(address: str) -> bool:
+    return address.endswith(f"/{ASSISTANT}")
+
+
+async def _changes(view: View, shown: list[str]) -> list[task_operations.ConfirmedChange]:
+    """Return the latest changes, except those that quote a text in `shown`."""
+    changes = await view.call(task_operations.recent_changes, limit=CHANGES_MAX)
+    return [
+        change
+        for change in changes
+        if not change.quote
+        or not any(text.startswith(change.quote.removesuffix("…")) for text in shown)
+    ]
 
 
 async def _reminders(view: View) -> list[schedule_operations.ScheduleInfo]:

@@ -221,6 +221,13 @@ const renewed = () => {
 };
 
 document.addEventListener("keydown", press);
+document.addEventListener("keydown", (event) => {
+  if (event.key !== "Enter" || event.shiftKey || event.altKey || event.isComposing) return;
+  // On a phone, Enter is the only way to a new line.
+  if (event.target.dataset?.enterSends === undefined || matchMedia("(pointer: coarse)").matches) return;
+  event.preventDefault();
+  event.target.form.requestSubmit(event.target.form.querySelector("button.primary"));
+});
 document.addEventListener("click", stray);
 document.addEventListener("submit", working);
 addEventListener("pageshow", idle);

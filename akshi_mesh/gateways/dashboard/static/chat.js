@@ -209,13 +209,6 @@ if (chooser) {
   }
 }
 
-field.addEventListener("keydown", (event) => {
-  // On a phone, Enter is the only way to a new line.
-  if (event.key !== "Enter" || event.shiftKey || event.altKey || event.isComposing) return;
-  if (matchMedia("(pointer: coarse)").matches) return;
-  event.preventDefault();
-  composer.requestSubmit(document.querySelector("#send"));
-});
 document.addEventListener("submit", submit);
 document.addEventListener("fresh", (event) => {
   keepingTheEnd(() => merge(event.detail));

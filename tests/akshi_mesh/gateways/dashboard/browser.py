@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from akshi_mesh.features.dashboard import operations as dashboard
 from tests.promises import world
@@ -76,6 +76,14 @@ def wait_idle(page: Page) -> None:
     """Wait until the page's scripts have run, and the chat has sent its last form."""
     page.wait_for_load_state()
     wait_until(lambda: page.evaluate("typeof isSending !== 'boolean' || !isSending"), "idle chat")
+
+
+def confirm(page: Page, name: str, within: Locator | None = None) -> None:
+    """Press a destructive button, and answer its question."""
+    wait_idle(page)
+    question = (within or page).locator(".confirm:visible", has_text=name).first
+    question.locator("summary").click()
+    question.get_by_role("button").click()
 
 
 def find_problems(page: Page) -> Iterator[str]:

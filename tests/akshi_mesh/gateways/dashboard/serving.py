@@ -17,6 +17,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.channels import operations as channels_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
+from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.inference import operations as inference_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
@@ -64,6 +65,9 @@ QUIET = {
     task_operations.get: {"created_ms": 0, "title": "a task"},
     task_operations.list_: [],
     task_operations.recent_changes: [],
+    task_operations.conversations: [],
+    devices_operations.own_name: "anns-desk",
+    devices_operations.list_: [],
     task_operations.conversation_of: None,
     peers_operations.pending: [],
     spend_operations.show: NOTHING_SPENT,

@@ -8,6 +8,7 @@ from akshi_mesh.features.node import operations as node_operations
 from tests.akshi_mesh.gateways.dashboard.browser import (  # noqa: F401 - fixtures
     SCRIPT,
     chromium,
+    confirm,
     find_problems,
     home_of,
     page,
@@ -75,23 +76,27 @@ def test_switches_change_the_web_folders_and_memory(page, node, tmp_path):
     press(page, "Share between my devices", "share one memory")
     expect(page.get_by_role("button", name="Separate by device")).to_be_visible()
     node.ask("self/assistant", call("remember", fact=SCRIPT))
-    page.reload()
-    facts = page.get_by_role("region", name="Remembered facts")
-    expect(facts).to_contain_text(SCRIPT)
     assert page.evaluate("document.documentElement.scrollHeight") < 1_800
     page.get_by_text("Activity, permissions").click()
     assert list(find_problems(page)) == []
     page.screenshot(path=tmp_path / "assistant.png", full_page=True)  # for manual inspection
 
+    page.get_by_role("link", name="Facts", exact=True).click()
+    expect(page.get_by_role("region", name="Remembered facts")).to_contain_text(SCRIPT)
+    assert list(find_problems(page)) == []
     for kind in ("private", "ordinary"):
         press(page, f"Make {kind}", f"The fact is now {kind}")
         (fact,) = node.must("memory", "list", "--json").objects
         assert fact["is_private"] == (kind == "private")
-    press(page, "Delete fact", "Deleted the fact")
+    confirm(page, "Delete fact")
+    expect(page.get_by_text("Deleted the fact")).to_be_visible()
     assert node.must("memory", "list", "--json").objects == []
-    press(page, f"Remove {tmp_path}", "may no longer")
+    page.goto(f"{home_of(page)}/agents/assistant")
+    confirm(page, f"Remove {tmp_path}")
+    expect(page.get_by_text("may no longer")).to_be_visible()
     assert "filesystem" not in node.process.client.call(agents.caps, "assistant").capabilities
-    press(page, "Turn off the web", "may no longer use the web")
+    confirm(page, "Turn off the web")
+    expect(page.get_by_text("may no longer use the web")).to_be_visible()
     assert not web().enabled
 
 
@@ -139,8 +144,8 @@ def test_home_and_schedules_show_what_the_assistant_has_set(page, node):
     node.must("schedule", "add", "coder", "Brief me", *options)
     node.must("schedule", "run", "coder/news")
     page.reload()
-    for name in ("Upcoming reminders", "Recent changes"):
-        expect(page.get_by_role("region", name=name)).to_contain_text("Give notice")
+    expect(page.get_by_role("region", name="Upcoming reminders")).to_contain_text("Give notice")
+    expect(page.get_by_text("Give notice")).to_have_count(1)
     assert list(find_problems(page)) == []
     page.get_by_role("link", name="All schedules").click()
     expect(page.get_by_role("link", name="See its last task")).to_be_visible()

@@ -44,10 +44,10 @@ PEER = {
 }
 
 
-async def page(changed: dict[Any, Any]) -> str:
+async def page(changed: dict[Any, Any], path: str = "/") -> str:
     async with serving(FakeApi(changed)) as browser:
         await browser.log_in()
-        reply = await browser.ask("/")
+        reply = await browser.ask(path)
         assert reply.status == 200
         return reply.text
 
@@ -70,13 +70,14 @@ async def test_home_lists_and_counts_waiting_items_first() -> None:
     assert "“bread”" not in text
 
 
-async def test_home_lists_running_tasks_first_with_their_sender() -> None:
+async def test_task_list_names_the_sender_and_state() -> None:
     working = TASK_INFO | {"title": "milk", "why": "", "created_ms": 1_000}
     failed = working | {"id": "ef" * 32, "title": HOSTILE, "state": "TASK_STATE_FAILED"}
     failed["final"] = True
     status = STATUS | {"agents": [AGENT], "peers": [PEER | {"did": TASK_INFO["peer"]}]}
-    text = await page({node_operations.status: status, task_operations.list_: [failed, working]})
-    assert text.index(">milk</a>") < text.index("failed</span>"), "it has not ended"
+    text = await page(
+        {node_operations.status: status, task_operations.list_: [failed, working]}, "/tasks"
+    )
     assert "in progress" in text
     assert "for studio" in text
     assert "<script>alert" not in text
@@ -100,7 +101,7 @@ async def test_menu_shows_waiting_count_for_each_page() -> None:
     text = await page({node_operations.status: status, peers_operations.pending: [knock]})
     assert "<title>(3) Home" in text
     assert "3 items are waiting for you" in text
-    for name, count in (("Agents", 1), ("Peers", 2)):
+    for name, count in (("Agents", 1), ("Devices", 2)):
         assert f'{name}<span class="count"><span class="hidden">, waiting: </span>{count}<' in text
     assert "<b>studio</b> offers you its journal “recipes”" in text
 
@@ -142,7 +143,6 @@ async def test_agent_without_model_is_shown_as_not_ready() -> None:
     assert 'href="/models/new"' in text
     assert "0 of 1 agents" in text
     assert "runtime.toml:3" not in text
-    assert "Chat with clerk" not in text
 
 
 @pytest.mark.parametrize("event", ["asked", "approved", "denied", "expired"])
@@ -223,7 +223,8 @@ def menu(text: str) -> list[str]:
 
 
 async def test_menu_shows_only_features_in_use() -> None:
-    always = ["/", "/chat", "/approvals", "/tasks", "/agents", "/models", "/audit", "/machine"]
+    always = ["/", "/chat", "/approvals", "/devices", "/agents", "/models", "/tasks"]
+    always += ["/audit", "/machine"]
     async with serving(FakeApi({mcp_operations.list_: []})) as browser:
         await browser.log_in()
         home, tools = (await browser.ask("/")).text, (await browser.ask("/tools")).text
@@ -237,25 +238,15 @@ async def test_menu_shows_only_features_in_use() -> None:
     }
     halted = replace(NOTHING_SPENT, halted=True)
     used = menu(await page({node_operations.status: status, spend_operations.show: halted}))
-    more = {"/tools", "/packages", "/machines", "/peers", "/journals", "/spending"}
+    more = {"/tools", "/packages", "/journals", "/spending"}
     assert set(used) == {*always, *more}
-
-
-@pytest.mark.parametrize(
-    ("peer", "entry"), [(PEER | {"device_role": "full"}, "/devices"), (PEER, "/peers")]
-)
-async def test_one_other_machine_adds_one_menu_entry(peer, entry):
-    agents = [AGENT | {"capabilities": ["mcp"], "mcp_servers": []}]  # as a new assistant has
-    alone = menu(await page({node_operations.status: STATUS | {"agents": agents}}))
-    text = await page({node_operations.status: STATUS | {"agents": agents, "peers": [peer]}})
-    assert set(menu(text)) == {*alone, entry}
-    assert "/tools" not in alone
 
 
 async def test_home_links_to_every_page_that_the_menu_leaves_out():
     async with serving() as browser:
         await browser.log_in()
         linked = set(re.findall(r'<a href="([^"]*)"', (await browser.ask("/")).text))
+        linked |= set(re.findall(r'<a href="([^"]*)"', (await browser.ask("/devices")).text))
         assert {path for path in browser.dashboard._pages if path.count("/") == 1} <= linked
 
 

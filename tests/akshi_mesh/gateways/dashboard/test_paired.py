@@ -26,7 +26,7 @@ from sync.errors import StoreError
 from tests.akshi_mesh.features.audit.logs import SmallLog
 from tests.akshi_mesh.gateways.dashboard.serving import Browser, FakeApi, serving
 
-HOST, KEY = "node.example.net", "z6Mkfzqm"
+HOST, KEY = "node.example.net", "anns-desk"
 CONFIG = DashboardConfig(port=0, public_url=parse_public_url(HOST), rate_limit_burst=1_000)
 REQUEST = "/approvals/self/apr-0123456789abcdef"
 FORGED = {
@@ -244,7 +244,7 @@ async def test_limited_browser_is_refused_outside_chat_and_approvals(pairings):
                 assert (reply.status, "only for chat" in reply.text) == (403, True), route.path
                 refused += 1
     assert refused > 50
-    assert {name for name, _ in api.calls} == {"status"}
+    assert {name for name, _ in api.calls} == {"status", "devices_own_name"}
     assert len(pairings.listed()) == 1
 
 
@@ -255,7 +255,7 @@ async def test_limited_browser_is_not_shown_reminders_or_changes(pairings):
         for headers in ({}, {"x_akshi_live": "1"}):
             reply = await phone.ask("/", **headers)
             assert (reply.status, reply.text) == (303, "")
-    assert {name for name, _ in api.calls} == {"status"}
+    assert {name for name, _ in api.calls} == {"status", "devices_own_name"}
 
 
 @pytest.mark.parametrize("is_limited", [False, True])

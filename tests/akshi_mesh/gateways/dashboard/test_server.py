@@ -25,7 +25,7 @@ from akshi_mesh.http.server import HEAD_S, REST_S, answer_requests
 from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
 from tests.akshi_mesh.http.certificates import server_tls
 
-KEY = "z6Mkfzqm"  # the start of the node's DID, which only its owner sees
+KEY = "anns-desk"  # the device's name, which only its owner sees
 
 
 async def test_login_link_gives_access_to_dashboard() -> None:

@@ -2,12 +2,10 @@
 
 import re
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.node import operations as node
 from akshi_mesh.features.trust import operations as trust
 from tests.akshi_mesh.gateways.dashboard.pages.world import AGENT, hostile_node
@@ -51,13 +49,13 @@ async def test_workspace_and_own_device_are_shown_as_permissions() -> None:
     async with serving(api) as browser:
         await browser.log_in()
         assert "Code" not in (await browser.ask("/agents")).text
-        assert "Your own device" not in (await browser.ask("/peers")).text
+        assert "It sees all" not in (await browser.ask("/peers")).text
         api.changed[operations.caps] = replace(api.changed[operations.caps], workspace="/srv/shop")
         api.changed[trust.list_] = [replace(api.changed[trust.list_][0], approves=True)]
         agents, peers = (await browser.ask("/agents")).text, (await browser.ask("/peers")).text
     assert '<td data-is="Code">' in agents
     assert "changes and runs a copy of /srv/shop" in agents
-    assert "Your own device: it sees all approval requests" in peers
+    assert "It sees all approval requests" in peers
 
 
 @pytest.mark.parametrize(
@@ -66,7 +64,7 @@ async def test_workspace_and_own_device_are_shown_as_permissions() -> None:
         ("local", "europe/berlin", ["Europe/Berlin"]),
         ("Asia/Tokyo", "", ["local"]),
         ("", "", [None]),
-        ("local", "Berlin", []),
+        ("local", "Berlinn", []),
     ],
 )
 async def test_settings_form_saves_only_a_known_time_zone(before, typed, saved):
@@ -105,15 +103,3 @@ async def test_added_folder_is_writable_only_if_its_box_is_ticked(box, is_writab
         await browser.ask("/agents/clerk/assistant/folder", form=form)
     (asked,) = [asked for name, asked in api.calls if name == operations.allow.name]
     assert asked.get("write", False) == is_writable
-
-
-async def test_older_facts_are_folded_but_still_listed():
-    api = hostile_node()
-    api.changed[memory.list_] = [
-        SimpleNamespace(id=n, text=f"fact-{n}", at_ms=n, is_private=False, sender="self")
-        for n in range(7)
-    ]
-    async with serving(api) as browser:
-        await browser.log_in()
-        parts = (await browser.ask("/agents/clerk")).text.split("Older facts (2)")
-    assert [re.findall(r"fact-(\d)", part) for part in parts] == [list("65432"), list("10")]

@@ -26,7 +26,6 @@ from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.gateways.dashboard.keys import with_keys, without_keys
 from akshi_mesh.gateways.dashboard.server import ROUTES
-from identity.trust import Capability
 from tests.akshi_mesh.gateways.dashboard.pages.world import (
     EVIL,
     PEER,
@@ -85,7 +84,7 @@ async def test_every_form_requires_csrf_token_and_same_origin():
         for path in paths:
             assert (await browser.ask(path, form={"csrf": "old"})).status == 403, path
             assert (await browser.ask(path, form=form, origin="http://a.org")).status == 403, path
-    for_the_menu = {"status", "peers_pending", "spend_show", "channels_list"}
+    for_the_menu = {"status", "peers_pending", "spend_show", "channels_list", "devices_own_name"}
     assert {name for name, _ in api.calls} == for_the_menu
 
 
@@ -326,9 +325,9 @@ async def test_changed_tool_is_escaped_and_approved_by_displayed_pin():
     [
         (
             "/peers/invite",
-            {"hours": "1", "own_device": "on", "spend": "2USD"},
+            {"hours": "1", "allow": "a2a:*", "spend": "2USD"},
             invite.make,
-            {"allow": ["a2a:*"], "caps": list(Capability), "spend": "2USD/day"},
+            {"allow": ["a2a:*"], "spend": "2USD/day"},
         ),
         ("/peers/trust", {"did": PEER, "called": "bob"}, trust.add, {"did": PEER, "name": "bob"}),
         (f"/peers/{PEER}/untag", {"tag": "ci"}, trust.remove, {"who": PEER, "tag": "ci"}),

@@ -20,7 +20,9 @@ async def test_each_agent_is_counted_under_its_own_jail() -> None:
     native = JAIL | {"tier": 2, "kind": "programs", "level": "full"}
     report = {"at_ms": 0, "isolation": [JAIL, native], "findings": []}
     status = STATUS | {
-        "agents": [{"tier": 2, "state": "ready", "hint": "", "capabilities": ["mcp"]}]
+        "agents": [
+            {"name": "coder", "tier": 2, "state": "ready", "hint": "", "capabilities": ["mcp"]}
+        ]
     }
     servers = [
         mcp.McpServerInfo("coder", "files", where, "up", "", 1, 0)

@@ -1,0 +1,45 @@
+"""The facts that this node's assistants remember."""
+
+from functools import partial
+from typing import Literal
+
+import trio
+from starlette.responses import Response
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.features.memory import operations
+from akshi_mesh.gateways.dashboard.view import Get, Post, View
+
+
+async def memory(view: View) -> Response:
+    page = partial(view.page, "memory.j2", facts=await view.call(operations.list_))
+    return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
+
+
+async def _shown_fact(view: View) -> int:
+    """Return the ID of the fact that a form was shown for."""
+    facts = await view.call(operations.list_, agent=view.path["name"])
+    # SQLite reuses the ID of a deleted row, so the time tells an old page's fact from a new one.
+    shown = (view.path["id"], view.typed("at"))
+    fact = next((fact for fact in facts if (str(fact.id), str(fact.at_ms)) == shown), None)
+    if fact is None:
+        raise NotFound("this fact was already deleted")
+    return fact.id
+
+
+async def remove_fact(view: View) -> Response:
+    await view.call(operations.remove, await _shown_fact(view))
+    return view.go("/memory", flash="Deleted the fact.")
+
+
+async def mark_fact(view: View) -> Response:
+    kind: Literal["ordinary", "private"] = "ordinary" if "ordinary" in view.form else "private"
+    await view.call(operations.mark, await _shown_fact(view), kind)
+    return view.go("/memory", flash=f"The fact is now {kind}.")
+
+
+ROUTES = (
+    Get("/memory", memory),
+    Post("/agents/{name}/facts/{id}/remove", remove_fact),
+    Post("/agents/{name}/facts/{id}/mark", mark_fact),
+)
