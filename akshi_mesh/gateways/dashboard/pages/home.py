@@ -10,7 +10,6 @@ from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
-from akshi_mesh.cli.output import describe_last_copy
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
@@ -140,8 +139,7 @@ async def _changes(view: View, shown: list[str]) -> list[task_operations.Confirm
     return [
         change
         for change in changes
-        if not change.quote
-        or not any(text.startswith(change.quote.removesuffix("…")) for text in shown)
+        if not change.quote or not any(change.quote.removesuffix("…") in text for text in shown)
     ]
 
 
@@ -209,7 +207,7 @@ def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[He
     else:
         yield Health("warn", "/machine", "No jail", f": {sandbox['why']}")
     if last := view.node.get("last_copy"):
-        yield Health("fine", "/machine", "Backed up", f": {describe_last_copy(last)}")
+        yield Health("fine", "/devices", "Backed up", f" on {', '.join(last['holders'])}")
     if spent.halted:
         yield Health("bad", "/spending", "Payments are stopped")
     elif spent.agents:

@@ -15,6 +15,7 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.backups import operations as backups_operations
 from akshi_mesh.features.channels import operations as channels_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.devices import operations as devices_operations
@@ -68,6 +69,7 @@ QUIET = {
     task_operations.conversations: [],
     devices_operations.own_name: "anns-desk",
     devices_operations.list_: [],
+    backups_operations.held: [],
     task_operations.conversation_of: None,
     peers_operations.pending: [],
     spend_operations.show: NOTHING_SPENT,

@@ -116,3 +116,15 @@ def test_removing_a_reminder_asks_first(phone, node):
     question.get_by_role("button").click()
     expect(phone.get_by_text("Removed assistant/x")).to_be_visible()
     assert "x" not in names()
+
+
+def test_devices_page_shows_that_a_device_is_up_to_date(phone, group):
+    group.server.must("journal", "share", "diary", "--with", "laptop")
+    group.laptop.must("journal", "share", "diary", "--with", "server")
+    group.server.must("journal", "append", "diary", "It snows.")
+    phone.get_by_role("button", name="Menu").click()
+    expect(phone.locator(".where b")).to_have_text("server")
+    phone.get_by_role("link", name="Devices", exact=True).click()
+    laptop = phone.get_by_role("listitem").filter(has=phone.get_by_role("link", name="laptop"))
+    expect(laptop.get_by_text("up to date")).to_be_in_viewport()
+    look(phone, "devices")
