@@ -441,7 +441,7 @@ def test_dashboard_shows_payment_waiting_for_approval(directory, visit):
         laptop.process.client.call(tasks.send, "self/buyer", "Buy a map of the harbour")
         page = visit(laptop)
         sees(page, "1 item is waiting for you")
-        look(page, "home")
+        look(page, "waiting")
         follow(page, "to “map store”")
         sees(page, "map of the harbour")
         look(page, "approval")

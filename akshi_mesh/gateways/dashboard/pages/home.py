@@ -170,10 +170,11 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
         queued = peer["tasks"]["queued"]
         tasks = "1 task is waiting" if queued == 1 else f"{queued} tasks are waiting"
         name = peer["name"] or short(peer["did"])
+        path = "/devices" if peer.get("device_role") else "/peers"
         if _is_blocked(peer):
-            yield Health("warn", "/peers", f"Nothing gets through to {name}", f": {peer['why']}")
+            yield Health("warn", path, f"Nothing gets through to {name}", f": {peer['why']}")
         else:
-            yield Health("warn", "/peers", f"{name} is down", f", {tasks} for it" if queued else "")
+            yield Health("warn", path, f"{name} is down", f", {tasks} for it" if queued else "")
     if len(down) > NAMED_MAX:
         yield Health("warn", "/peers", f"{len(down) - NAMED_MAX} more peers", " are down")
     if wanted and not down and all(peer.get("device_role") for peer in wanted):

@@ -1,6 +1,7 @@
 """What an owner sees every day: Home, due reminders, facts, conversations and the sidebar."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,15 +10,19 @@ from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.devices import operations as devices
 from akshi_mesh.features.devices.operations import GroupDeviceInfo
 from akshi_mesh.features.directory import operations as directory
+from akshi_mesh.features.invite import operations as invite
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.memory.operations import StoredFact
 from akshi_mesh.features.node import operations as node
 from akshi_mesh.features.schedule import operations as schedule
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.task import operations as task
+from akshi_mesh.features.task.conversations import info_of
 from akshi_mesh.features.task.operations import AgentStep, ConfirmedChange
+from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.gateways.dashboard import tool_calls
 from akshi_mesh.gateways.dashboard.host_calls import host_calls
+from sync.tasks.conversations import sent_conversation
 from tests.akshi_mesh.gateways.dashboard.audit_records import line
 from tests.akshi_mesh.gateways.dashboard.pages.world import AGENT, EVIL, PEER, TASK, TASK_INFO, peer
 from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, compiled_templates, serving
@@ -131,6 +136,28 @@ async def test_conversations_that_an_agent_started_are_folded():
     assert "about monday" in own
     assert "about assistant-" in delegated
     assert "about assistant-" not in own
+
+
+@pytest.mark.parametrize(
+    ("name", "client", "expected"),
+    [
+        ("assistant-0123456789ab", None, True),
+        ("0123456789ab", None, False),
+        ("assistant-0123456789ab", "editor", False),
+    ],
+)
+def test_conversation_is_marked_if_an_agent_started_it_for_the_owner(name, client, expected):
+    table = SimpleNamespace(expires_ms=lambda _: None)
+    info = info_of(sent_conversation(bytes(32), "research", name, client), table)
+    assert info.get("is_delegated", False) == expected
+
+
+async def test_own_device_that_is_down_links_to_the_page_that_lists_it():
+    api = api_with(peers=[SERVER | {"state": "down"}])
+    assert '<a href="/devices">server is down' in await shown(api)
+    assert f'href="/peers/{PEER}"' not in await shown(
+        api_with({trust.list_: [], invite.list_: []}, peers=[SERVER], agents=[]), "/peers"
+    )
 
 
 @pytest.mark.parametrize("function", ["memory.recall", "memory.ordinary-facts"])

@@ -1,6 +1,7 @@
 """An owner's day in the dashboard, in a real browser at a phone's width.
 
-Set AKSHI_PICTURES to a folder to get a screenshot of each step.
+With AKSHI_PICTURES=docs/images, these tests take the manual's screenshots. Any other directory gets
+a screenshot of every step.
 """
 
 import os
@@ -63,7 +64,9 @@ def look(phone, name):
     phone.set_viewport_size(PHONE)
     phone.emulate_media(color_scheme="light")
     if folder := os.environ.get("AKSHI_PICTURES"):
-        phone.screenshot(path=Path(folder) / f"phone-{name}.png")
+        file = Path(folder) / f"dashboard-{name}.png"
+        if file.exists() or file.parent.name != "images":
+            phone.screenshot(path=file)
 
 
 def send_from_home(phone, text):
