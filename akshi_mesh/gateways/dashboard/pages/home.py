@@ -97,7 +97,7 @@ async def home(view: View) -> Response:
             if not any(known in warning for known in _LISTED)
         ],
         reminders=reminders,
-        changes=await _changes(view, [item.text for item in (*reminders, *view.posts)]),
+        changes=await _changes(view, reminders),
         held=[task for task in tasks if task["is_held"] and task["id"] not in asking],
         happened=happened[:HAPPENED_MAX],
     )
@@ -133,8 +133,11 @@ def _is_assistant(address: str) -> bool:
     return address.endswith(f"/{ASSISTANT}")
 
 
-async def _changes(view: View, shown: list[str]) -> list[task_operations.ConfirmedChange]:
-    """Return the latest changes, except those that quote a text in `shown`."""
+async def _changes(
+    view: View, reminders: list[schedule_operations.ScheduleInfo]
+) -> list[task_operations.ConfirmedChange]:
+    """Return the latest changes, except those about a reminder that Home already shows."""
+    shown = [item.text for item in reminders] + [post.text for post in view.posts]
     changes = await view.call(task_operations.recent_changes, limit=CHANGES_MAX)
     return [
         change
