@@ -235,6 +235,7 @@ class JournalEngine(JournalWriter):
         if not link.shared or link.progress.compared_ms is None:
             return Backlog(unaccepted=unaccepted)
         rows = self._sharing.rows_within(link, FIRST_LOG, LAST_LOG)
+        rows += self._sharing.refused_own_rows(link)  # digests omit them, but the peer lacks them
         return Backlog(link.progress.unconfirmed(rows), link.progress.compared_ms, unaccepted)
 
     def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:

@@ -161,6 +161,14 @@ class Sharing:
             ]
         return rows
 
+    def refused_own_rows(self, link: "JournalLink") -> list[Row]:
+        """Summarize the logs of this node and its agents that the peer has refused."""
+        self.refresh()
+        journals = link.shared.intersection(journal for journal, _ in link.refused)
+        keys = (key for journal in journals for key in self._ids_of.get((journal, self._me), ()))
+        logs = (self._logs[bisect_left(self._ids, key)] for key in keys)
+        return [row for row, _, writer in logs if writer in link.refused]
+
     def _carried(self, link: "JournalLink", first: bytes, last: bytes) -> list[_Listed]:
         """Return the logs with IDs from `first` to `last` that may be synced over `link`.
 

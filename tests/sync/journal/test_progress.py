@@ -87,3 +87,17 @@ def test_reported_sizes_are_bounded() -> None:
     for row in rows:
         progress.confirm(row.log, row.size, 0)
     assert progress.unconfirmed(rows) == 5
+
+
+def test_peer_that_refuses_own_entries_is_not_up_to_date(pair: tuple[Mesh, Node, Node]) -> None:
+    mesh, writer, refuser = pair
+    refuser.policy.strangers.add(writer.id)
+    mesh.write(refuser, "published")
+    for text in "ab":
+        mesh.write(writer, text)
+    mesh.settle(3 * RECONCILE_S)
+    assert refuser.texts(mesh.now) == ["published"]
+    assert writer.engine.backlog(refuser.id).entries == 2
+    assert refuser.engine.backlog(writer.id).entries == 0
+    mesh.cut_all()
+    assert writer.engine.backlog(refuser.id).entries == 2
