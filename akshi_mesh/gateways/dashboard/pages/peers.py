@@ -74,6 +74,7 @@ def row(peer: PeerInfo) -> dict[str, Any]:
         "why": peer["why"],
         "hint": remedy_of(peer),
         "backlog": describe_backlog(peer),
+        "unaccepted": peer.get("unaccepted", ()),
         # These times stand still, so that the page's ETag does not change on every poll.
         "as_of_ms": None if peer["state"] == "linked" else peer.get("compared_ms"),
         "lost_ms": None if peer["state"] == "linked" else peer.get("seen_ms"),

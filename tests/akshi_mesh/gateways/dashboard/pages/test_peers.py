@@ -52,6 +52,15 @@ async def test_peer_row_shows_backlog_and_only_the_likeliest_remedy() -> None:
     assert "To fix: turn it on<" in text
 
 
+async def test_peer_row_names_the_journals_that_up_to_date_leaves_out() -> None:
+    api = hostile_node()
+    peers = [peer(entries_behind=0, compared_ms=1_000, unaccepted=["diary"])]
+    api.changed = {**api.changed, node.status: {**STATUS, "peers": peers}}
+    async with serving(api) as browser:
+        await browser.log_in()
+        assert "has not accepted diary" in (await browser.ask("/peers")).text
+
+
 async def test_many_peers_are_listed_without_diagram() -> None:
     api = hostile_node()
     peers = [peer(f"p{n}") for n in range(DRAWN_MAX + 1)]
