@@ -100,6 +100,10 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
                 who += f" --tag {shlex.quote(peer.tags[0])}"
             command = f"akshi-node trust remove {who} --right {right}"
             yield AgentReference(f"{peer.kind} {who} has the permission {right}", command)
+    for journal in node.call(journal_operations.list_):
+        if journal["name"] == name and "devices" in {share["kind"] for share in journal["shares"]}:
+            command = f"akshi-node journal unshare {name} --devices"
+            yield AgentReference("its journal is shared with all your devices", command)
     for grant in node.call(grant_operations.list_):
         if grant.side == "given" and grant.state == "in force" and {*grant.allow} & {*rights}:
             yield AgentReference(f"grant {grant.id[:12]}, for {grant.holder}")
