@@ -41,6 +41,7 @@ class PeerInfo(TypedDict):
         next_try_s: Time until the next dial, or null if the peer has to connect to this node.
         address_from: How the address was discovered, or null if the owner configured it.
         offers: Journals that the peer offers and this node has not accepted.
+        refused_journals: Journals in which the peer refuses this node's entries.
         release: The release that the peer reported on its last link.
         lacks: Features that the peer is too old to support. `upgrade` is the hint for that.
         clock_ahead_ms: The peer's clock offset, or 0 unless it is large enough to block tasks.
@@ -86,6 +87,7 @@ class PeerInfo(TypedDict):
     entries_behind: NotRequired[int | None]
     compared_ms: NotRequired[int | None]
     unaccepted: NotRequired[list[str]]
+    refused_journals: NotRequired[list[str]]
 
 
 class AgentInfo(TypedDict):

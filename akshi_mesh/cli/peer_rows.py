@@ -46,10 +46,12 @@ def describe_peer(peer: "PeerInfo") -> str:
     backlog = describe_backlog(peer)
     if backlog and condition != "up_to_date":
         backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
-    unaccepted = ", ".join(peer.get("unaccepted", ()))
-    return "; ".join(
-        filter(None, (state, backlog, unaccepted and f"has not accepted {unaccepted}"))
-    )
+    parts = [state, backlog] if backlog else [state]
+    if unaccepted := peer.get("unaccepted"):
+        parts.append(f"has not accepted {', '.join(unaccepted)}")
+    if refused := peer.get("refused_journals"):
+        parts.append(f"refuses this node's entries in {', '.join(refused)}")
+    return "; ".join(parts)
 
 
 def describe_backlog(peer: "PeerInfo") -> str:

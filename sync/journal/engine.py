@@ -232,11 +232,14 @@ class JournalEngine(JournalWriter):
         if link is None or link.theirs is None:
             return Backlog()
         unaccepted = tuple(name for name in link.mine if name not in link.theirs)
+        own = {name for name, author in link.refused if self.store.node_of(author) == self._me}
+        refused = tuple(sorted(own))
         if not link.shared or link.progress.compared_ms is None:
-            return Backlog(unaccepted=unaccepted)
+            return Backlog(unaccepted=unaccepted, refused=refused)
         rows = self._sharing.rows_within(link, FIRST_LOG, LAST_LOG)
         rows += self._sharing.refused_own_rows(link)  # digests omit them, but the peer lacks them
-        return Backlog(link.progress.unconfirmed(rows), link.progress.compared_ms, unaccepted)
+        entries = link.progress.unconfirmed(rows)
+        return Backlog(entries, link.progress.compared_ms, unaccepted, refused)
 
     def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
         """Ask a connected `peer` to confirm its entries now, unless it was just asked."""

@@ -19,12 +19,14 @@ class Backlog:
     """The entries that a peer lacks, according to what it last reported at `compared_ms`.
 
     `entries` is None if no journal is shared, or none has been compared. `unaccepted` lists the
-    journals that this node offers and the peer does not.
+    journals that this node offers and the peer does not. `refused` lists those in which the peer
+    refuses this node's entries.
     """
 
     entries: int | None = None
     compared_ms: int | None = None
     unaccepted: tuple[str, ...] = ()
+    refused: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)

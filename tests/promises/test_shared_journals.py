@@ -201,6 +201,7 @@ def test_read_only_share_refuses_the_readers_entries_until_it_is_widened(
     world.wait_until(lambda: "headline" in entries(bob, "news"), "entry of ada")
     bob.must("journal", "append", "news", "rumor")
     world.wait_until(lambda: "ada refuses" in bob.must("journal", "read", "news").err, "refusal")
+    assert "refuses this node's entries in news" in bob.must("peers").out
     read = ada.must("journal", "read", "news")
     assert "rumor" not in read.out
     assert "bob may only read" in read.err

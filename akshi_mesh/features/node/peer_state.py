@@ -33,7 +33,8 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
             address = Address.parse(failure.address)
             listen = address if address.is_local else WildcardAddress("", address.port)
             remedy += f" --listen {listen} --keep"
-        return replace(link, cause="refused", remedy=remedy)
+        hint = f"{link.hint}; if its address has changed: {_move(node, link)}"
+        return replace(link, cause="refused", hint=hint, remedy=remedy)
     if isinstance(failure, NoAddressAnswers):
         return replace(link, cause="silent", remedy=CHECK_MACHINE if failure.address else None)
     return link
@@ -67,8 +68,7 @@ def _explain_storage(node: NodeContext, link: LinkInfo) -> LinkInfo:
 
 def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> LinkInfo:
     """Explain a silent hang-up, which is how a node responds to a call for another key, too."""
-    name = node.name_of(link.peer)
-    move = f"akshi-node trust add {name} --address HOST:PORT"
+    move = _move(node, link)
     if holder := _linked_peer_at(node, address):
         why = f"no answer: {address} is now the address of {node.name_of(holder)}"
         return replace(link, cause="address", last_failure=why, hint=move)
@@ -82,6 +82,10 @@ def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> 
         remedy = f"{RunOn.OTHER_MACHINE} akshi-node devices list"
     hint = f"{remedy}; if its address has changed: {move}"
     return replace(link, cause="unanswered", last_failure=why, hint=hint, remedy=remedy)
+
+
+def _move(node: NodeContext, link: LinkInfo) -> str:
+    return f"akshi-node trust add {node.name_of(link.peer)} --address HOST:PORT"
 
 
 def _linked_peer_at(node: NodeContext, address: Address) -> bytes | None:

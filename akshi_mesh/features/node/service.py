@@ -222,6 +222,7 @@ class Peers:
             "entries_behind": backlog.entries,
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
+            "refused_journals": list(backlog.refused),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
