@@ -78,6 +78,8 @@ class ChatApprovals:
         others = {key: asker for key, asker in self.waiting_tasks.items() if asker != task["id"]}
         if task.get("wait_reason") == "queue":  # another node does not say what is ahead of it
             return any(open_task.id in others.values() for open_task in self._store.tasks())
+        if task["hint"] == "akshi-node approvals list":  # its own request is queued behind them
+            return bool(others)
         return any(f"self/{word}" in others for word in (task["hint"] or "").split())
 
     async def _choices(self, infos: Sequence[ApprovalInfo]) -> list[ChatChoice]:

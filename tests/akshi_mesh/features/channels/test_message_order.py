@@ -264,11 +264,12 @@ async def test_task_that_needs_the_owner_does_not_block_and_is_shown(
     [
         (1, {"hint": "akshi-node approvals show apr-1"}, 1),
         (1, {"wait_reason": "queue"}, 1),
+        (1, {"hint": "akshi-node approvals list"}, 1),
         (1, {}, 0),
         (2, {"hint": "akshi-node approvals show apr-1"}, 0),
         (3, {"wait_reason": "queue"}, 0),
     ],
-    ids=["here", "on another device", "running", "own request", "unrelated request"],
+    ids=["here", "on another device", "queued", "running", "own request", "unrelated request"],
 )
 async def test_message_behind_an_approval_gets_one_hint(
     chatting, mock_clock, is_conversational, asker, info, count
