@@ -86,7 +86,7 @@ _LATER_WATCH: Final = (
     "If the request names a condition and it is not met, or if nothing has changed since your last"
     f" report, answer exactly {QUIET}"
 )
-_PAGE_DIGEST: Final = re.compile(rf"^(Page digest: [0-9a-f]{{16}})\n{QUIET}\Z", re.MULTILINE)
+_PAGE_DIGEST: Final = re.compile(r"(?m)^(Page digest: [0-9a-f]{16})\nNOTHING_TO_REPORT\Z")
 _DAY_MS: Final = 86_400_000
 _PAUSED: Final = (
     "\n\n(This watcher has paused itself. To resume it, tell the assistant how often to check.)"
