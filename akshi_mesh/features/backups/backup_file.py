@@ -83,7 +83,7 @@ def unpack_backup(file: Path, folder: Path) -> None:
 
 
 @contextmanager
-def _reading(file: Path) -> Iterator[Iterator[pieces.FilePiece]]:
+def _reading(file: Path) -> Iterator[Iterator[pieces.BackupPiece]]:
     """Ask for the passphrase, check it, and yield the backup's pieces."""
     with file.open("rb") as source:
         read = _READERS.get(source.read(len(MAGIC)))

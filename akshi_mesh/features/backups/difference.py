@@ -12,7 +12,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from akshi_mesh.features.backups.pieces import BackupEntry, FilePiece, PieceKind, pieces_of
+from akshi_mesh.features.backups.pieces import BackupEntry, BackupPiece, PieceKind, pieces_of
 
 BLOCK_BYTES: Final = 4_096  # SQLite's page size
 HASH_BYTES: Final = 16
@@ -29,7 +29,7 @@ class _IndexedFile(NamedTuple):
     end: int
 
 
-def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[FilePiece]:
+def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
     """Yield the pieces of a full copy, and write its index into the folder `index`."""
     files: dict[str, _IndexedFile | None] = {}  # None for a folder
     with (index / _HASHES).open("wb") as hashes:
@@ -46,7 +46,7 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[FilePiec
     (index / _FILES).write_text(json.dumps(files))
 
 
-def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[FilePiece]:
+def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
     """Yield the pieces that turn the full copy with this `index` into `entries`."""
     stored = json.loads((index / _FILES).read_bytes())
     files = {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
@@ -54,7 +54,7 @@ def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[File
     for name, old in list(files.items()):
         if is_folder.get(name) != (old is None):  # deleted, or changed between file and folder
             del files[name]
-            yield FilePiece(PieceKind.DELETED, name)
+            yield BackupPiece(PieceKind.DELETED, name)
     with (index / _HASHES).open("rb") as hashes:
         for entry in entries:
             if entry.name not in files:
@@ -70,13 +70,13 @@ def _is_untouched(entry: BackupEntry, old: _IndexedFile) -> bool:
     return False
 
 
-def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[FilePiece]:
+def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[BackupPiece]:
     def is_changed(block: bytes) -> bool:
         """Compare the file's next block with the index."""
         return hashes.tell() >= old.end or hashes.read(HASH_BYTES) != _hash(block)
 
     hashes.seek(old.start)
-    last = FilePiece(PieceKind.DELETED, entry.name)  # unless the file can still be read
+    last = BackupPiece(PieceKind.DELETED, entry.name)  # unless the file can still be read
     for piece in pieces_of(entry):
         if piece.kind is PieceKind.END:
             last = piece
@@ -84,7 +84,7 @@ def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterat
         for differs, blocks in groupby(_blocks(piece.data), is_changed):
             data = b"".join(blocks)
             if differs:
-                yield FilePiece(PieceKind.DATA, entry.name, offset, data=data)
+                yield BackupPiece(PieceKind.DATA, entry.name, offset, data=data)
             offset += len(data)
     yield last
 

@@ -35,7 +35,7 @@ class PieceKind(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class FilePiece:
+class BackupPiece:
     """One step in writing the file or folder at the relative path `name`."""
 
     kind: PieceKind
@@ -106,22 +106,22 @@ def entries_of(path: Path, name: str, note: Callable[[str], None]) -> Iterator[B
             yield BackupEntry(str(stored), root, below, stat.S_ISDIR(mode))
 
 
-def pieces_of(entry: BackupEntry) -> Iterator[FilePiece]:
+def pieces_of(entry: BackupEntry) -> Iterator[BackupPiece]:
     """Read `entry`. A file that has disappeared has no pieces."""
     if entry.is_folder:
-        yield FilePiece(PieceKind.FOLDER, entry.name)
+        yield BackupPiece(PieceKind.FOLDER, entry.name)
     elif file := entry.open():
         with file:
             found = os.fstat(file.fileno())
             offset = 0
             # Stop at the first size, so that a file that keeps growing cannot prolong the backup.
             while data := file.read(min(DATA_BYTES_MAX, found.st_size - offset)):
-                yield FilePiece(PieceKind.DATA, entry.name, offset, data=data)
+                yield BackupPiece(PieceKind.DATA, entry.name, offset, data=data)
                 offset += len(data)
-            yield FilePiece(PieceKind.END, entry.name, offset, found.st_mtime_ns)
+            yield BackupPiece(PieceKind.END, entry.name, offset, found.st_mtime_ns)
 
 
-def write_pieces(file: IO[bytes], pieces: Iterable[FilePiece]) -> None:
+def write_pieces(file: IO[bytes], pieces: Iterable[BackupPiece]) -> None:
     for piece in pieces:
         name = os.fsencode(piece.name)
         header = _HEADER.pack(
@@ -130,7 +130,7 @@ def write_pieces(file: IO[bytes], pieces: Iterable[FilePiece]) -> None:
         file.write(header + name + piece.data)
 
 
-def read_pieces(file: IO[bytes], source: str) -> Iterator[FilePiece]:
+def read_pieces(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
     """Parse what `write_pieces` wrote. Raises UsageError, which names `source`."""
     invalid = UsageError(f"{source}: invalid backup: it has a malformed entry")
     while header := file.read(_HEADER.size):
@@ -143,27 +143,27 @@ def read_pieces(file: IO[bytes], source: str) -> Iterator[FilePiece]:
         data = file.read(data_bytes)
         if (len(name), len(data)) != (name_bytes, data_bytes):
             raise invalid
-        yield FilePiece(PieceKind(kind), os.fsdecode(name), offset, modified_ns, data)
+        yield BackupPiece(PieceKind(kind), os.fsdecode(name), offset, modified_ns, data)
 
 
-def read_tar(file: IO[bytes], source: str) -> Iterator[FilePiece]:
+def read_tar(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
     """Parse the tar archive in a backup of format 1. Raises UsageError, which names `source`."""
     with tarfile.open(fileobj=file, mode="r|") as archive:
         for member in archive:
             if member.isdir():
-                yield FilePiece(PieceKind.FOLDER, member.name)
+                yield BackupPiece(PieceKind.FOLDER, member.name)
                 continue
             content = archive.extractfile(member) if member.isreg() else None
             if content is None:
                 raise _unsafe(source, member.name)
             offset = 0
             while data := content.read(DATA_BYTES_MAX):
-                yield FilePiece(PieceKind.DATA, member.name, offset, data=data)
+                yield BackupPiece(PieceKind.DATA, member.name, offset, data=data)
                 offset += len(data)
-            yield FilePiece(PieceKind.END, member.name, offset, int(member.mtime) * 10**9)
+            yield BackupPiece(PieceKind.END, member.name, offset, int(member.mtime) * 10**9)
 
 
-def unpack(pieces: Iterable[FilePiece], folder: Path, source: str) -> None:
+def unpack(pieces: Iterable[BackupPiece], folder: Path, source: str) -> None:
     """Apply `pieces` to `folder`, which must contain no links. Nothing is flushed to disk.
 
     Raises:
@@ -180,7 +180,7 @@ def unpack(pieces: Iterable[FilePiece], folder: Path, source: str) -> None:
             raise _unsafe(source, piece.name) from failure
 
 
-def _apply(piece: FilePiece, path: Path) -> None:
+def _apply(piece: BackupPiece, path: Path) -> None:
     if piece.kind is PieceKind.FOLDER:
         make_private_directory(path)
     elif piece.kind is PieceKind.DELETED:

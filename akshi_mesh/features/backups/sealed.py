@@ -62,7 +62,7 @@ class CopyPart:
 
 def write_part(
     path: Path,
-    content: Iterable[pieces.FilePiece],
+    content: Iterable[pieces.BackupPiece],
     permit: CopyPermit,
     *,
     made_ms: int,

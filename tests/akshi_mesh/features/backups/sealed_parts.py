@@ -11,8 +11,8 @@ THIEF = SigningKey.from_seed(b"t" * 32)
 
 def file_pieces(name, data):
     return [
-        pieces.FilePiece(pieces.PieceKind.DATA, name, data=data),
-        pieces.FilePiece(pieces.PieceKind.END, name, len(data)),
+        pieces.BackupPiece(pieces.PieceKind.DATA, name, data=data),
+        pieces.BackupPiece(pieces.PieceKind.END, name, len(data)),
     ]
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import difference, pieces
-from akshi_mesh.features.backups.pieces import FilePiece, PieceKind
+from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 
 BLOCK = difference.BLOCK_BYTES
 
@@ -101,7 +101,7 @@ def test_piece_outside_the_folder_is_refused(tmp_path, kind, name):
     (tmp_path / "staged").mkdir()
     with pytest.raises(UsageError, match="unsafe archive entry"):
         pieces.unpack(
-            [FilePiece(kind, name.format(tmp_path), data=b"x")], tmp_path / "staged", "test"
+            [BackupPiece(kind, name.format(tmp_path), data=b"x")], tmp_path / "staged", "test"
         )
     assert (tmp_path / "kept").read_text() == "mine"
     assert list((tmp_path / "staged").iterdir()) == []
@@ -110,7 +110,7 @@ def test_piece_outside_the_folder_is_refused(tmp_path, kind, name):
 def test_any_input_yields_bounded_pieces_or_our_error():
     rng = random.Random(1)
     valid = io.BytesIO()
-    pieces.write_pieces(valid, [FilePiece(kind, "a/b", 3, 4, b"data") for kind in PieceKind])
+    pieces.write_pieces(valid, [BackupPiece(kind, "a/b", 3, 4, b"data") for kind in PieceKind])
     for _ in range(2_000):
         data = bytearray(valid.getvalue())
         data[rng.randrange(len(data))] = rng.randrange(256)
