@@ -50,7 +50,9 @@ class CopyInfo:
 def list_copies(session: Session) -> None:
     session.require_home()
     copies = sorted(_all_copies(session.home), key=lambda copy: -copy.at_ms)
-    session.rows(copies, _row, empty=f"no copies; to make them: {TURN_ON}")
+    is_on = CopySettings.path_in(session.home).exists()
+    command = "akshi-node backup --now" if is_on else TURN_ON
+    session.rows(copies, _row, empty=f"this node knows of no copies; to make one: {command}")
 
 
 def _all_copies(home: Home) -> Iterator[CopyInfo]:

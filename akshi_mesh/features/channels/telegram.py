@@ -302,7 +302,7 @@ class Telegram:
             return MessengerFailed("the bot is blocked in Telegram", hint=hint, needs_owner=True)
         if status == 409:
             why = "another program receives this bot's messages, by polling or with a webhook"
-            hint = "stop the other program, or revoke the token with @BotFather"
+            hint = "stop that program or old node, or revoke the token with @BotFather"
             return MessengerFailed(why, hint=hint, retry_s=CONFLICT_S, needs_owner=True)
         why = f"Telegram returned {status}" + (f": {said}" if said else "")
         match response:

@@ -248,7 +248,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        if config is not None and config.agents:
+        if config is not None and config.agents and not home_hooks().stood_down(session.home):
             stopped = passed("node", "not running, so no agent answers and no reminder is sent")
             yield {**stopped, "remedy": NoNode.hint, "is_warning": True}
         else:

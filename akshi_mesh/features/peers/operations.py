@@ -84,7 +84,9 @@ operations = Operations("peers")
 async def ping(
     peers: "PeersService", name: Annotated[str, "The peer's name or DID."]
 ) -> PingAnswer:
-    """Try the link to a peer, and show its round-trip time and path, or why it fails.
+    """Try the link to a peer.
+
+    Shows its round-trip time and path, or why it fails.
 
     Example: akshi-node peers ping bob
     """

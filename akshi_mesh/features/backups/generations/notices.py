@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from akshi_mesh.process.home import Home
     from identity.generations import Generation
 
-TAKE_OVER: Final = "to use this machine instead of the other one: akshi-node backup --take-over"
+TAKE_OVER: Final = (
+    "only if this machine should replace the other one: akshi-node backup --take-over"
+)
 CONFLICT: Final = (
     "this device was also restored on another machine, and neither has replaced the other"
 )
