@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple
 
 from akshi_mesh.features.backups.pieces import BackupEntry, BackupPiece, PieceKind, pieces_of
@@ -50,7 +50,9 @@ def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Back
     """Yield the pieces that turn the full copy with this `index` into `entries`."""
     stored = json.loads((index / _FILES).read_bytes())
     files = {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
-    is_folder = {entry.name: entry.is_folder for entry in entries}
+    # A file brings its folders along, even if they have no entries, as in a folder at its limit.
+    is_folder = {str(up): True for entry in entries for up in PurePosixPath(entry.name).parents}
+    is_folder |= {entry.name: entry.is_folder for entry in entries}
     for name, old in list(files.items()):
         if is_folder.get(name) != (old is None):  # deleted, or changed between file and folder
             del files[name]

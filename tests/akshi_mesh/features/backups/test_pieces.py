@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.backups import difference, pieces
+from akshi_mesh.features.backups import difference, folders, packing, pieces
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 
 BLOCK = difference.BLOCK_BYTES
@@ -81,6 +81,24 @@ def test_difference_has_only_the_changed_block(tmp_path):
         ("home/db", 50 * BLOCK, BLOCK),
         ("home/db", 100 * BLOCK, 0),
     ]
+
+
+def test_difference_keeps_the_subfolders_of_a_folder_that_reaches_its_limit(tmp_path, monkeypatch):
+    def listed():
+        snapshot = packing.HomeSnapshot(tmp_path, 0)
+        snapshot.add_limited(source, "home", folders.list_folder(source))
+        assert snapshot.left_out == []
+        return snapshot.entries
+
+    monkeypatch.setattr(folders, "FOLDER_FILES_MAX", 3)
+    source, target = tmp_path / "source", tmp_path / "target"
+    (source / "a/b").mkdir(parents=True)
+    (source / "a/b/old.md").write_text("old")
+    transfer(difference.all_pieces(listed(), tmp_path), target)
+    for name in ("new.md", "newer.md"):
+        (source / name).write_text("new")
+    transfer(difference.changed_pieces(listed(), tmp_path), target)
+    assert tree(target / "home") == tree(source)
 
 
 @pytest.mark.parametrize("swapped", ["sub/note", "sub"])
