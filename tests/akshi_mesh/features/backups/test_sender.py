@@ -1,17 +1,28 @@
 """When a node makes a copy, and what it says about failures. The node runs in this process."""
 
+import os
 from contextlib import asynccontextmanager, closing
 
 import pytest
 import trio
 
-from akshi_mesh.features.backups import health, making, sealed, sender, store
+from akshi_mesh.features.backups import (
+    health,
+    making,
+    operations,
+    packer,
+    packing,
+    sealed,
+    sender,
+    store,
+)
 from akshi_mesh.features.backups.progress import CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.process.home import did_of
 from bench.local_node import local_node, wait_until
 from sync.storage.database import Database
+from sync.support import RELEASE
 from testnet.processes import NodeProcess
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
 
@@ -59,7 +70,7 @@ async def copying(tmp_path):
     async with local_node(process) as node:
         write(node, "CREATE TABLE diary (text)")
         write(node, "INSERT INTO diary VALUES (randomblob(300000))")
-        await settled(node)
+        await node.call(operations.copy)  # also waits for a copy that began before these writes
         yield node, lambda: store.copies_in(store.folder_of(tmp_path / "usb", device))
 
 
@@ -116,6 +127,36 @@ async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, mo
         await settled(node, before_ms)
         assert made[-1].pinned_ms
         assert diary_of(copies()[0], tmp_path / "out") == ["in time"]
+
+
+async def test_change_outside_the_nodes_database_is_copied(tmp_path):
+    async with copying(tmp_path) as (node, copies):
+        node.home.databases_path.mkdir(exist_ok=True)
+        (node.home.databases_path / "diary.db").write_bytes(b"new")
+        await node.call(operations.copy)
+        diary_of(copies()[0], tmp_path / "out")
+        assert (tmp_path / "out/agents/diary.db").read_bytes() == b"new"
+
+
+@pytest.mark.parametrize(("age_s", "attempts"), [(60, [False]), (0, [False, True])])
+def test_agents_database_is_read_in_place_only_if_it_is_older_than_the_nodes(
+    tmp_path, monkeypatch, age_s, attempts
+):
+    def recording(*arguments, **options):
+        seen.append(options["copies_databases"])
+        return take_snapshot(*arguments, **options)
+
+    seen, take_snapshot = [], packing.take_snapshot
+    monkeypatch.setattr(packing, "take_snapshot", recording)
+    home = NodeProcess.create("server", tmp_path / "home", "").home
+    pinned_s = 1_800_000_000
+    home.databases_path.mkdir()
+    (home.databases_path / "diary.db").touch()
+    os.utime(home.databases_path / "diary.db", (0, pinned_s - age_s))
+    permit = CopyPermit.sign(RECOVERY, DEVICE.public_key, "server")
+    where = (str(home.path), "", permit, str(tmp_path))
+    packer.pack(making.PackOrder(RELEASE, *where, sealed.NO_BASE, "", pinned_s * 1_000))
+    assert seen == attempts
 
 
 async def test_erasure_leads_to_a_full_copy_within_a_day(tmp_path, made, skip):

@@ -7,13 +7,15 @@ import random
 import shutil
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups import sealed, store
+from akshi_mesh.features.backups import sealed, store, transfer
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, copies_to_keep
 from akshi_mesh.features.backups.transfer import parse_offers
+from akshi_mesh.process.home import Home
 from akshi_mesh.transport.streams.errors import StreamRefused
 from tests.akshi_mesh.features.backups.sealed_parts import (
     DEVICE,
@@ -160,6 +162,19 @@ def test_flood_pushes_out_no_older_copy(root, part):
             deliver(root, [part(number * 500)], now_ms, quota_bytes=10_000)
     assert stored(root)[1:] == before
     assert sum(path.stat().st_size for copy in stored(root) for path in copy.files()) <= 10_000
+
+
+@pytest.mark.parametrize(("is_member", "kept"), [(True, 2), (False, 3)])
+async def test_copies_expire_unless_their_device_was_removed(
+    tmp_path, part, monkeypatch, is_member, kept
+):
+    home = Home(tmp_path / "home")
+    for day in range(3):
+        deliver(store.held_folder(home), [part()], START_MS + day * DAY_MS)
+    monkeypatch.setattr(transfer, "wall_ms", lambda: START_MS + 365 * DAY_MS)
+    hooks = SimpleNamespace(is_unrestricted_device=lambda _device: is_member)
+    await transfer.CopyHolder(SimpleNamespace(home=home, hooks=hooks)).prune()
+    assert len(stored(store.held_folder(home))) == kept
 
 
 def test_copy_may_use_the_space_of_the_one_that_it_replaces(root, part):
