@@ -107,11 +107,14 @@ async def home(view: View) -> Response:
 async def _chat_target(view: View) -> str:
     """Return the agent that Home's message box writes to, or "" if there is none.
 
-    An assistant comes before any other agent, and the latest conversation's agent before the rest.
+    The owner's assistant comes first, so that a private message does not go to someone else's by
+    habit. Then comes any other assistant. Among equals, the latest conversation's agent wins.
     """
     peers = view.node["peers"]
     own = [f"self/{agent['name']}" for agent in view.node["agents"]]
     trusted = {peer["did"] for peer in peers}
+    devices = [peer["did"] for peer in peers if peer.get("device_role")]
+    assistants = {view.address_of(f"{did}/{ASSISTANT}") for did in (view.node["did"], *devices)}
     targets = []
     for info in await view.call(task_operations.conversations, limit=CONVERSATIONS_MAX):
         address = view.address_of(info["target"])
@@ -119,14 +122,12 @@ async def _chat_target(view: View) -> str:
         if is_known and not info.get("is_delegated"):
             targets.append(address)
     targets += own
-    if not any(map(_is_assistant, targets)) and any(peer.get("device_role") for peer in peers):
-        devices = await view.call(devices_operations.list_)
+    if devices and assistants.isdisjoint(targets):
+        listed = await view.call(devices_operations.list_)
         targets += (
-            view.address_of(f"{device.did}/{agent}")
-            for device in devices
-            for agent in device.agents
+            view.address_of(f"{device.did}/{agent}") for device in listed for agent in device.agents
         )
-    return max(targets, key=_is_assistant, default="")
+    return max(targets, key=lambda to: (to in assistants, _is_assistant(to)), default="")
 
 
 def _is_assistant(address: str) -> bool:

@@ -80,6 +80,14 @@ async def test_home_opens_on_a_message_box_for_the_assistant(own, talked_to, on_
     )
 
 
+@pytest.mark.parametrize(("own", "expected"), [([ASSISTANT], "self"), ([], "bob")])
+async def test_message_box_writes_to_someone_elses_assistant_only_without_an_own(own, expected):
+    bob = peer("bob", state="linked", why="", offers=[])
+    changed = {task.conversations: [conversation(f"{PEER}/assistant")]}
+    text = await shown(api_with(changed, agents=own, peers=[bob]))
+    assert f'<form class="reply" method="post" action="/chat/{expected}/assistant"' in text
+
+
 @pytest.mark.parametrize("path", ["/", "/approvals", "/tasks"])
 async def test_due_reminder_shows_its_text_once_on_each_page(path):
     changed = {task.unread: [POST], task.last_post: 1}
