@@ -32,12 +32,12 @@ class Erasure:
     Attributes:
         steps: Each deletes a feature's copies of whatever was deleted since the last round. They
             run in order.
-        requests: How many rounds were requested since the node started.
+        requested_rounds: How many requested rounds have ended since the node started.
     """
 
     def __init__(self, database: Database) -> None:
         self.steps: list[Callable[[], Awaitable[None]]] = []
-        self.requests = 0
+        self.requested_rounds = 0
         self._database = database
         self._requested = Signal()
         self._awaited = Signal()
@@ -45,12 +45,11 @@ class Erasure:
 
     def finish_soon(self) -> None:
         """Request a round. It is safe to call this in the transaction that deletes something."""
-        self.requests += 1
         self._requested.notify()
 
     async def finish(self, wait_s: float = WAIT_S) -> None:
         """Start a round now, and wait up to `wait_s` for it. A longer round continues by itself."""
-        self.finish_soon()
+        self._requested.notify()
         self._awaited.notify()
         with trio.move_on_after(wait_s):
             await self._next_round.wait()
@@ -61,7 +60,7 @@ class Erasure:
         """Run rounds until cancelled."""
         task_status.started()
         while True:
-            with trio.move_on_after(ROUND_S):
+            with trio.move_on_after(ROUND_S) as waiting:
                 await self._requested.wait()
             self._requested.clear()
             self._awaited.clear()
@@ -70,6 +69,8 @@ class Erasure:
             for step in (*self.steps, self._empty_log):
                 with contained("conversation.kept"):
                     await step()
+            if not waiting.cancelled_caught:
+                self.requested_rounds += 1
             this_round.set()
             with trio.move_on_after(PAUSE_S):
                 await self._awaited.wait()
@@ -79,4 +80,4 @@ class Erasure:
             if await trio.to_thread.run_sync(self._database.empty_log):
                 return
             await trio.sleep(ATTEMPT_PAUSE_S)
-        self._requested.notify()
+        self.finish_soon()

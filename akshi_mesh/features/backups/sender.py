@@ -67,6 +67,7 @@ class CopySender:
         # erased something while the node was stopped, so both count as outdated at first.
         self._copied: tuple[int, bytes] | None = None
         self._erasures: int | None = None
+        self._has_packer_failed = False  # perhaps because the index of the full part is damaged
         self._confirmed: set[bytes] = set()  # those that verified the newest copy on this link
         self._making = trio.Lock()
         self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
@@ -161,18 +162,20 @@ class CopySender:
         node = self._node
         files = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
         state = (node.database.written, files)
-        erasures = node.erasure.requests
+        erasures = node.erasure.requested_rounds
         has_erased = erasures != self._erasures
-        base = usable_base(self.progress.parts, wall_ms(), has_erased=has_erased)
-        is_full_due = base is None and (has_erased or not self.progress.parts)
+        parts = () if self._has_packer_failed else self.progress.parts
+        base = usable_base(parts, wall_ms(), has_erased=has_erased)
+        is_full_due = base is None and (has_erased or not parts)
         if state == self._copied and not is_full_due:
             return
         self._update(behind_ms=self.progress.behind_ms or wall_ms())
         try:
             part, left_out = await making.make_part(node, self.settings.permit, base)
         except OperatorError:
-            await self._discard_if_damaged(is_suspect=True)
+            self._has_packer_failed = True
             raise
+        self._has_packer_failed = False
         self._copied = state
         if base is None:
             self._erasures = erasures
@@ -226,23 +229,22 @@ class CopySender:
         except (OperatorError, AkshiError, OSError, trio.TooSlowError) as failure:
             why = str(failure) or "it stopped responding"
         if copy is None or copy.is_missing:
-            await self._discard_if_damaged(is_suspect=False)
+            await self._discard_if_damaged()
         has_lost_it = copy is not None and copy.is_missing and before.made_ms == parts[-1].made_ms
         if key != FOLDER and key not in node.router.is_linked:
             why = ""  # a device may simply be off
         made_ms = 0 if has_lost_it else before.made_ms
         return replace(before, made_ms=made_ms, error=why[:ERROR_CHARS_MAX])
 
-    async def _discard_if_damaged(self, *, is_suspect: bool) -> None:
-        """After a failure, start over with a full copy if the local files may be the cause."""
+    async def _discard_if_damaged(self) -> None:
+        """After a failure, start over with a full copy if the local files are the cause."""
         parts = self.progress.parts
         try:
             for part in parts:
                 await trio.to_thread.run_sync(sealed.verify_part, part.path_in(self._node.home))
         except (sealed.InvalidCopy, OSError):
-            is_suspect = True
-        if is_suspect and parts == self.progress.parts:
-            self._update(parts=())
+            if parts == self.progress.parts:
+                self._update(parts=())
 
     def state_of(self, key: bytes) -> HolderState:
         known = (state for state in self.progress.holders if state.key == key)
@@ -252,7 +254,7 @@ class CopySender:
 def _fingerprint(node: "NodeContext") -> bytes:
     """Summarize the files that a copy contains, apart from the node's database."""
     home = node.home
-    paths = [*home.security.iterdir(), *home.databases_path.glob("*.db")]
+    paths = [*home.security.iterdir(), *home.databases_path.glob("*.db"), home.skills_path]
     paths += [Path(node.config.source)] if node.config.source else []
     times = []
     for path in sorted(paths):
