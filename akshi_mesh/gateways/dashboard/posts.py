@@ -12,11 +12,12 @@ TEXT_CHARS_MAX: Final = 600  # about half of a phone's screen
 
 
 async def unread_posts(view: View) -> list[ShownPost]:
-    """Return the newest unread posts, newest first."""
+    """Return the newest unread posts: reminders first, and then newest first."""
     if not view.node.get("unread_posts"):
         return []
     after = max(0, await view.call(operations.last_post) - LISTED_MAX)
     posts = await view.call(operations.unread, after=after) or await view.call(operations.unread)
+    posts = sorted(posts, key=lambda post: post.get("reason") == "reminder")
     return [
         ShownPost(post, view.address_of(post["target"]), truncate(post["text"], TEXT_CHARS_MAX))
         for post in reversed(posts[-SHOWN_MAX:])

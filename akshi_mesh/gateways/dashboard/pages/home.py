@@ -138,13 +138,16 @@ async def _changes(
     view: View, reminders: list[schedule_operations.ScheduleInfo]
 ) -> list[task_operations.ConfirmedChange]:
     """Return the latest changes, except those about a reminder that Home already shows."""
-    shown = [item.text for item in reminders] + [post.text for post in view.posts]
+    texts = [reminder.text for reminder in reminders]
+    texts += (post.text.removeprefix("Reminder: ") for post in view.posts)
+
+    def is_shown(quote: str) -> bool:
+        if quote.endswith("…"):
+            return any(text.startswith(quote.removesuffix("…")) for text in texts)
+        return bool(quote) and quote in texts
+
     changes = await view.call(task_operations.recent_changes, limit=CHANGES_MAX)
-    return [
-        change
-        for change in changes
-        if not change.quote or not any(change.quote.removesuffix("…") in text for text in shown)
-    ]
+    return [change for change in changes if not is_shown(change.quote)]
 
 
 async def _reminders(view: View) -> list[schedule_operations.ScheduleInfo]:

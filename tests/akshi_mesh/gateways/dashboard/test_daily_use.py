@@ -123,6 +123,22 @@ async def test_home_shows_an_upcoming_reminder_once():
     assert (await shown(api_with(changed, schedules=1))).count("Pay rent") == 1
 
 
+async def test_home_keeps_a_change_whose_words_are_part_of_a_reminder():
+    changed = {
+        schedule.next_reminders: [
+            ScheduleInfo("assistant", "once", "buy milk", 1, None, "", "", "")
+        ],
+        task.recent_changes: [ConfirmedChange(TASK, "assistant", 1, "Added to shopping:", "milk")],
+    }
+    assert "Added to shopping" in await shown(api_with(changed, schedules=1))
+
+
+async def test_newer_posts_do_not_hide_a_due_reminder():
+    others = [POST | {"id": f"{n:064x}", "text": "News", "reason": "scheduled"} for n in range(9)]
+    changed = {task.unread: [POST | {"reason": "reminder"}, *others], task.last_post: 10}
+    assert "Call the dentist" in await shown(api_with(changed, unread_posts=10), "/tasks")
+
+
 async def test_home_does_not_report_the_first_start_of_an_agent_as_an_approval():
     started = line("agent", code="approved", agent="research")
     assert "research" not in await shown(api_with({audit.tail: [started]}))
