@@ -9,6 +9,9 @@ import trio
 
 from akshi_mesh.config.model import SandboxConfig
 from akshi_mesh.features.audit.reader import origin_of
+from akshi_mesh.features.backups.generations.files import sign_generation
+from akshi_mesh.features.backups.sealed import sign_part
+from akshi_mesh.features.backups.settings import CopyPermit
 from akshi_mesh.features.peers.brokers import iroh_access
 from akshi_mesh.transport import iroh_gate, iroh_library
 from akshi_mesh.transport.broker_url import BrokerUrl
@@ -107,10 +110,11 @@ async def test_dial_without_iroh_library_gives_install_hint(monkeypatch):
     assert failure.value.hint.endswith(f"-m pip install iroh=={iroh_library.VERSION}")
 
 
-def test_no_signed_format_can_be_confused_with_iroh_signatures(monkeypatch):
+def test_no_signed_format_can_be_confused_with_iroh_signatures(monkeypatch, tmp_path):
     """ADR 0041 explains why. Check every new format against it."""
     assert {form.name for form in SignedFormat} == {
-        *("COSE", "NOTE", "JWS", "AGENT", "PACKAGE", "INVITATION", "DEVICES")
+        *("COSE", "NOTE", "JWS", "AGENT", "PACKAGE", "INVITATION", "DEVICES"),
+        *("COPY", "COPY_PERMIT", "GENERATION"),
     }
     assert not any(form.value.startswith(b" ") for form in SignedFormat)
     key, shortest = key_of(1), []
@@ -118,5 +122,8 @@ def test_no_signed_format_can_be_confused_with_iroh_signatures(monkeypatch):
     author = Author(key, network="a", nonce=lambda: bytes(16))
     author.seal(Kind.RECEIPT, b"\xa0", issued_ms=1, audience=key.public_key)
     SignedStatement.sign(DeviceDeparture(key.public_key, 0), key.public_key, key)
+    sign_part(tmp_path / "part", bytes(32), key)
+    CopyPermit.sign(key, key.public_key, "a")
+    sign_generation(key.public_key, key, ())
     shortest += [origin_of(key.public_key), _agreement(key.public_key, "a")]
-    assert [len(message) > 32 for message in shortest] == [True] * 4
+    assert [len(message) > 32 for message in shortest] == [True] * 7

@@ -6,7 +6,7 @@ import pytest
 
 from akshi_mesh.cli.hooks import CommandHooks
 from akshi_mesh.features.devices import hooks
-from akshi_mesh.features.devices.operations import IndirectRoute
+from akshi_mesh.features.devices.operations import IndirectRoute, routes
 
 
 @pytest.mark.parametrize(
@@ -14,10 +14,11 @@ from akshi_mesh.features.devices.operations import IndirectRoute
     [(None, True, True), (True, True, True), (False, True, False), (None, False, False)],
 )
 def test_indirect_route_is_at_most_a_warning(reachable, is_own, is_warning):
+    route = IndirectRoute("only while server is on", "listen", is_own)
     session = SimpleNamespace(
         home=SimpleNamespace(is_held=lambda: True),
         last_config=lambda: SimpleNamespace(mesh=SimpleNamespace(reachable=reachable)),
-        call=lambda _operation: [IndirectRoute("only while server is on", "listen", is_own)],
+        call=lambda operation: [route] if operation is routes else [],
     )
     filled = CommandHooks()
     hooks.fill_commands(filled)

@@ -120,6 +120,7 @@ class FixedNode:
             "member": None,
             "warnings": [],
             "last_crash": None,
+            "last_copy": None,
         }
 
     async def measure_disk(self) -> None: ...
