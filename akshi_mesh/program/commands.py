@@ -14,7 +14,7 @@ import click
 from click.shell_completion import get_completion_class
 
 from akshi_mesh.cli import init
-from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.groups import SUMMARY_LENGTH_MAX, CommandGroup
 from akshi_mesh.cli.output import PROGRAM
 from akshi_mesh.cli.parameters import Argument, Option, parameters_of
 from akshi_mesh.cli.session import (
@@ -55,17 +55,22 @@ ROOT_COMMANDS = {
 # \b: click does not wrap the paragraph that follows.
 HELP = """Run a node of a peer-to-peer mesh that hosts sandboxed AI agents.
 
-Nodes exchange signed A2A (Agent2Agent) tasks and sync signed journals with the peers that they
-trust. Agents may do only what you allow. To set up the built-in assistant and chat with it, run
-this in a terminal:
+To set up the built-in assistant and chat with it, run this in a terminal:
 
 \b
   akshi-node chat
 
-Without a command, --peer, --listen and -c start the node as `akshi-node run` does.
+Agents may do only what you allow. Nodes exchange signed A2A (Agent2Agent) tasks and sync signed
+journals. Without a command, --peer, --listen and -c start the node as `akshi-node run` does. A
+peer must be trusted first, with `trust add` or an invitation.
 """
+# The commands that --help lists, so that it fits on one screen. --help-all uses HEADINGS.
+COMMON = {
+    "Getting started": "chat dashboard devices channels agents models task approvals status stop",
+    "Nodes and peers": "init run whoami trust invite join journal doctor",
+}
 HEADINGS = {
-    "Getting started": "init run 'models add' 'agents add' chat dashboard status stop restart",
+    "Getting started": "chat init run 'models add' 'agents add' dashboard status stop restart",
     "Agents": "agents channels task why models mcp acp memory schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
     "Other nodes": "whoami devices invite join peers trust grant journal fleet deploy mail",
@@ -101,6 +106,22 @@ class RootGroup(CommandGroup):
     def invoke(self, ctx: click.Context) -> Any:
         with _ending_at_closed_pipe():
             return super().invoke(ctx)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        if ctx.params.get("help_all"):
+            super().format_commands(ctx, formatter)
+            return
+        width = max(len(name) for names in COMMON.values() for name in names.split())
+        for heading, names in COMMON.items():
+            commands = {name.ljust(width): self.get_command(ctx, name) for name in names.split()}
+            rows = [
+                (name, command.get_short_help_str(SUMMARY_LENGTH_MAX))
+                for name, command in commands.items()
+            ]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+        formatter.write_paragraph()
+        formatter.write_text(f"To list all commands, run `{PROGRAM} --help-all`.")
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         own = super().get_command(ctx, cmd_name)
@@ -176,6 +197,7 @@ def root(
     home: HomeOption = None,
     json: JsonOption = False,
     debug: DebugOption = False,  # noqa: ARG001  # `main` reads this flag from argv
+    help_all: Annotated[bool, Option("--help-all", help="List all commands.")] = False,
 ) -> None:
     """Print the version or the help, or start the node, if no command follows."""
     ctx = click.get_current_context()
@@ -183,6 +205,9 @@ def root(
         from importlib import metadata
 
         click.echo(metadata.version("akshi-mesh"))
+        ctx.exit()
+    if help_all:
+        click.echo(ctx.get_help())
         ctx.exit()
     if ctx.invoked_subcommand is not None:
         if peer or listen:

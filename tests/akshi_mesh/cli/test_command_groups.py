@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 import pytest
 
-from akshi_mesh.program.commands import HEADINGS, TRIED, app
+from akshi_mesh.program.commands import COMMON, HEADINGS, TRIED, app
 from akshi_mesh.program.main import main
 
 
@@ -21,12 +21,12 @@ def groups(group, path=()):
 def test_help_sections_are_short_with_one_line_summaries(capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     wrong = []
-    for path in groups(app):
-        assert main([*path, "--help"]) == 0
+    for words in (["--help-all"], *([*path, "--help"] for path in groups(app))):
+        assert main(words) == 0
         sections = re.findall(r"^(\w[\w ]*):\n((?:  .*\n)+)", capsys.readouterr().out, re.M)
         lists = [text.splitlines() for name, text in sections if name != "Options"]
-        assert lists, path
-        assert max(map(len, lists)) <= 12, path
+        assert lists, words
+        assert max(map(len, lists)) <= 12, words
         rows = [row for rows in lists for row in rows]
         wrong += [row for row in rows if not re.fullmatch(r"  [a-z -]+ [A-Z].*[^.]\.", row)]
     assert wrong == []
@@ -40,11 +40,28 @@ def test_help_readme_and_manual_start_with_same_commands(capsys):
     for page in ("README.md", "docs/index.md"):
         text = (Path(__file__).parents[3] / page).read_text()
         assert re.findall(r"^akshi-node .*", text, re.M)[:1] == first
-    assert re.search(r"^Getting started:\n(  .*\n)*  models add  .*\n  agents add  ", shown, re.M)
+    assert re.findall(r"^\w[\w ]*:\n  (\w+)", shown, re.M)[0] == "chat"
+
+
+def test_help_fits_one_screen_and_points_to_the_full_list(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert main(["--help"]) == 0
+    shown = capsys.readouterr().out
+    assert len(shown.splitlines()) <= 50
+    for phrase in ("A2A", "--peer", "must be trusted first", "`akshi-node --help-all`"):
+        assert phrase in " ".join(shown.split())
+
+
+def test_help_all_lists_every_command(capsys):
+    assert main(["--help-all"]) == 0
+    listed = re.findall(r"^  ([a-z][a-z-]*)  ", capsys.readouterr().out, re.M)
+    visible = [name for name in app.list_commands(None) if not app.get_command(None, name).hidden]
+    assert sorted(listed) == sorted(visible)
 
 
 def test_help_headings_and_synonym_hints_name_existing_commands():
-    named = {name.split()[0] for names in HEADINGS.values() for name in shlex.split(names)}
+    headed = " ".join([*HEADINGS.values(), *COMMON.values()])
+    named = {name.split()[0] for name in shlex.split(headed)}
     named |= {command.split()[0] for command in TRIED.values()} - {"--help", "--version"}
     assert named <= set(app.list_commands(None))
     assert not TRIED.keys() & set(app.list_commands(None))
