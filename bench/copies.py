@@ -164,13 +164,13 @@ def _growth(scale: float, name: str) -> Sample:
 
 
 def _wake_ups() -> Sample:
-    """Compare the wakeups per second of two idle servers, one of which makes copies."""
+    """Compare the wakeups per second of two idle node processes, one of which makes copies."""
     with _group("") as (copying, _, code), _group("") as (plain, _, _):
         _run(copying, "backup", "--automatic", "--yes", typed=code)
         time.sleep(SETTLED_S)
         copying.client.call(operations.copy)
         time.sleep(SETTLED_S)
-        trees = [process_tree(_pid(node)) for node in (copying, plain)]
+        trees = [[_pid(node)] for node in (copying, plain)]
         before = list(map(wake_ups, trees))
         time.sleep(IDLE_S)
         counts = (wake_ups(tree) - first for tree, first in zip(trees, before, strict=True))
