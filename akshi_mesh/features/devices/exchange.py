@@ -31,6 +31,7 @@ from identity.errors import Malformed
 from identity.keys import PUBLIC_KEY_BYTES, SigningKey
 
 DEVICES: Final = 0x3B  # message type
+WELCOME_RETRIES: Final = 3  # a few messages without a welcome may already be on their way
 BATCH_MAX: Final = 16  # verifying this many records takes about 2 ms
 BATCH_BYTES_MAX: Final = 48_000
 BLOCKS_MAX: Final = 192  # with a full batch of records, a welcome still fits in one message
@@ -106,6 +107,7 @@ class _Join:
     group: DeviceGroup | None  # None until the sponsor's first message, if any group will do
     unsent: GroupMessage | None = GroupMessage(wants_all=True)
     is_refused: bool = False
+    retries: int = 0
     welcome: Welcome | None = None
     done: trio.Event = field(default_factory=trio.Event)
 
@@ -258,6 +260,13 @@ class GroupExchange:
             group.add(record)
         me = self.key.public_key
         if message.is_complete and me in group.members():
+            is_owed = message.welcome is None and self.supports_upkeep(join.sponsor)
+            if is_owed and join.retries < WELCOME_RETRIES:
+                # The sponsor wrote this before it had read this node's hello or its request.
+                join.retries += 1
+                join.unsent = GroupMessage(wants_all=True)
+                self.link_room(join.sponsor)
+                return
             join.welcome = message.welcome
             join.done.set()
         elif message.offer is not None:

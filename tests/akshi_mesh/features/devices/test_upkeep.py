@@ -3,8 +3,10 @@
 import json
 import random
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
 from akshi_mesh.features.devices.exchange import (
@@ -120,6 +122,31 @@ def test_only_a_current_peer_gets_renames_and_only_a_joiner_blocks(server, has_u
     exchange.receive(key("desktop"), request.encode())
     assert any(record.is_upkeep for message in sent for record in message.records) == has_upkeep
     assert any(message.welcome for message in sent) == (has_upkeep and is_joining)
+
+
+async def test_joiner_asks_again_if_the_last_answer_has_no_welcome(server):
+    sent = []
+    exchange = GroupExchange(
+        SimpleNamespace(group=None),
+        signer("laptop"),
+        send=lambda _peer, body: sent.append(GroupMessage.decode(body)) is None,
+        offer_for=lambda _peer: None,
+        on_records=None,
+        supports_upkeep=lambda _peer: True,
+    )
+    exchange.link_up(key("server"))
+    records = tuple(server.state.group.records())
+
+    async def answer():
+        for welcome in (None, WELCOME):
+            message = GroupMessage(GROUP, records, is_complete=True, welcome=welcome)
+            exchange.receive(key("server"), message.encode())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(answer)
+        joined = await exchange.join(key("server"), GROUP)
+    assert joined.welcome == WELCOME
+    assert [message.wants_all for message in sent] == [True, True]
 
 
 def test_largest_report_fits_in_a_message_and_counts_the_rest():
