@@ -136,8 +136,10 @@ class ChatApprovals:
         self._outcomes.expect(approval)
         self._outbox.add_request(KEY_START + token, first, buttons=buttons, approval=approval)
         for info in infos:
-            if _reference(info) in self.waiting_tasks:
-                self._answerable[_reference(info)] = KEY_START + token
+            # `waiting_tasks` has this node's own requests under `self`, and not under its DID.
+            for reference in (_reference(info), f"self/{info['id']}"):
+                if self.waiting_tasks.get(reference) == info["task_id"]:
+                    self._answerable[reference] = KEY_START + token
         return True
 
     async def _show(self, reference: str, request: Waiting) -> None:
