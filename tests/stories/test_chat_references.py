@@ -179,6 +179,7 @@ def test_follow_up_has_the_photo_also_after_its_task_is_replayed(chat):
     chat.phone.see("Approval needed")
     chat.desktop.start(listen=chat.desktop.address.removeprefix("tcp://"))
     chat.desktop.must("approvals", "approve", chat.pending["id"])
+    world.wait_until(lambda: chat.pages.paths == ["/total"] and "/evil" in chat.prompt, "the page")
     chat.phone.see("/evil")
     for prompt in chat.model.requests[-2:]:
         assert base64.b64encode(photo).decode() in str(prompt["messages"][1])

@@ -95,7 +95,11 @@ def test_dashboard_has_the_button_and_the_commands(home, chromium):  # noqa: F81
         expect(reply).to_contain_text(outcome)
     assert home.note.read_text() == LIST
     assert list(find_problems(page)) == []
-    for command, answer in (("/undo", "There is no"), ("/help", "/cost"), ("/new", "Started")):
+    for command, answer in (
+        ("/undo", "no change to undo"),
+        ("/help", "/cost"),
+        ("/new", "Started"),
+    ):
         say(page, command)
         expect(reply).to_contain_text(answer)
     expect(page.locator(".message")).to_have_count(0)
@@ -110,5 +114,8 @@ def test_piped_chat_still_asks(home):
         chat = pool.submit(home.server.type, "chat", "self/assistant", stdin=f"{READ}\n".encode())
         world.wait_until(lambda: api(approvals.list_), "the request")
         assert home.note.read_text() == LIST
-        home.server.must("approvals", "deny", api(approvals.list_)[0]["id"])
+        request = api(approvals.list_)[0]
+        # Commands run one at a time, so `approvals deny` would wait for the chat.
+        hashes = [bytes.fromhex(request["hash"])]
+        api(approvals.answer, [request["id"]], hashes=hashes, decision="deny")
         assert chat.result().code == 0
