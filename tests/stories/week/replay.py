@@ -173,7 +173,8 @@ class Owner:
 
     def _see(self, sender, text):
         def has_arrived():
-            texts = [sent["text"] for sent in self._unchecked if not sent.get("buttons")]
+            # A confirmation does not repeat what its approval request has shown.
+            texts = [sent["text"] for sent in self._unchecked]
             return any(shown.startswith(sender) and text in shown for shown in texts)
 
         self._until(has_arrived)
