@@ -489,9 +489,10 @@ class JournalService:
         readers = {
             node for node in refused.values() if trust and trust.covers(node, "reader", journal)
         }
+        refusing = set(self.mesh.journals.refusing(journal)) - older
         read_only = refusal_notes(
             readers=sorted(map(self._peer_name, readers)),
-            refusing=sorted(map(self._peer_name, self.mesh.journals.refusing(journal))),
+            refusing=sorted(map(self._peer_name, refusing)),
         )
         return (
             upgrades
