@@ -82,7 +82,7 @@ def _settings_if_readable(session: Session) -> CopySettings | None:
 
 
 def _check_folder(session: Session, typed: Path) -> Path:
-    """Return the folder's real path. Raise UsageError if it is no safe place for copies."""
+    """Return the folder's real path. Raise UsageError if it is not a safe place for copies."""
     folder = Path(os.path.realpath(typed))
     if not (folder.is_dir() or (folder.parent.is_dir() and not folder.exists())):
         raise UsageError(f"{typed}: no such folder", hint="mount the disk, or create the folder")

@@ -40,7 +40,7 @@ class ListedFile(NamedTuple):
 
 @dataclass(slots=True)
 class FolderListing:
-    """What a scan has found.
+    """The result of scanning a folder.
 
     Attributes:
         unreadable: The relative paths that could not be listed or read.

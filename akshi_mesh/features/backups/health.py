@@ -28,7 +28,7 @@ class BackupProblem(NamedTuple):
 
 
 def manual_backup_path(home: Home) -> Path:
-    """Return the empty file whose time is that of the last `backup FILE`."""
+    """Return the empty file whose modification time records the last `backup FILE`."""
     return home.copies_path / "last-backup"
 
 

@@ -31,7 +31,7 @@ def sealing_key(recovery: SigningKey) -> PrivateKey:
 
 @dataclass(frozen=True, slots=True)
 class CopyPermit(Record):
-    """The owner's statement that copies signed by `device` are those of their device `name`.
+    """The owner's statement that the key `device` may sign the copies of their device `name`.
 
     Anyone can seal data to a public key, so a restore relies on this signature.
 

@@ -36,7 +36,7 @@ class PartOffer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StoredCopy:
-    """A copy's folder, which is complete by itself."""
+    """A copy's folder, which does not depend on any other."""
 
     path: Path
     received_ms: int

@@ -142,7 +142,7 @@ class CopyHolder:
         ]
 
     async def prune(self) -> None:
-        """Delete expired copies. Those of a removed or blocked device stay as they are."""
+        """Delete expired copies. A removed or blocked device's copies never expire."""
         for device in store.devices_in(self._root):
             if self._node.hooks.is_unrestricted_device(device) and device not in self._busy:
                 await self._in_thread(store.prune, store.folder_of(self._root, device), wall_ms())

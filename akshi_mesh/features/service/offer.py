@@ -17,7 +17,7 @@ _CONSEQUENCE: Final = "after a reboot, the node stays off and sends no reminders
 
 
 def offer_boot(session: Session) -> str:
-    """Offer the service, or say what to do without it. Return a typed line that is no answer.
+    """Offer the service, or say what to do without it. Return any input but yes or no.
 
     The node works without the service, so a failure is reported and not raised.
     """
