@@ -203,7 +203,8 @@ def test_a_forged_record_does_not_delay_a_removal_in_the_same_message(server):
 
 
 async def test_joining_through_an_outdated_sponsor_does_not_undo_a_removal(server):
-    outdated = GroupMessage(GROUP, tuple(server.state.group.records()), is_complete=True)
+    records = tuple(server.state.group.records())
+    outdated = GroupMessage(GROUP, records, is_complete=True, welcome=Welcome((), ()))
     server.receive(removal, "laptop")
     node = MagicMock(me=key("server"), key=signer("server"), trust=server.trust, agents={})
     node.home.security = server.path.parent
