@@ -1,6 +1,6 @@
 """Mutation tests for the simulation: it must detect engines that are broken on purpose.
 
-Each case breaks one rule, and lists seeds that must fail because of it. docs/explanation/testing.md
+Each case breaks one rule, and lists seeds that must fail because of it. tests/README.md
 describes the cases.
 """
 
