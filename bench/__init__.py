@@ -3,5 +3,5 @@
 Start with `figure.py`, which defines a benchmark, and `promises.py`, which lists the default set.
 Where possible, a result is a ratio to a baseline from the same run (`yardstick` in reports), so
 that it is comparable across machines. `peers/` implements the same workloads on other frameworks.
-Results are published in docs/explanation/performance.md.
+README.md has the results, and docs/explanation/performance.md explains the main ones.
 """

@@ -1,10 +1,9 @@
 """Run the benchmarks, and report the best of three rounds for each.
 
---write also updates docs/explanation/performance.md. --peers compares realistic workloads and an
-echo task with other SDKs. Of those workloads, the comparisons with DBOS and Hypercore and the ones
-in `real_work.MEDIANS` report a median, and the others run once. --long runs the benchmarks that
-take minutes, once each. Its SCALE shrinks the workload (0.1 is a tenth) and also applies to
---peers.
+--peers compares realistic workloads and an echo task with other SDKs. Of those workloads, the
+comparisons with DBOS and Hypercore and the ones in `real_work.MEDIANS` report a median, and the
+others run once. --long runs the benchmarks that take minutes, once each. Its SCALE shrinks the
+workload (0.1 is a tenth) and also applies to --peers.
 
 The exit code is 0 even if a target is missed, because a busy machine must not fail a build.
 """
@@ -60,7 +59,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--peers", action="store_true", help="compare with a2a-sdk and others")
     parser.add_argument(
-        "--write", action="store_true", help="update the table in docs/explanation/performance.md"
+        "--write", action="store_true", help="update the results in the manual and in README.md"
     )
     parser.add_argument(
         "--long",
@@ -103,10 +102,8 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
-    if options.write and (options.only or options.peers or options.long):
-        parser.error(
-            "--write needs a complete run and cannot be combined with --only, --peers or --long"
-        )
+    if options.write and options.long not in (None, 1):
+        parser.error("--write needs the full workload, and cannot be combined with a SCALE")
     # Keep the logs of in-process nodes out of the report.
     configure_logs(TelemetryConfig(log_level="error"))
     with ExitStack() as running:
@@ -120,11 +117,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:
             parser.error(f"unknown benchmark {sorted(unknown)[0]!r}")
-        reports = {
-            promise.key: _report(promise, _measure(promise, options))
-            for promise in promises
-            if promise.key in wanted
-        }
+        samples, reports = {}, {}
+        for promise in promises:
+            if promise.key in wanted:
+                samples[promise] = _measure(promise, options)
+                reports[promise.key] = _report(promise, samples[promise])
     if options.peers and not options.only:
         echo = contest.compared(contest.run_rounds(options.rounds, partial(print, file=sys.stderr)))
         reports |= {name: dict(ratios) for name, ratios in echo.items()}
@@ -133,9 +130,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.json:
         print(as_json(reports))
     if options.write:
-        results = {key: float(report["ratio"]) for key, report in reports.items()}
-        page = table.with_results(table.PAGE.read_text(), results, table.this_machine())
-        table.PAGE.write_text(page)
+        for page in table.PAGES:
+            page.write_text(table.with_results(page.read_text(), samples, table.this_machine()))
     return 0
 
 

@@ -28,8 +28,10 @@ CONVERSATIONS = 20
 TURNS = 5  # per conversation
 SETTLE_S = 2.0  # for work that follows an answer, such as indexing it and reaping its process
 FACT = "The user lives in Berlin."
-TOOLS = {"ask_agent", "read_file", "read_page", "read_skill", "remember", "research", "run_python"}
-NEW_TOOLS = {"append_note", "recall", "set_reminder", "total_table"}
+TOOLS = {
+    *("append_note", "ask_agent", "read_file", "read_page", "read_skill", "recall", "remember"),
+    *("research", "run_python", "set_reminder", "total_table"),
+}
 # The scripted model makes each `call …;` that it finds in a prompt. Escaping the semicolons hides
 # these two calls until the research agent has decoded its question.
 _RESEARCH = json.dumps(
@@ -49,11 +51,10 @@ def _set_up(commit: str, path: Path, config: str, search_url: str) -> NodeProces
     notes = path / f"notes-{commit}"
     notes.mkdir()
     (notes / "SKILL.md").write_text(SKILL)
-    write = () if commit == RELEASE else ("--write",)
     for words in (
         ("agents", "add", "assistant", "--labels", "--python"),
         ("memory", "on", "assistant"),
-        ("agents", "allow", "assistant", f"filesystem:{notes}", *write),
+        ("agents", "allow", "assistant", f"filesystem:{notes}", "--write"),
         ("agents", "allow", "assistant", "a2a:self/echo"),
         ("agents", "web", "assistant", "--search", search_url),
         ("agents", "skills", "assistant", "--add", str(notes), "--yes"),
@@ -74,7 +75,7 @@ def _start(running: ExitStack, original: NodeProcess, model: Any, number: int) -
     shutil.copytree(original.home.path, home, ignore=shutil.ignore_patterns("*.sock"))
     node = NodeProcess.create(commit, home, original.config.read_text())
     node.command = original.command
-    phone = running.enter_context(paired_phone(node, "assistant", commit))
+    phone = running.enter_context(paired_phone(node, "assistant", is_conversational=True))
     node.client.ask("self/assistant", f'call remember {{"fact": "{FACT}"}};')
     for request, result in USES.items():
         phone.send("/new")
@@ -82,7 +83,7 @@ def _start(running: ExitStack, original: NodeProcess, model: Any, number: int) -
         phone.send(request)
         phone.see(result)
     assert FACT in json.dumps(model.requests[-1]), f"the assistant of {commit} has no memory"
-    missing = (TOOLS if commit == RELEASE else TOOLS | NEW_TOOLS) - set(model.tool_names)
+    missing = TOOLS - set(model.tool_names)
     assert not missing, f"the assistant of {commit} is missing {missing}"
     return node
 
@@ -153,5 +154,5 @@ def _cpu(scale: float) -> Sample:
 def promises(scale: float) -> tuple[Promise, ...]:
     return (
         Promise("assistant_memory_vs_release", "MB", 1.05, 0.8, partial(_memory, scale)),
-        Promise("assistant_turn_cpu_vs_release", "ms", 1.2, 1, partial(_cpu, scale)),
+        Promise("assistant_turn_cpu_vs_release", "ms", 1.05, 1, partial(_cpu, scale)),
     )

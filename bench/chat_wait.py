@@ -1,6 +1,6 @@
-"""Measure how much longer a single chat message waits for its answer than with release 0.6.
+"""Measure how much longer a single chat message waits in a conversational channel.
 
-The current commit runs a conversational channel, which waits briefly in case more messages follow.
+Such a channel waits briefly in case more messages follow, and the baseline channel does not.
 Both nodes have an echo agent and a fake Telegram server, and get each message in turn.
 """
 
@@ -8,21 +8,21 @@ import statistics
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 from akshi_mesh.features.channels import operations
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
-from bench.previous_release import RELEASE, node_at
-from testnet.processes import NodeProcess, running_nodes
+from testnet.processes import NodeProcess, agent, running_nodes
 
 MESSAGES = 9
 PAUSE_S = 1.0  # the node sends Telegram one message per second
 
 
 @contextmanager
-def paired_phone(node: NodeProcess, agent: str, commit: str) -> Iterator[Any]:
-    """Run `node` with the channel that `commit` gives a new user, and yield the owner's phone."""
+def paired_phone(node: NodeProcess, name: str, *, is_conversational: bool) -> Iterator[Any]:
+    """Run `node` with a channel to the agent `name`, and yield the owner's phone."""
     # The tests are available only in a source checkout.
     from tests.akshi_mesh.features.channels import fake_telegram
 
@@ -30,14 +30,17 @@ def paired_phone(node: NodeProcess, agent: str, commit: str) -> Iterator[Any]:
     with fake.fake_telegram() as server, running_nodes([node], listen="127.0.0.1:0"):
         phone = fake.TelegramPhone(server)
         call = node.client.call
-        options: dict[str, Any] = {"agent": agent, "api_url": server.url, "is_trusted": True}
-        if commit != RELEASE:
-            options["is_conversational"] = True
+        options: dict[str, Any] = {"agent": name, "api_url": server.url, "is_trusted": True}
+        options["is_conversational"] = is_conversational
         phone.scan(call(operations.add, "telegram", fake.TOKEN, **options).link)
         while (candidate := call(operations.candidate, "telegram")) is None:
             pass
         call(operations.confirm, "telegram", user=candidate.user)
         yield phone
+
+
+def _echo_node(home: Path) -> NodeProcess:
+    return NodeProcess.create(home.name, home, agent("echo"))
 
 
 def _answer_s(phone: Any, text: str) -> float:
@@ -51,11 +54,11 @@ def _answer_s(phone: Any, text: str) -> float:
 def _extra_wait() -> Sample:
     with (
         temporary_directory() as path,
-        paired_phone(node_at("HEAD", path), "echo", "HEAD") as current,
-        paired_phone(node_at(RELEASE, path), "echo", RELEASE) as previous,
+        paired_phone(_echo_node(path / "a"), "echo", is_conversational=True) as waiting,
+        paired_phone(_echo_node(path / "b"), "echo", is_conversational=False) as immediate,
     ):
         texts = [f"message {number}" for number in range(1 + MESSAGES)]
-        extra_s = [_answer_s(current, text) - _answer_s(previous, text) for text in texts]
+        extra_s = [_answer_s(waiting, text) - _answer_s(immediate, text) for text in texts]
     return Sample(statistics.median(extra_s[1:]))  # the first message starts the agent
 
 

@@ -17,7 +17,7 @@ from bench.figure import Promise, Sample
 from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
-RELEASE = "6627d3b8"  # version 0.6
+RELEASE = "59b397eb"  # version 0.7
 STARTS = 7
 
 
@@ -31,8 +31,8 @@ class _Start:
 def _starts() -> list[tuple[_Start, _Start]]:
     """Return pairs of one start of the current commit and one of the previous release."""
     with temporary_directory() as path:
-        current = node_at("HEAD", path)
-        previous = node_at(RELEASE, path)
+        current = _node_at("HEAD", path)
+        previous = _node_at(RELEASE, path)
         return [(_start(current), _start(previous)) for _ in range(1 + STARTS)][1:]
 
 
@@ -44,7 +44,7 @@ def command_at(commit: str, directory: Path) -> tuple[str, ...]:
     return (str(checkout / ".venv" / "bin" / "python"), *COMMAND[1:])
 
 
-def node_at(commit: str, directory: Path) -> NodeProcess:
+def _node_at(commit: str, directory: Path) -> NodeProcess:
     """Install `commit`, and return a node of it with an echo agent, which is not running yet."""
     node = NodeProcess.create(commit, directory / f"home-{commit}", agent("echo"))
     node.command = command_at(commit, directory)

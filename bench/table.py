@@ -1,4 +1,4 @@
-"""Writes the results of one run into the table of docs/explanation/performance.md."""
+"""Writes results into the tables of the manual's performance page and of this folder's README."""
 
 import os
 import platform
@@ -6,30 +6,33 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-PAGE = Path(__file__).parents[1] / "docs" / "explanation" / "performance.md"
-_ROW = re.compile(r"^\| `(?P<key>\w+)` \| [^|]* \|(?P<rest>.*)$", re.MULTILINE)
-_MEASURED = re.compile(r"^Measured .*$", re.MULTILINE)
+from bench.figure import Promise, Sample
+
+PAGES = (
+    Path(__file__).parents[1] / "docs" / "explanation" / "performance.md",
+    Path(__file__).with_name("README.md"),
+)
+# The columns are the key, the result, a description and the baseline, which may be empty.
+ROW = re.compile(r"^\| `(?P<key>\w+)` \| [^|]* \|(?P<rest>[^|]*\|(?P<baseline>[^|]*)\|)$", re.M)
+_MEASURED = re.compile(r"^Measured on .*$", re.M)
 
 
-def with_results(page: str, results: Mapping[str, float], machine: str) -> str:
-    """Return `page` with its table updated from `results` and its hardware line from `machine`.
+def with_results(page: str, results: Mapping[Promise, Sample], machine: str) -> str:
+    """Return `page` with `results` in their rows, and with `machine` if it has any such row."""
+    by_key = {promise.key: (promise.unit, sample) for promise, sample in results.items()}
 
-    Raises:
-        ValueError: The table's rows do not match the keys of `results`.
-    """
-    if differing := {key for key, _ in _ROW.findall(page)} ^ set(results):
-        raise ValueError(
-            "the benchmark table and this run's list of measurements differ in "
-            f"{', '.join(sorted(differing))}"
-        )
-    page = _ROW.sub(lambda row: _row(row["key"], results[row["key"]], row["rest"]), page)
-    return _MEASURED.sub(lambda _: f"Measured in one run on {machine}.", page, count=1)
+    def updated(row: re.Match[str]) -> str:
+        if row["key"] not in by_key:
+            return row[0]
+        unit, sample = by_key[row["key"]]
+        result = f"{_rounded(sample.value)} {unit}"
+        if row["baseline"].strip():
+            result += f" ({_rounded(sample.ratio)} ×)"
+        return f"| `{row['key']}` | {result} |{row['rest']}"
 
-
-def _row(key: str, result: float, rest: str) -> str:
-    """Return a table row. If its last column names a baseline, mark the result as a ratio."""
-    baseline = rest.split("|")[-2].strip()
-    return f"| `{key}` | {_rounded(result)}{' × baseline' if baseline else ''} |{rest}"
+    if not any(row["key"] in by_key for row in ROW.finditer(page)):
+        return page
+    return _MEASURED.sub(lambda _: f"Measured on {machine}.", ROW.sub(updated, page))
 
 
 def this_machine() -> str:

@@ -43,4 +43,4 @@ def _shares(scale: float, rounds: int) -> Sample:
 
 def promise(scale: float, rounds: int) -> Promise:
     # The goal is half of DBOS's time, and the previous release takes about 0.72 of it.
-    return Promise("tasks_1000_vs_release", "of DBOS", 1, 0.7, partial(_shares, scale, rounds))
+    return Promise("tasks_1000_vs_release", "of DBOS", 1.05, 0.7, partial(_shares, scale, rounds))

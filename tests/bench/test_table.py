@@ -1,23 +1,44 @@
-"""One benchmark run replaces every result on the performance page."""
+"""A benchmark run replaces its results in the published tables."""
 
-import pytest
+import argparse
+from collections import Counter
 
-from bench import table
+from bench import journals, table
+from bench.__main__ import _long_promises
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.promises import PROMISES
 
-PAGE = table.PAGE.read_text()
-RESULTS = dict.fromkeys((promise.key for promise in PROMISES), 0.12345)
+PAGE = """Measured on a slide rule.
+
+| Key | Result | Measurement | Baseline |
+| --- | --- | --- | --- |
+| `alone` | 1 ms | Without a baseline | |
+| `beside` | 1 ms (1 ×) | With a baseline | Plain TCP |
+| `other` | 7 ms | Not measured in this run | |
+"""
 
 
-def test_a_run_fills_every_row_and_names_its_machine():
-    page = table.with_results(PAGE, {**RESULTS, "connect_ms": 1234567.0}, "an abacus")
-    assert page.count("` | 0.123 ") == len(PROMISES) - 1
-    assert "| `host_call_us` | 0.123 |" in page
-    assert "| `http_fetch_us` | 0.123 × baseline |" in page
-    assert "| `connect_ms` | 1,230,000 | Time from the first packet" in page
-    assert "\nMeasured in one run on an abacus.\n" in page
+def promise(key):
+    return Promise(key, "ms", NO_GOAL, NO_GOAL, lambda: Sample(0))
 
 
-def test_result_without_table_row_raises_error():
-    with pytest.raises(ValueError, match="differ in new_ms"):
-        table.with_results(PAGE, {**RESULTS, "new_ms": 1.0}, "an abacus")
+def test_run_replaces_only_its_rows_and_names_its_machine():
+    results = {promise("alone"): Sample(1234567.0), promise("beside"): Sample(3.0, 7.0)}
+    assert table.with_results(PAGE, results, "an abacus") == (
+        PAGE.replace("a slide rule", "an abacus")
+        .replace("| 1 ms |", "| 1,230,000 ms |")
+        .replace("1 ms (1 ×)", "3 ms (0.429 ×)")
+    )
+
+
+def test_page_without_a_measured_row_keeps_its_machine():
+    assert table.with_results(PAGE, {promise("elsewhere"): Sample(1.0)}, "an abacus") == PAGE
+
+
+def test_each_published_row_is_one_benchmark_and_each_default_benchmark_has_a_row():
+    pages = "".join(path.read_text() for path in table.PAGES)
+    rows = Counter(row["key"] for row in table.ROW.finditer(pages))
+    others = (*_long_promises(argparse.Namespace(long=1, rounds=1)), *journals.promises(1, 1))
+    default_keys = {promise.key for promise in PROMISES}
+    assert default_keys <= set(rows) <= default_keys | {promise.key for promise in others}
+    assert [key for key, count in rows.items() if count > 1] == []
