@@ -7,11 +7,12 @@ import hashlib
 import os
 import re
 import shutil
+import stat
 import subprocess
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import click
 
@@ -75,6 +76,14 @@ _INSTALL: Final = "akshi-node service install"
 _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"}
 
 
+class _EarlierUnit(NamedTuple):
+    """The unit file that an installation replaces."""
+
+    content: bytes
+    mode: int
+    is_enabled: bool
+
+
 def register(app: click.Group) -> None:
     command(app, "install")(install)
     command(app, "remove")(remove)
@@ -119,6 +128,10 @@ def install(
 def install_unit(session: Session, config: "Config") -> None:
     """Write, enable and start the unit, and print the result."""
     path = unit_path(session.home)
+    earlier = None
+    if path.is_file():
+        mode = stat.S_IMODE(path.stat().st_mode)
+        earlier = _EarlierUnit(path.read_bytes(), mode, _is_enabled(path))
     path.parent.mkdir(parents=True, exist_ok=True)
     replace_file(path, _unit_for(session, config).encode(), mode=0o644)
     _systemctl("daemon-reload")
@@ -129,7 +142,7 @@ def install_unit(session: Session, config: "Config") -> None:
         _systemctl("restart", path.name)
         state = state if starts else f"is running, but {lingering.CONSEQUENCE}"
     elif starts:
-        _take_over(session, path)
+        _take_over(session, path, earlier)
     else:  # the background node outlives a logout, and the service would not
         state = "does not start with the machine yet; the node keeps running in the background"
     session.answer({"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} {state}")
@@ -150,8 +163,11 @@ def require_replaceable(session: Session, config: "Config") -> None:
         raise Refused(f"cannot install the service: {why}", hint="akshi-node stop")
 
 
-def _take_over(session: Session, path: Path) -> None:
-    """Replace the background node with the unit at `path`, or restore it if the unit fails."""
+def _take_over(session: Session, path: Path, earlier: _EarlierUnit | None) -> None:
+    """Replace the background node with the unit at `path`.
+
+    If the unit fails to start, restore the background node and any `earlier` unit.
+    """
     with output.progress("moving the node into the service"):
         stop_node(session)
         try:
@@ -160,8 +176,15 @@ def _take_over(session: Session, path: Path) -> None:
             refusal = failure
         else:
             return
-    _systemctl("disable", "--now", path.name)
-    path.unlink()
+    if earlier and earlier.is_enabled:
+        _systemctl("stop", path.name)  # systemd would keep restarting it
+    else:
+        _systemctl("disable", "--now", path.name)
+    if earlier:
+        replace_file(path, earlier.content, mode=earlier.mode)
+        _systemctl("daemon-reload")
+    else:
+        path.unlink()
     if start_node(session, listen=None, is_quiet=True):
         output.note("the service did not start, so the node runs in the background again")
     raise refusal
@@ -190,7 +213,7 @@ def findings(home: Home, config: "Config | None") -> "list[Finding]":
         if not (has_assistant and has_manager()):
             return []
         return [_warning("not installed, so the assistant stays off after a reboot", _INSTALL)]
-    if not os.path.lexists(path.with_name(f"{_target()}.wants") / path.name):
+    if not _is_enabled(path):
         return [_warning(f"{path.name} is disabled, and does not start with the machine", _INSTALL)]
     if _scope() and not lingering.is_enabled():
         remedy = lingering.remedy()
@@ -278,6 +301,10 @@ def unit_path(home: Home) -> Path:
         config = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
         return Path(config) / "systemd" / "user" / f"akshi-node{suffix}.service"
     return Path(f"/etc/systemd/system/akshi-node{suffix}.service")
+
+
+def _is_enabled(path: Path) -> bool:
+    return os.path.lexists(path.with_name(f"{_target()}.wants") / path.name)
 
 
 def _scope() -> list[str]:

@@ -111,6 +111,24 @@ def test_node_runs_again_if_the_service_fails(session, systemd, capsys):
     assert "service install" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("is_enabled", "verb"), [(True, "stop"), (False, "disable")])
+def test_failed_takeover_restores_the_earlier_unit(session, systemd, is_enabled, verb):
+    path = commands.unit_path(session.home)
+    wants = path.with_name("default.target.wants")
+    wants.mkdir(parents=True)
+    path.write_text("# edited by the owner\n")
+    path.chmod(0o600)
+    if is_enabled:
+        (wants / path.name).symlink_to(path)
+    start(session)
+    systemd.failing = "restart"
+    assert world.typed(session.home.path, "service", "install").code == 3
+    assert path.read_text() == "# edited by the owner\n"
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert systemd.verbs[-3:] == ["restart", verb, "daemon-reload"]
+    assert world.typed(session.home.path, "status").code == 0
+
+
 @pytest.mark.parametrize(
     ("answers", "message"), [(("n",), ""), (("Hello",), "Hello"), ((EOFError,), ""), ((), "")]
 )
