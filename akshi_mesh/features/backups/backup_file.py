@@ -65,7 +65,8 @@ def read_backup(home: Home, file: Path, options: RestoreOptions) -> Restored:
     """Restore the backup in `file` into `home`.
 
     Raises:
-        Refused: `home` already contains a node, or the original node is running on this machine.
+        Refused: `home` already contains a node, the original node is running on this machine, or
+            the disk is too small.
         UsageError: The file is not a valid backup, or the passphrase is wrong.
     """
     installing.refuse_node(home)

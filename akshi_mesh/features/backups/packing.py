@@ -18,7 +18,7 @@ from typing import IO, TYPE_CHECKING, Final
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS, FOLDERS_MAX, BackupContents, SavedFolder
-from akshi_mesh.features.backups.pieces import BackupEntry, entries_of, pieces_of, unpack
+from akshi_mesh.features.backups.pieces import BackupEntry, entries_of, pieces_of, write_piece
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database
@@ -199,7 +199,8 @@ def _copy_account(entries: list[BackupEntry], snapshot: HomeSnapshot) -> bool:
         with suppress(PermissionError, FileNotFoundError):
             before = state()
             for entry in entries:
-                unpack(pieces_of(entry), snapshot.scratch, entry.name)
+                for piece in pieces_of(entry):
+                    write_piece(piece, snapshot.scratch / entry.name)
             if state() == before:
                 for entry in entries:
                     snapshot.add(snapshot.scratch / entry.name, entry.name)

@@ -16,6 +16,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, Final
 
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.backups.disk_space import require_space
 from identity.files import make_private_directory
 
 DATA_BYTES_MAX: Final = 1 << 20  # in one piece; this bounds the memory of a backup and a restore
@@ -168,19 +169,29 @@ def unpack(pieces: Iterable[BackupPiece], folder: Path, source: str) -> None:
 
     Raises:
         UsageError: A piece names a path outside the folder.
+        Refused: The files do not fit on the disk.
     """
+    make_private_directory(folder)
+    # A hole in a forged file takes no space until the file is copied, so it is counted here.
+    hole_bytes = 0
     for piece in pieces:
         name = PurePosixPath(piece.name)
         is_inside = not name.is_absolute() and ".." not in name.parts and "\0" not in piece.name
         if not is_inside or not 0 < len(name.parts) <= _LEVELS_READ_MAX:
             raise _unsafe(source, piece.name)
         try:
-            _apply(piece, folder / name)
+            path = folder / name
+            size_bytes = path.stat().st_size if path.is_file() else 0
+            hole_bytes += max(0, piece.offset - size_bytes)
+            appended_bytes = len(piece.data) - max(0, size_bytes - piece.offset)
+            require_space(folder, hole_bytes + max(0, appended_bytes))
+            write_piece(piece, path)
         except (FileExistsError, NotADirectoryError, IsADirectoryError) as failure:
             raise _unsafe(source, piece.name) from failure
 
 
-def _apply(piece: BackupPiece, path: Path) -> None:
+def write_piece(piece: BackupPiece, path: Path) -> None:
+    """Apply `piece` to the file or folder at `path`."""
     if piece.kind is PieceKind.FOLDER:
         make_private_directory(path)
     elif piece.kind is PieceKind.DELETED:

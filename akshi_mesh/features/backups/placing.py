@@ -15,6 +15,7 @@ from typing import Final
 
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import SavedFolder
+from akshi_mesh.features.backups.disk_space import require_space
 from akshi_mesh.features.backups.folders import list_folder
 from akshi_mesh.presentation.escape import escape_text, is_harmful
 from identity.files import flush_path, make_private_directory
@@ -202,6 +203,9 @@ def fill(source: Path, destination: Path) -> None:
 
     The files become visible only once all are on disk, so a killed restore can use the destination
     again. They wait inside the destination, because it may be a mount point.
+
+    Raises:
+        Refused: The files do not fit on the destination's disk.
     """
     destination.mkdir(mode=0o700, exist_ok=True)
     partial = destination / _PARTIAL
@@ -211,6 +215,7 @@ def fill(source: Path, destination: Path) -> None:
         listing = list_folder(source)
         for file in listing.files:
             target = partial.joinpath(*file.below)
+            require_space(destination, file.size_bytes)
             if file.is_directory:
                 target.mkdir(mode=0o700)
             else:

@@ -1,0 +1,27 @@
+"""Keep a restore from filling the disk.
+
+A backup is compressed and may be forged, so its size is only known once it has been unpacked.
+A restore therefore checks the free space before each write.
+"""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from akshi_mesh.cli.output import size
+from akshi_mesh.errors import Refused
+
+# Covers the directories that one write may create, and the changes to the restored database.
+MARGIN_BYTES: Final = 4 << 20
+
+
+def require_space(folder: Path, needed_bytes: int) -> None:
+    """Raise Refused unless `needed_bytes` more fit on the disk of `folder`."""
+    usage = shutil.disk_usage(folder)
+    is_known = usage.total > 0  # some FUSE file systems report no sizes
+    if is_known and usage.free < needed_bytes + MARGIN_BYTES:
+        raise Refused(
+            f"not enough disk space for the backup's files in {folder}: "
+            f"only {size(usage.free)} were left",
+            hint="free some space on that disk; if the node was much smaller, use another backup",
+        )
