@@ -79,6 +79,9 @@ SOON_ROW_S: Final = 0.001
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
+# The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
+# peer, and a single peer can create 16,384 logs.
+BACKLOG_LOGS_MAX: Final = 2_048
 
 
 class JournalEngine(JournalWriter):
@@ -227,19 +230,27 @@ class JournalEngine(JournalWriter):
         return link is not None and self._sharing.is_level(link, journal)
 
     def backlog(self, peer: bytes) -> Backlog:
-        """Return how far behind `peer` is, which is also known after its link has closed."""
-        link = self._sharing.links.get(peer) or self._former.get(peer)
+        """Return how far behind `peer` is, which is also known after its link has closed.
+
+        With more than BACKLOG_LOGS_MAX stored logs, the count is approximate: other nodes' entries
+        are only counted when a digest is sent to `peer`.
+        """
+        sharing = self._sharing
+        link = sharing.links.get(peer) or self._former.get(peer)
         if link is None or link.theirs is None:
             return Backlog()
         unaccepted = tuple(name for name in link.mine if name not in link.theirs)
-        own = {name for name, author in link.refused if self.store.node_of(author) == self._me}
-        refused = tuple(sorted(own))
-        if not link.shared or link.progress.compared_ms is None:
+        refused = tuple(name for name in link.mine if sharing.is_refused(link, name))
+        progress = link.progress
+        if not link.shared or progress.compared_ms is None:
             return Backlog(unaccepted=unaccepted, refused=refused)
-        rows = self._sharing.rows_within(link, FIRST_LOG, LAST_LOG)
-        rows += self._sharing.refused_own_rows(link)  # digests omit them, but the peer lacks them
-        entries = link.progress.unconfirmed(rows)
-        return Backlog(entries, link.progress.compared_ms, unaccepted, refused)
+        if sharing.log_count <= BACKLOG_LOGS_MAX:
+            entries = progress.unconfirmed(sharing.rows_within(link, FIRST_LOG, LAST_LOG))
+        else:
+            entries = max(progress.unconfirmed(sharing.own_rows(link)), progress.last_unconfirmed)
+        # Digests omit the refused logs, but the peer is still missing their entries.
+        entries += progress.unconfirmed(sharing.refused_own_rows(link))
+        return Backlog(entries, progress.compared_ms, unaccepted, refused)
 
     def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
         """Ask a connected `peer` to confirm its entries now, unless it was just asked."""
@@ -275,14 +286,8 @@ class JournalEngine(JournalWriter):
 
     def refusing(self, journal: str) -> list[bytes]:
         """Return the connected peers that refuse `journal` entries of this node or its agents."""
-        return [
-            peer
-            for peer, link in self._sharing.links.items()
-            if any(
-                name == journal and self.store.node_of(author) == self._me
-                for name, author in link.refused
-            )
-        ]
+        links = self._sharing.links.values()
+        return [link.peer for link in links if self._sharing.is_refused(link, journal)]
 
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""
@@ -425,7 +430,8 @@ class JournalEngine(JournalWriter):
         """
         rows = self._sharing.rows(link)
         mine = digest(rows)
-        if not (link.reads_members and link.progress.unconfirmed(rows)):
+        link.progress.last_unconfirmed = link.progress.unconfirmed(rows)
+        if not (link.reads_members and link.progress.last_unconfirmed):
             return link.send_effect(messages.Digest(mine))
         link.progress.ask(mine, rows, now.mono_s)
         return link.send_effect(messages.Digest(mine, wants_answer=True))

@@ -16,7 +16,7 @@ REPORTED_MAX: Final = 8_192
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """The entries that a peer lacks, according to what it last reported at `compared_ms`.
+    """The entries that a peer is missing, according to what it last reported at `compared_ms`.
 
     `entries` is None if no journal is shared, or none has been compared. `unaccepted` lists the
     journals that this node offers and the peer does not. `refused` lists those in which the peer
@@ -35,23 +35,28 @@ class PeerProgress:
 
     compared_ms: int | None = None
     asked_at: float | None = None  # when this node last requested a confirmation
-    _sizes: dict[bytes, int] = field(default_factory=dict)
-    _asked: tuple[bytes, Sequence[Row]] = (b"", ())
+    last_unconfirmed: int = 0  # entries that were unconfirmed at this node's last digest
+    _sizes: dict[bytes, int] = field(default_factory=dict)  # by log ID
+    _asked_digest: bytes = b""
+    _asked_rows: Sequence[Row] = ()
 
     def ask(self, digest: bytes, rows: Sequence[Row], now_s: float) -> None:
         """Remember the `rows` behind a digest, since they may change before the peer responds."""
-        self._asked = digest, rows
+        self._asked_digest = digest
+        self._asked_rows = rows
         self.asked_at = now_s
 
     def answered(self, digest: bytes, now_ms: int) -> None:
         """Confirm the rows that were passed to `ask`, if the peer's `digest` covers them."""
-        if digest == self._asked[0]:
-            self.confirm_all(self._asked[1], now_ms)
+        if digest == self._asked_digest:
+            self.confirm_all(self._asked_rows, now_ms)
 
     def confirm_all(self, rows: Iterable[Row], now_ms: int) -> None:
         """Record that the peer has exactly the logs in `rows`."""
         self._sizes = {row.log: row.size for row in rows}
-        self._asked = (b"", ())
+        self._asked_digest = b""
+        self._asked_rows = ()
+        self.last_unconfirmed = 0
         self.compared_ms = now_ms
 
     def confirm(self, log: bytes, size: int, now_ms: int) -> None:
@@ -61,7 +66,7 @@ class PeerProgress:
             self.compared_ms = now_ms
 
     def received(self, log: bytes, end: int, now_ms: int) -> None:
-        """Record that the peer has sent entries of `log` up to `end`, and so has at least those."""
+        """Record that the peer sent entries of `log`, which shows that it has at least `end`."""
         if end > self._sizes.get(log, 0):
             self.confirm(log, end, now_ms)
 

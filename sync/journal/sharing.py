@@ -99,6 +99,12 @@ class Sharing:
                 else:
                     self._member_nodes.discard(node)
 
+    @property
+    def log_count(self) -> int:
+        """The number of logs that this node stores, in all journals."""
+        self.refresh()
+        return len(self._ids)
+
     def _between(self, first: bytes, last: bytes) -> slice:
         return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))
 
@@ -137,7 +143,15 @@ class Sharing:
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
         """Summarize the logs shared over `link` with IDs from `first` to `last` inclusive."""
         self.refresh()
-        logs = self._carried(link, first, last)
+        return self._summarize(link, self._carried(link, first, last))
+
+    def own_rows(self, link: "JournalLink") -> list[Row]:
+        """Summarize the logs of this node and its agents that are shared over `link`."""
+        journals = [name for name in link.shared if self._carries(link, name, self._me)]
+        return self._summarize(link, self._own_logs(journals))
+
+    def _summarize(self, link: "JournalLink", logs: list[_Listed]) -> list[Row]:
+        """Return the rows of the `logs` that both sides of `link` accept."""
         shared = link.shared
         members = self._member_nodes
         sources = {source for _, source, _ in logs}
@@ -163,11 +177,18 @@ class Sharing:
 
     def refused_own_rows(self, link: "JournalLink") -> list[Row]:
         """Summarize the logs of this node and its agents that the peer has refused."""
-        self.refresh()
-        journals = link.shared.intersection(journal for journal, _ in link.refused)
-        keys = (key for journal in journals for key in self._ids_of.get((journal, self._me), ()))
-        logs = (self._logs[bisect_left(self._ids, key)] for key in keys)
+        logs = self._own_logs(link.shared.intersection(journal for journal, _ in link.refused))
         return [row for row, _, writer in logs if writer in link.refused]
+
+    def is_refused(self, link: "JournalLink", journal: str) -> bool:
+        """Return whether the peer refuses this node's or its agents' entries in `journal`."""
+        logs = self._own_logs([journal]) if link.refused else []
+        return any(writer in link.refused for _, _, writer in logs)
+
+    def _own_logs(self, journals: Iterable[str]) -> list[_Listed]:
+        self.refresh()
+        keys = (key for journal in journals for key in self._ids_of.get((journal, self._me), ()))
+        return [self._logs[bisect_left(self._ids, key)] for key in keys]
 
     def _carried(self, link: "JournalLink", first: bytes, last: bytes) -> list[_Listed]:
         """Return the logs with IDs from `first` to `last` that may be synced over `link`.
@@ -201,16 +222,8 @@ class Sharing:
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
-        """Return whether `journal` is in sync with the peer on `link`.
-
-        It is not if the peer has refused entries written by this node or its agents.
-        """
-        refused = (author for name, author in link.refused if name == journal)
-        return (
-            link.is_level
-            and journal in link.shared
-            and self._me not in map(self._store.node_of, refused)
-        )
+        """Return whether `journal` is in sync with the peer, including this node's own entries."""
+        return link.is_level and journal in link.shared and not self.is_refused(link, journal)
 
     def send_proof(self, link: "JournalLink", log: Log) -> Effect:
         proof = self._store.proof(log)

@@ -132,6 +132,7 @@ class Peers:
                 if effects := mesh.journals.ask_progress(key, self._clock()):
                     mesh.after_commit(effects)
                     asked.append(key)
+            await trio.lowlevel.checkpoint()  # each request scans all logs shared with the peer
         with trio.move_on_after(CONFIRM_S):
             while any(map(is_behind, asked)):  # noqa: ASYNC110 - a confirmation has no event
                 await trio.sleep(CONFIRM_POLL_S)

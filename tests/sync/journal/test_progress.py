@@ -1,9 +1,12 @@
 """How far behind a peer is, according to what it has confirmed."""
 
+from unittest import mock
+
 import pytest
 
+from sync.journal import engine
 from sync.journal.engine import RECONCILE_S
-from sync.journal.messages import PeerSupports, Row
+from sync.journal.messages import PeerSupports, Received, Refuse, Row, encode
 from sync.journal.progress import REPORTED_MAX, Backlog, PeerProgress
 from tests.sync.journal_mesh import Mesh, Node
 
@@ -101,3 +104,59 @@ def test_peer_that_refuses_own_entries_is_not_up_to_date(pair: tuple[Mesh, Node,
     assert refuser.engine.backlog(writer.id).entries == 0
     mesh.cut_all()
     assert writer.engine.backlog(refuser.id).entries == 2
+
+
+def crowd_with_logs(mesh: Mesh, node: Node, count: int) -> None:
+    """Make `node` write `count` logs, one for each restart."""
+    for _ in range(count):
+        node.start(mesh.now)
+        node.write("filler", mesh.now)
+
+
+def test_backlog_examines_only_own_logs_in_a_large_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine, "BACKLOG_LOGS_MAX", 4)
+    mesh = Mesh(2)
+    writer, flooder = mesh.nodes
+    crowd_with_logs(mesh, flooder, 10)
+    connect(mesh)
+    mesh.settle(3 * RECONCILE_S)
+    mesh.cut_all()
+    mesh.write(writer, "new")
+    examined: list[Row] = []
+    unconfirmed = PeerProgress.unconfirmed
+
+    def recording(progress: PeerProgress, rows: list[Row]) -> int:
+        examined.extend(rows)
+        return unconfirmed(progress, rows)
+
+    monkeypatch.setattr(PeerProgress, "unconfirmed", recording)
+    assert writer.engine.backlog(flooder.id).entries == 1
+    assert len(examined) == 1
+
+
+def test_large_store_counts_other_logs_at_each_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine, "BACKLOG_LOGS_MAX", 4)
+    mesh = Mesh(3)
+    keeper, reader, flooder = mesh.nodes
+    crowd_with_logs(mesh, flooder, 10)
+    mesh.connect(keeper, reader)
+    keeper.handle(PeerSupports(reader.id, windows=True, holes=True, members=True), mesh.now)
+    mesh.settle()
+    mesh.up.remove((keeper.id, reader.id))  # the reader receives nothing for a while
+    mesh.connect(keeper, flooder)
+    mesh.settle()
+    keeper.engine.ask_progress(reader.id, mesh.now)
+    assert keeper.engine.backlog(reader.id).entries == 10
+    mesh.up.add((keeper.id, reader.id))
+    mesh.settle(3 * RECONCILE_S)
+    assert keeper.engine.backlog(reader.id).entries == 0
+
+
+def test_refusals_of_a_peer_cost_no_queries(pair: tuple[Mesh, Node, Node]) -> None:
+    mesh, writer, refuser = pair
+    for number in range(100):
+        writer.handle(Received(refuser.id, encode(Refuse("notes", number.to_bytes(32)))), mesh.now)
+    with mock.patch.object(writer.database, "execute", wraps=writer.database.execute) as execute:
+        assert writer.engine.backlog(refuser.id).refused == ()
+        assert writer.engine.refusing("notes") == []
+    assert execute.call_count == 0
