@@ -13,7 +13,6 @@ therefore never sees a result, receipt or entry that a power loss could undo.
 Each envelope costs one signature check (40 µs), and each batch one transaction (12 µs).
 """
 
-import math
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -80,10 +79,7 @@ ANSWERS_WAITING_MAX = 80
 
 
 class EngineOutput(Protocol):
-    """The interface through which the sync engine sends messages and reports events.
-
-    It performs the side effects of committed transactions. Its methods neither block nor raise.
-    """
+    """Performs the side effects of committed transactions. Its methods neither block nor raise."""
 
     def send(self, peer: bytes, message_type: int, body: bytes) -> bool:
         """Queue a message for the link; return False if there is no link or its queue is full."""
@@ -103,24 +99,15 @@ class EngineOutput(Protocol):
         """
 
     def refused(self, peer: bytes, why: str) -> None:
-        """Tell the operator that a signed message from `peer` was rejected for the reason `why`.
-
-        Unlike `misbehaved`, this does not imply that the peer violated the protocol.
-        """
+        """Tell the operator why a signed message was rejected. The peer may not be at fault."""
 
     def fork_found(self, fork: journal_events.ForkFound) -> None: ...
 
     def revoked(self, author: bytes, revocation: bytes) -> None:
-        """Stop trusting the key `author`, which its owner revoked.
-
-        `revocation` is the signed proof.
-        """
+        """Stop trusting the key `author`, whose owner signed `revocation`."""
 
     def deliver_to_operator(self, peer: bytes, opened: envelope.Envelope) -> None:
-        """Deliver a verified message from `peer` that is addressed to this node's operator.
-
-        Such messages concern approvals or audit log checks, rather than tasks or journals.
-        """
+        """Deliver a verified message about an approval or an audit log check."""
 
     def flush_soon(self) -> None:
         """Schedule a call to `SyncEngine.flush` for after the queued messages have been handled."""
@@ -132,17 +119,15 @@ class _HelloArrived:
     hello: Hello
 
 
-_FromPeers = journal_events.Received | journal_events.OlderPeer | _HelloArrived
+_FromPeers = journal_events.Received | _HelloArrived
 
 
 @dataclass(frozen=True, slots=True)
 class ReadMessages:
     """A batch of messages from one peer that has been parsed and verified, but not yet applied.
 
-    Attributes:
-        events: The resulting events, each with its message's position in the batch, from 1.
-        complaints: Callbacks that report the rejected messages.
-        handled: The number of messages consumed.
+    Each event comes with the position of its message in the batch, from 1. See also
+    `TakenMessages`.
     """
 
     peer: bytes
@@ -295,7 +280,7 @@ class SyncEngine:
     @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
-        return min(self.tasks.deadline, self.journals.deadline, math.inf)
+        return min(self.tasks.deadline, self.journals.deadline)
 
     def wake(self) -> None:
         now = self._clock()
@@ -419,10 +404,7 @@ class SyncEngine:
     def read(
         self, peer: bytes, messages: Sequence[tuple[int, bytes]], *, is_late: Callable[[], bool]
     ) -> ReadMessages:
-        """Parse and verify a peer's messages, without changing any task or journal.
-
-        Pass the result to `take` to apply it.
-        """
+        """Parse and verify a peer's messages. Nothing changes until `take` applies the result."""
         now = self._clock()
         complaints = list[Callable[[], None]]()
         high_ms = self.tasks.clock_high_ms(now)
@@ -479,11 +461,9 @@ class SyncEngine:
                 holes=Feature.JOURNAL_HOLES.wire_name in event.hello.features,
                 members=Feature.MEMBER_JOURNALS.wire_name in event.hello.features,
                 devices=Feature.DEVICE_JOURNALS.wire_name in event.hello.features,
+                mutual=event.hello.reads_mutual,
             )
             self.after_commit(self.journals.handle(supports, now))
-            return True
-        if isinstance(event, journal_events.OlderPeer):
-            self.after_commit(self.journals.handle(event, now))
             return True
         if not isinstance(event, journal_events.Received):
             self.after_commit(self.tasks.handle(event, now))
@@ -495,14 +475,7 @@ class SyncEngine:
     def _read(
         self, peer: bytes, message_type: int, body: bytes, now: Moment, high_ms: int
     ) -> Sequence[task_events.Event | _FromPeers]:
-        """Parse a peer's message into events, verifying the signature if the message is an
-        envelope.
-
-        A message of an unknown type produces no events.
-
-        Raises:
-            IdentityError: the message is invalid and must have no effect.
-        """
+        """Convert a message to events, or none if its type is unknown. Raises IdentityError."""
         if message_type == ENVELOPE:
             return self._envelope(peer, body, now, high_ms)
         if message_type == SYNC:
@@ -516,8 +489,7 @@ class SyncEngine:
             for failure in WriteFailure:
                 if failure.value in hello.features:
                     self.write_failures[peer] = failure
-            about = (_HelloArrived(peer, hello), task_events.PeerHello(peer, hello.epoch))
-            return about if hello.reads_mutual else (*about, journal_events.OlderPeer(peer))
+            return (_HelloArrived(peer, hello), task_events.PeerHello(peer, hello.epoch))
         return ()
 
     def _envelope(
@@ -595,10 +567,7 @@ class SyncEngine:
         return handled
 
     def _posted(self, peer: bytes, data: bytes, now: Moment) -> Sequence[task_events.Event]:
-        """Verify a signed message that arrived through a broker's mailbox, and return its events.
-
-        Raises IdentityError if the message is invalid.
-        """
+        """Verify an envelope that came by mail, and return its events. Raises IdentityError."""
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind not in _BY_MAIL or author != peer or needs_link(data):
@@ -618,12 +587,9 @@ class SyncEngine:
             opened = opening(now_ms=late.expires_ms - 1)  # accept it, to report the outcome
         if kind is Kind.CANCEL and self.defer_until_blobs_arrive(peer, opened):
             return ()
-        is_task = kind is Kind.TASK
-        return (
-            task_events.TaskPosted(opened)
-            if is_task
-            else task_events.EnvelopeArrived(peer, opened),
-        )
+        if kind is Kind.TASK:
+            return (task_events.TaskPosted(opened),)
+        return (task_events.EnvelopeArrived(peer, opened),)
 
     # --- effects --------------------------------------------------------------------------------
 
@@ -636,10 +602,7 @@ class SyncEngine:
                 self._output.flush_soon()
 
     def _hold(self, effect: Send) -> bool:
-        """Hold back an outgoing message if it must wait for an fsync or for an earlier message.
-
-        Return False if the caller should send the message now.
-        """
+        """Hold a message that must wait for an fsync or an earlier one. Return whether it must."""
         database = self._database
         must_wait = database.flushed < database.required or effect.peer in self._held
         # Messages to this node are committed later in the same WAL, so they need not wait.

@@ -22,10 +22,7 @@ class HeldMessages:
         return peer in self._queues
 
     def add(self, message: Send, *, until: int) -> bool:
-        """Queue `message` until the database is on disk up to the position `until`.
-
-        Return False if the queue is full.
-        """
+        """Queue `message` until the database is flushed to `until`. Return False if full."""
         size = self._bytes.get(message.peer, 0) + _size_of(message)
         if size > HELD_BYTES_MAX:
             return False
@@ -34,10 +31,7 @@ class HeldMessages:
         return True
 
     def take(self, flushed: int) -> list[Send]:
-        """Remove and return the messages that may now be sent, in order for each peer.
-
-        `flushed` is the position up to which the database is on disk.
-        """
+        """Remove and return, in order, the messages that waited for at most position `flushed`."""
         released = []
         for peer, queue in list(self._queues.items()):
             while queue and queue[0][0] <= flushed:

@@ -73,7 +73,6 @@ def pack_hello(
     wall_ms: int | None = None,
     generation: bytes = b"",
 ) -> bytes:
-    """Encode this node's hello message."""
     support = {} if release is None else {_RELEASE: release, _FEATURES: sorted(features)}
     time = {} if wall_ms is None else {_TIME: wall_ms}
     restored = {_GENERATION: generation} if generation else {}
@@ -81,11 +80,7 @@ def pack_hello(
 
 
 def unpack_hello(body: bytes) -> Hello:
-    """Read a peer's first message; unknown fields are ignored, since newer nodes may send them.
-
-    Raises:
-        Malformed: not a map with an epoch of 16 bytes.
-    """
+    """Decode a hello, ignoring the unknown fields that newer nodes may send. Raises Malformed."""
     fields = cbor.loads(body)
     epoch = fields.get(_EPOCH) if isinstance(fields, dict) else None
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES:

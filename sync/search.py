@@ -95,10 +95,7 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Ranking:
-    """The best search hits in one slice of the index.
-
-    If `after` is set, pass it as `Part.below` to search the next slice.
-    """
+    """The best hits in one slice of the index. `after` is the next slice's `Part.below`, if any."""
 
     hits: list[SearchHit]
     after: int | None = None
@@ -117,15 +114,11 @@ class _Log:
 
 
 class SearchIndex:
-    """The search index of one node. Every method blocks: call it in a thread.
-
-    Attributes:
-        skipped: The names of the journals whose entries are not added to the index.
-    """
+    """The search index of one node. Every method blocks: call it in a thread."""
 
     def __init__(self, path: str, embedder: "Embedder", *, embeds: bool = True) -> None:
         """Open the index at `path`. If `embeds` is false, no new entries are embedded."""
-        self.skipped: Collection[str] = ()
+        self.skipped: Collection[str] = ()  # the journals whose entries are not indexed
         self._path = path
         self._embeds = embeds
         self._embedder = embedder
@@ -201,10 +194,7 @@ class SearchIndex:
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
-        """Update the index for journal entries that were removed, or that arrived out of order.
-
-        Return False on timeout.
-        """
+        """Update the index for removed entries and filled gaps. Return False on timeout."""
         seen = {log: rest for log, *rest in database.rows("SELECT * FROM holes")}
         for log, journal, *now in source.rows(
             "SELECT id, journal, removed, filled FROM journal_logs WHERE removed OR filled"
@@ -517,10 +507,7 @@ def _best(
     limit: int,
     now_ms: int,
 ) -> list[SearchHit]:
-    """Run the search query `ranked`, and return its top `limit` hits that are not hidden.
-
-    Ties are broken by journal order.
-    """
+    """Return the top `limit` visible hits of the query `ranked`, with ties in journal order."""
     limit = max(0, min(limit, RESULTS_MAX))
     view = JournalView(source)
     count = limit + _SPARE
@@ -582,10 +569,7 @@ class Embedder(Protocol):
         """An identifier that changes whenever the model's embeddings would change."""
 
     def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """Return a fixed-length embedding for each string, encoded by `quantised`.
-
-        This may block.
-        """
+        """Return a fixed-length embedding for each string, encoded by `quantised`. May block."""
 
 
 class HashingEmbedder:
@@ -637,7 +621,7 @@ def _vector(text: str) -> list[float]:
 
 
 def _word_features(word: str, count: int) -> tuple[_Slot, float, tuple[_Slot, ...], float]:
-    """Return the slot and weight of a word that occurs `count` times, and those of its n-grams."""
+    """Return the slot and weight of a word that occurs `count` times, and of its n-grams."""
     weight = (1 + math.log(count)) * min(1.0, len(word) / _FULL_CHARS)
     marked = f"^{word}$"
     pieces = ["p" + marked[at : at + n] for n in _PIECES for at in range(len(marked) - n + 1)]

@@ -1,6 +1,6 @@
 """The interface through which the state machines read and write their tables.
 
-`storage.database.Database` implements it. The machines cannot open, close or copy a database.
+The machines cannot open, close or copy a database.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -9,10 +9,7 @@ from typing import Any, Protocol
 
 
 class SqlConnection(Protocol):
-    """The interface through which the task and journal engines run SQL and transactions.
-
-    `Database` implements it.
-    """
+    """The part of `storage.database.Database` that the task and journal engines may use."""
 
     commits: int
     before_commit: list[Callable[[], None]]

@@ -106,13 +106,11 @@ class PeerSupport:
 
     def supports(self, peer: bytes, feature: Feature) -> bool:
         """Return whether `peer` advertised `feature`. False if it has never connected."""
-        advertised = self._advertised(peer)
-        return advertised is not None and feature.wire_name in advertised[1]
+        return self.advertises(peer, feature.wire_name)
 
     def announces(self, peer: bytes, posts: Announces) -> bool:
         """Return whether `peer` last said that it announces these `posts` of this node."""
-        advertised = self._advertised(peer)
-        return advertised is not None and posts.value in advertised[1]
+        return self.advertises(peer, posts.value)
 
     def advertises(self, peer: bytes, name: str) -> bool:
         """Return whether the last hello of `peer` listed `name` among its features."""
@@ -120,17 +118,11 @@ class PeerSupport:
         return advertised is not None and name in advertised[1]
 
     def lacks(self, peer: bytes, feature: Feature) -> bool:
-        """Return whether `peer` is known not to support `feature`.
-
-        False if it has never connected.
-        """
+        """Return whether `peer` is known not to support `feature`. False if it never connected."""
         return feature in self.lacking(peer)
 
     def require(self, peer: bytes, feature: Feature, *, name: str) -> None:
-        """Raise `PeerTooOld` if `peer` is known not to support `feature`.
-
-        `name` is the peer's display name in the error message.
-        """
+        """Raise `PeerTooOld` if `peer`, called `name`, is known not to support `feature`."""
         if self.lacks(peer, feature):
             raise self.too_old(peer, feature, name=name)
 

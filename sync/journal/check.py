@@ -24,7 +24,6 @@ from sync.journal.store import (
     JournalStore,
     Log,
     complete_subtrees,
-    has_memberships,
 )
 from sync.merkle import Frontier, leaf_hash
 from sync.sql import SqlConnection
@@ -35,21 +34,15 @@ _CHUNK: Final = 1_024  # entries read at a time
 
 @dataclass(frozen=True, slots=True)
 class LogCheck:
-    """The result of verifying one journal log against its author's signatures.
-
-    Attributes:
-        size: The number of stored entries.
-        proven: The number of entries that passed verification.
-        why: The problem that was found, or None.
-    """
+    """The result of verifying one journal log against its author's signatures."""
 
     log: bytes
     journal: str
     author: bytes
     epoch: bytes
-    size: int  # like `proven`, this excludes gaps
-    proven: int
-    why: str | None
+    size: int  # stored entries; like `proven`, this excludes gaps
+    proven: int  # entries that passed verification
+    why: str | None  # the problem that was found
     membership: Membership | None = None  # the author's fleet membership, if stored and valid
 
     @property
@@ -158,15 +151,11 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
 
 
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:
-    """Return the stored fleet membership of `node`, even if expired.
-
-    Raises IdentityError if corrupt.
-    """
-    store = JournalStore(database, network=network)
-    chain = store.membership(node) if has_memberships(database) else None
-    if chain is None:
+    """Return `node`'s stored fleet membership, even if expired. Raises IdentityError if corrupt."""
+    if not database.has_table("journal_members"):  # older releases did not create it
         return None
-    return open_any_time(chain, network=network, holder=node)
+    chain = JournalStore(database, network=network).membership(node)
+    return None if chain is None else open_any_time(chain, network=network, holder=node)
 
 
 def _logs(database: SqlConnection, store: JournalStore) -> list[Log]:
@@ -303,11 +292,7 @@ def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) ->
 def _subtrees(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield (block number, Merkle root) for each full block in a log's first `size` entries.
-
-    A block is an aligned range of SUBTREE entries. Blocks that end in `holes`, the ranges of
-    missing entries, are skipped.
-    """
+    """Like `complete_subtrees`, for a log's first `size` entries outside of its `holes`."""
     holes = [hole for hole in holes if hole.end <= size]
     begins = [Frontier(), *(hole.after for hole in holes)]
     for begin, end in zip(begins, [*(hole.start for hole in holes), size], strict=True):

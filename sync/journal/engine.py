@@ -33,7 +33,6 @@ from sync.journal.messages import (
     Event,
     LevelAsked,
     Misbehaved,
-    OlderPeer,
     PeerSupports,
     Policy,
     PolicyChanged,
@@ -89,6 +88,8 @@ class JournalEngine(JournalWriter):
 
     Call its methods in a database transaction. They return side effects, such as messages to send,
     which the caller performs after the commit.
+
+    `quota_mb` limits each remote node as well as each local agent. See also `JournalWriter`.
     """
 
     def __init__(
@@ -105,11 +106,6 @@ class JournalEngine(JournalWriter):
         quota_mb: int = QUOTA_MB_DEFAULT,
         members: MemberPolicy | None = None,
     ) -> None:
-        """Create the journal engine for this run of the node.
-
-        `me` is this node's public key. `quota_mb` is the storage limit, in MiB, for each remote
-        node as well as each local agent. See `JournalWriter` for `run` and `authors`.
-        """
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         self._me = me
         self._jitter = random.random
@@ -160,10 +156,6 @@ class JournalEngine(JournalWriter):
             case Received(peer, body):
                 self._sharing.refresh(beyond=CHANGED_MAX)
                 return self._received(peer, body, now)
-            case OlderPeer(peer):
-                if peer in self._sharing.links:
-                    self._sharing.links[peer].reads_mutual = False
-                return []
             case PeerSupports():
                 return self._on_supports(event)
             case LevelAsked(peer):
@@ -295,11 +287,7 @@ class JournalEngine(JournalWriter):
         return sorted(theirs - mine)
 
     def counts(self) -> dict[str, int]:
-        """Return the sizes of the engine's in-memory tables, for status reports.
-
-        They count connected peers ("links"), logs with entries still to fetch ("wants"), and the
-        log sizes remembered for peers ("known").
-        """
+        """Return the number of links, of logs still to fetch, and of cached peer log sizes."""
         return {
             "links": len(self._sharing.links),
             "wants": len(self._wants),
@@ -324,6 +312,7 @@ class JournalEngine(JournalWriter):
             return []
         link.reads_holes = supports.holes
         link.reads_members = supports.members
+        link.reads_mutual = supports.mutual
         if supports.windows:
             self._wants.widen(link.peer)
         announced = self._sharing.names_for_devices(link)
@@ -418,10 +407,7 @@ class JournalEngine(JournalWriter):
             link.budget.names_answered = True
             link.mine = mine
             effects.append(self._sharing.send_names(link))
-        return [*effects, self._digest_for(link)]
-
-    def _digest_for(self, link: JournalLink) -> Effect:
-        return link.send_effect(messages.Digest(digest(self._sharing.rows(link))))
+        return [*effects, link.send_effect(messages.Digest(digest(self._sharing.rows(link))))]
 
     def _periodic_digest(self, link: JournalLink, now: Moment) -> Effect:
         """Build a digest, which requests a response if the peer has unconfirmed entries.
@@ -507,10 +493,7 @@ class JournalEngine(JournalWriter):
         return effects
 
     def _is_closed_to(self, link: JournalLink, log: Log) -> bool:
-        """Return whether the peer on `link` is barred from extending a former fleet member's log.
-
-        Return False if `log` was not written by a former fleet member or one of its agents.
-        """
+        """Return whether a former fleet member wrote `log`, and this peer may not extend it."""
         admission = self._sharing.admission
         name = log.name
         is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
@@ -575,7 +558,7 @@ class JournalEngine(JournalWriter):
                 return [EntryNotKept(link.peer, why), *self._ask(now)]
             case NotAdmitted(name):
                 return self._not_admitted(link, message, name)
-            case Diverges(log, _):
+            case Diverges(log):
                 self._wants.failed(log.id, link.peer)
                 probe = self._search.begin(
                     link.peer, log, size=log.size, accuses=True, now_s=now.mono_s
@@ -627,10 +610,7 @@ class JournalEngine(JournalWriter):
     # --- holes --------------------------------------------------------------------------------
 
     def _ask_for_holes(self, link: JournalLink) -> list[Effect]:
-        """Ask the peer on `link` for the next ranges of entries that are missing from our logs.
-
-        Each gap is requested once per link.
-        """
+        """Request the next gaps in our logs from the peer. Each is requested once per link."""
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
         effects: list[Effect] = []

@@ -25,7 +25,7 @@ from identity.envelope import Author
 from identity.errors import Malformed
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier, join_path, leaf_hash, root_from_path
+from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier, join_path, root_from_path
 
 COUNTER_BITS: Final = 16
 TIME_MAX: Final = (1 << 63) - 1  # fits a signed 64-bit column
@@ -69,10 +69,7 @@ def check_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class LogName:
-    """Identifies the log that one author wrote to one journal during one run of its node.
-
-    `epoch` is the random ID of that run.
-    """
+    """Identifies one author's log in one journal. `epoch` is the random ID of its node's run."""
 
     journal: str
     author: bytes
@@ -158,11 +155,7 @@ class Entry:
         return cls.parse(data).time if time is None else time
 
     def encode(self) -> bytes:
-        """Return the bytes of the entry, which are hashed into the log's tree.
-
-        Raises:
-            JournalError: longer than `ENTRY_BYTES_MAX`, or text that is not Unicode.
-        """
+        """Return the bytes to hash. Raises JournalError if they are too long or invalid Unicode."""
         fields: dict[int, cbor.Value] = {
             1: self.time,
             2: self.nonce,
@@ -185,10 +178,6 @@ class Entry:
     def id(self) -> str:
         """The entry's user-facing ID: its random nonce in hex."""
         return self.nonce.hex()
-
-    @property
-    def leaf(self) -> bytes:
-        return leaf_hash(self.encode())
 
 
 _FIELDS: Final = frozenset({1, 2, 3, 4, 5, 6})
@@ -264,10 +253,7 @@ def wall_of(time: int) -> int:
 
 
 def due_until(wall_ms: int) -> int:
-    """Return the highest hybrid logical clock timestamp that is visible at the time `wall_ms`.
-
-    Journal entries with later timestamps stay hidden.
-    """
+    """Return the highest hybrid timestamp that is visible at `wall_ms`."""
     return time_at(wall_ms + AHEAD_MS_MAX + 1) - 1
 
 
@@ -278,9 +264,7 @@ class HybridClock:
         self._last = last
 
     def saw(self, *times: int, wall_ms: int) -> None:
-        """Advance the clock past these timestamps, ignoring any more than 5 minutes in the
-        future.
-        """
+        """Advance the clock past these timestamps, except any more than 5 minutes ahead."""
         due = due_until(wall_ms)
         self._last = max(self._last, max((time for time in times if time <= due), default=0))
 
@@ -296,10 +280,7 @@ class HybridClock:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Previous(Record):
-    """A reference to the log that the same author wrote in its previous process run.
-
-    It holds that run's ID (epoch), and the log's last known size and Merkle root.
-    """
+    """The last known state of the log that the same author wrote in its node's previous run."""
 
     epoch: Epoch
     size: Size
@@ -442,11 +423,7 @@ class ForkProof:
 
     @classmethod
     def of_heads(cls, one: Checkpoint, two: Checkpoint, *, network: str) -> Self:
-        """Build a proof that a log has forked from two contradictory signed checkpoints.
-
-        Raises:
-            JournalError: the checkpoints do not contradict each other.
-        """
+        """Build a proof from two checkpoints. Raises JournalError unless they are contradictory."""
         pair = sorted((one.raw, two.raw))
         return cls.parse(_Heads(_TWO_HEADS, *pair).encode(), network=network)
 

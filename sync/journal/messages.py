@@ -111,9 +111,7 @@ class Have(Record):
     bounds: tuple[bytes, bytes] | None
 
     def to_value(self) -> dict[int, cbor.Value]:
-        """Encode the message, packing the rows into one byte string since there are often a
-        thousand.
-        """
+        """Encode the message. The rows share one byte string, since there are often a thousand."""
         rows = pack_rows(self.rows)
         return {1: rows} if self.bounds is None else {1: rows, 2: b"".join(self.bounds)}
 
@@ -243,10 +241,7 @@ def encode(message: Message) -> bytes:
 
 
 def parse(data: bytes) -> Message:
-    """Decode a journal message without verifying signatures.
-
-    Raises JournalError if it is malformed.
-    """
+    """Decode a journal message, without verifying signatures. Raises JournalError."""
     try:
         fields: Any = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
         number = fields.pop(0, None) if type(fields) is dict else None
@@ -284,16 +279,6 @@ class Received:
 
 
 @dataclass(frozen=True, slots=True)
-class OlderPeer:
-    """An event: the peer is too old to read the current format of agent attestations.
-
-    An attestation states which node runs an agent. In the current format, the agent signs it too.
-    """
-
-    peer: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class PeerSupports:
     """The optional journal protocol features that the peer advertised when it connected."""
 
@@ -302,6 +287,7 @@ class PeerSupports:
     holes: bool
     members: bool = False
     devices: bool = False
+    mutual: bool = True  # reads attestations that the agent has countersigned
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,10 +304,7 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class SendSync:
-    """An instruction to send a journal sync message to a peer.
-
-    Losing it is harmless: the next comparison of the two nodes' logs finds what is missing.
-    """
+    """An instruction to send a message. If it is lost, the next reconciliation recovers."""
 
     peer: bytes
     body: bytes
@@ -362,7 +345,7 @@ class EntriesAppended:
 
 
 Event: TypeAlias = (
-    LinkUp | LinkDown | LinkRoom | Received | OlderPeer | PeerSupports | LevelAsked | PolicyChanged
+    LinkUp | LinkDown | LinkRoom | Received | PeerSupports | LevelAsked | PolicyChanged
 )
 Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
 
@@ -377,9 +360,7 @@ class Policy(Protocol):
         """Return whether the journal is shared and the peer has the permission `journal:NAME`."""
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
-        """Return whether to store entries written by `node` and by the agents that it attests
-        to.
-        """
+        """Return whether to store entries written by `node` and by its attested agents."""
 
     def sponsor_of(self, peer: bytes) -> bytes:
         """Return the node whose storage quota `peer`'s journal entries count against.

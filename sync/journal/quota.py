@@ -72,11 +72,8 @@ class NodeQuotas:
     def claim(
         self, author: bytes, entries: Sequence[bytes] = (), *, is_new_log: bool = False
     ) -> Full | None:
-        """Charge the entries that the caller is about to store.
-
-        Return `Full` if they exceed a quota.
-        """
-        node = self._store.vouched_by(author) or author
+        """Charge the entries that the caller is about to store, or return `Full`."""
+        node = self._store.node_of(author)
         sponsor = node if node == self._me else self._policy.sponsor_of(node)
         # This node gets its own entries back after a restore, and must not lose any of them.
         size = 0 if node == self._me else sum(map(counted_bytes, entries))
@@ -100,7 +97,7 @@ class NodeQuotas:
 
     def release(self, author: bytes, size: int) -> None:
         """Refund `size` bytes of quota after removing entries by `author`."""
-        node = self._store.vouched_by(author) or author
+        node = self._store.node_of(author)
         if node != self._me:
             self._store.count_received_bytes(self._policy.sponsor_of(node), -size)
 

@@ -41,33 +41,23 @@ class NothingNew:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Received entries could not be appended, because earlier ones are missing from our log.
-
-    `size` is the index just past the received entries, so the sender has at least that many.
-    """
+    """Earlier entries are missing from our log. The sender has at least `size` entries."""
 
     size: int
 
 
 @dataclass(frozen=True, slots=True)
 class NotAdmitted:
-    """The received entries were not stored, because their author may not write to the journal.
-
-    A later attestation of the author by a trusted node could change that.
-    """
+    """The author may not write to the journal, unless a trusted node attests to it later."""
 
     log: LogName
 
 
 @dataclass(frozen=True, slots=True)
 class Diverges:
-    """Received entries are inconsistent with our copy of the log.
-
-    Either the peer is lying, or the author signed two different histories.
-    """
+    """The entries contradict our log: the peer is lying, or the author signed two histories."""
 
     log: Log
-    size: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,24 +90,18 @@ class Admission:
         self._new_author: bytes | None = None  # the last new author whose attestation was stored
 
     def admits(self, journal: str, author: bytes) -> bool:
-        return self.admits_node(journal, self._store.vouched_by(author) or author)
+        return self.admits_node(journal, self._store.node_of(author))
 
     def admits_node(self, journal: str, node: bytes) -> bool:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def passes_on(self, journal: str, author: bytes) -> bool:
-        """Return whether `author`'s logs in `journal` may be forwarded to peers.
-
-        Logs of former fleet members may be forwarded too.
-        """
+        """Return whether `author`'s logs may be forwarded. Former fleet members' logs may be."""
         node = self._store.node_of(author)
         return self.admits_node(journal, node) or self._store.membership(node) is not None
 
     def takes(self, journal: str, author: bytes, source: EntrySource) -> bool:
-        """Return whether this node accepts `author`'s entries in `journal` from `source`.
-
-        `source` is the sending peer, and the fleet membership certificate sent with the entries.
-        """
+        """Return whether this node accepts `author`'s entries in `journal` from `source`."""
         return self.admits(journal, author) or self._takes_member(
             journal, self._store.node_of(author), source
         )
@@ -187,11 +171,7 @@ class Admission:
                 self._new_author = log.author
 
     def forget_unused(self) -> None:
-        """Delete the attestation that `take_attestation` last stored, if its agent has no log.
-
-        An attestation states which node runs an agent. Agent keys cost nothing to create, so unused
-        attestations could otherwise fill the disk.
-        """
+        """Delete the attestation that `take_attestation` last stored, if its agent has no log."""
         if self._new_author is not None:
             self._store.forget_attestation(self._new_author)
             self._new_author = None
@@ -209,10 +189,7 @@ class EntryReceiver:
         self._network = network
 
     def take(self, message: Entries, *, peer: bytes, shared: frozenset[str], now: Moment) -> Intake:
-        """Verify and store a peer's entries.
-
-        `shared` is the set of journals shared with that peer.
-        """
+        """Verify and store a peer's entries. `shared` lists the journals shared with that peer."""
         source = EntrySource(peer, message.membership)
         intake = self._take(message, source, shared=shared, now=now)
         if isinstance(intake, Stored):
@@ -303,7 +280,7 @@ class EntryReceiver:
         if batch.frontier.root != checkpoint.root:
             if log is None or not size or base is not None:
                 return ProtocolViolation("the entries do not match the signed root")
-            return Diverges(log, checkpoint.size)
+            return Diverges(log)
         full = self._quotas.claim(checkpoint.log.author, batch.entries, is_new_log=log is None)
         if full is not None:
             return full
@@ -349,7 +326,7 @@ class EntryReceiver:
                 log = self._checked_at_fork(self._store.extend(log, batch, None))
                 times = tuple(batch.times)
             elif log.size:
-                return Diverges(log, proof.index)
+                return Diverges(log)
         if fresh is None and not times:
             return NothingNew()
         return Stored(log, times, fresh)
@@ -370,10 +347,7 @@ class EntryReceiver:
 
 
 def _batch(message: Entries, edge: Frontier) -> Batch:
-    """Validate and hash the entries in `message` that come after the first `edge.size` of the log.
-
-    `edge` is the Merkle frontier of those earlier entries.
-    """
+    """Validate and hash the entries in `message` that follow the Merkle frontier `edge`."""
     fresh = message.entries[edge.size - message.start :]
     times = [Entry.time_of(data) for data in fresh]
     leaves = [leaf_hash(data) for data in fresh]

@@ -13,7 +13,7 @@ and `changed_states` keeps that cache correct, even after a rollback.
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from typing import Any, Final
 
 from sync.errors import DatabaseDamaged, EntriesRemoved
@@ -167,7 +167,6 @@ class Hole:
 class LogState:
     """The summary of a log that two nodes compare during reconciliation."""
 
-    id: bytes
     journal: str
     author: bytes
     size: int
@@ -214,10 +213,7 @@ class Staged:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """A batch of journal entries from finished tasks, ready to be published.
-
-    `is_all` is false if more are waiting.
-    """
+    """A batch of entries from finished tasks to publish. `is_all` is false if more are waiting."""
 
     entries: list[tuple[bytes, Staged]]
     is_all: bool
@@ -267,10 +263,7 @@ class JournalStore:
         return log if log is not None and log.name.journal in journals else None
 
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
-        """Return the log that `author` is writing to `journal` in the node run with ID `run`.
-
-        Return None if there is no such log, or if it is frozen because of conflicting histories.
-        """
+        """Return the log that `author` is writing to `journal` in `run`, unless it is frozen."""
         return _log(
             self._db.row(
                 f"{_LOG} WHERE l.author = ? AND n.name = ? AND l.run = ? AND l.frozen_at IS NULL",
@@ -294,10 +287,7 @@ class JournalStore:
         return int(self._db.value(sql, (author,)))
 
     def logs_of(self, node: bytes) -> int:
-        """Count the logs charged to `node`'s quota.
-
-        These are its own, its agents', and those of nodes to which it delegated access.
-        """
+        """Count the logs of `node`, its agents, and the nodes to which it delegated access."""
         return int(
             self._db.value(
                 "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
@@ -343,9 +333,7 @@ class JournalStore:
 
     def create(self, name: LogName, previous: Previous | None, run: bytes | None) -> Log:
         self._db.execute("INSERT OR IGNORE INTO journal_names (name) VALUES (?)", (name.journal,))
-        before = (None, None, None)
-        if previous is not None:
-            before = (previous.epoch, previous.size, previous.root)  # type: ignore[assignment]
+        before = (None, None, None) if previous is None else astuple(previous)
         self._db.execute(
             "INSERT INTO journal_logs (key, journal, author, epoch, size, frontier, root,"
             " total_bytes, previous_epoch, previous_size, previous_root, run, visible,"
@@ -388,7 +376,7 @@ class JournalStore:
         name, author, size, head, frozen_at, disputed, node, whole_from, is_member, *previous = row
         before = None if previous[0] is None else Previous(*previous)
         return LogState(
-            *(key, name, author, size, head, before, frozen_at, bool(disputed)),
+            *(name, author, size, head, before, frozen_at, bool(disputed)),
             *(node, whole_from, bool(is_member)),
         )
 
@@ -402,15 +390,10 @@ class JournalStore:
     # --- entries ------------------------------------------------------------------------------
 
     def extend(self, log: Log, batch: Batch, checkpoint: Checkpoint | None) -> Log:
-        """Append verified entries to a log.
-
-        The checkpoint, if given, must end at the last entry.
-        """
-        journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
-        self._insert(log, journal, batch)
+        """Append verified entries to a log. A `checkpoint` must end at the last entry."""
+        self._insert(log, batch)
         size = batch.frontier.size
         total = log.total_bytes + sum(map(len, batch.entries))
-        self._keep_subtrees(log, batch)
         if checkpoint is not None:
             self._thin(log, size, total)
             self._db.execute(
@@ -429,7 +412,9 @@ class JournalStore:
             self._db.execute("UPDATE journal_logs SET visible = size WHERE id = ?", (log.row,))
         return self._written(log.id)
 
-    def _insert(self, log: Log, journal: int, batch: Batch) -> None:
+    def _insert(self, log: Log, batch: Batch) -> None:
+        """Store the entries after `log.frontier`, and the roots of the subtrees they complete."""
+        journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
         # Entries after a fork are moved aside, not deleted, and are never mixed with the common
         # part.
         rows = list(zip(batch.times, batch.entries, strict=True))
@@ -438,11 +423,8 @@ class JournalStore:
             params: list[Any] = []
             for seq, (time, data) in enumerate(part, log.size + first):
                 params += (log.row, seq, journal, time, data)
-            self._db.execute(
-                _INSERT_FULL if len(part) == _ROWS_A_STATEMENT else _insert(len(part)), params
-            )
-
-    def _keep_subtrees(self, log: Log, batch: Batch) -> None:
+            values = ",".join(["(?,?,?,?,?)"] * len(part))
+            self._db.execute(f"INSERT INTO journal_entries VALUES {values}", params)
         for number, head in complete_subtrees(log.frontier, batch.leaves):
             self._db.execute(
                 "INSERT OR REPLACE INTO journal_subtrees VALUES (?, ?, ?)", (log.row, number, head)
@@ -513,10 +495,7 @@ class JournalStore:
         return None if data is None else Checkpoint.open(data, network=self._network)
 
     def contradicting(self, log: Log, head: Checkpoint) -> Checkpoint | None:
-        """Return a stored checkpoint of `log` that contradicts the checkpoint `head`, or None.
-
-        Two checkpoints contradict each other here if they name different predecessor logs.
-        """
+        """Return a stored checkpoint of `log` that differs from `head` in its predecessor log."""
         held = self.checkpoint_over(log, 0)
         proof = self.proof(log)
         signed = [] if held is None else [held]
@@ -620,9 +599,7 @@ class JournalStore:
         `edge` is the Merkle frontier just before the batch, and `over` is a checkpoint that covers
         it.
         """
-        journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
-        self._insert(replace(log, frontier=edge), journal, batch)
-        self._keep_subtrees(replace(log, frontier=edge), batch)
+        self._insert(replace(log, frontier=edge), batch)
         self._db.execute(
             "INSERT OR IGNORE INTO journal_checkpoints VALUES (?, ?, 0, ?)",
             (log.row, over.size, over.raw),
@@ -636,10 +613,7 @@ class JournalStore:
         return self._replace_holes(log, [hole], left)
 
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
-        """Remove up to `count_max` entries before index `end`.
-
-        Return their count and total bytes.
-        """
+        """Remove up to `count_max` entries before index `end`. Return their count and bytes."""
         if end <= log.removed:
             return 0, 0
         rows = self._db.rows(
@@ -727,21 +701,14 @@ class JournalStore:
         return found
 
     def lacks(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether this proof of conflicting histories in `log` should be stored.
-
-        That is the case if the log has no proof yet, or if `proof` locates the conflict earlier or
-        more precisely than the stored proof.
-        """
+        """Return whether `proof` is `log`'s first fork proof, or ranks before the stored proof."""
         row = self._db.row(
             "SELECT fork_index, rootless, provisional FROM journal_forks WHERE log = ?", (log.row,)
         )
         return row is None or proof.rank < (row[0], not row[1], bool(row[2]))
 
     def freeze(self, log: Log, proof: ForkProof) -> Log:
-        """Store `proof` that `log` has conflicting histories, and freeze it where they split.
-
-        Any earlier proof is replaced.
-        """
+        """Freeze `log` where it forks, and store `proof` in place of any earlier proof."""
         size = log.size
         edge = log.frontier
         total = log.total_bytes
@@ -785,10 +752,7 @@ class JournalStore:
         return int(total) + rest
 
     def _holds_common(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether our copy of `log` matches the entries before the conflict in `proof`.
-
-        `proof` shows that the author signed two histories, and records their common prefix.
-        """
+        """Return whether our copy of `log` matches the common prefix that `proof` records."""
         if proof.frontier is None or proof.index < log.whole_from:
             return False
         if proof.index > log.size:
@@ -799,10 +763,7 @@ class JournalStore:
         return peaks == proof.frontier.peaks
 
     def accept_forks(self, author: bytes) -> None:
-        """Tolerate the conflicting histories (forks) that `author` is known to have signed.
-
-        This makes the author's later logs visible again.
-        """
+        """Tolerate `author`'s known forks, which makes its later logs visible again."""
         self._db.execute("UPDATE journal_forks SET accepted = 1 WHERE author = ?", (author,))
         for (journal,) in self._db.rows(
             "SELECT DISTINCT n.name FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -877,9 +838,7 @@ class JournalStore:
         )
 
     def forget_attestation(self, author: bytes) -> None:
-        """Delete the record of which node runs the agent `author`, if the agent has no stored
-        log.
-        """
+        """Delete the record of which node runs the agent `author`, unless it has a stored log."""
         self._db.execute(
             "DELETE FROM journal_attestations WHERE author = ?1"
             " AND NOT EXISTS (SELECT 1 FROM journal_logs WHERE author = ?1)",
@@ -911,8 +870,7 @@ class JournalStore:
 
     def unsealed(self) -> list[tuple[str, bytes, int, bytes]]:
         """Return (journal, author, time, data) for each unsigned entry, in order."""
-        rows = self._db.rows("SELECT journal, author, time, data FROM journal_unsealed ORDER BY id")
-        return [(journal, author, time, data) for journal, author, time, data in rows]
+        return self._db.rows("SELECT journal, author, time, data FROM journal_unsealed ORDER BY id")
 
     def forget_unsealed(self) -> None:
         self._db.execute("DELETE FROM journal_unsealed")
@@ -1026,20 +984,6 @@ def has_forked(database: SqlConnection, author: bytes) -> bool:
     if not database.has_table("journal_forks"):
         return False  # no node has used this database yet
     return bool(database.value("SELECT 1 FROM journal_forks WHERE author = ?", (author,)))
-
-
-def has_memberships(database: SqlConnection) -> bool:
-    """Return whether the memberships table exists. Older releases did not create it."""
-    return database.has_table("journal_members")
-
-
-def _insert(rows: int) -> str:
-    return ",".join(
-        ["INSERT INTO journal_entries VALUES (?,?,?,?,?)", *["(?,?,?,?,?)"] * (rows - 1)]
-    )
-
-
-_INSERT_FULL: Final = _insert(_ROWS_A_STATEMENT)
 
 
 def _log(row: tuple[Any, ...] | None) -> Log | None:

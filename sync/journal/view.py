@@ -106,16 +106,9 @@ class JournalView:
         limit: int = 100,
         now_ms: int,
     ) -> list[ViewedEntry]:
-        """Return the newest entries (of `author`), newest first.
+        """Return the newest entries (of `author`) that precede the cursor `before`, newest first.
 
         Entries of the same time are in the order of the database, which is the same on every read.
-
-        Args:
-            journal: the name of the journal.
-            before: the cursor of an entry: return only older ones.
-            author: return only entries that this key signed.
-            limit: the maximum number of entries.
-            now_ms: the current time.
 
         Raises:
             JournalError: `before` is neither empty nor the text of a cursor.
@@ -143,14 +136,13 @@ class JournalView:
 
     def writers(self, journal: str, *, limit: int) -> list[tuple[bytes, int, int]]:
         """Return (author, visible count, hidden count) for the authors with the most entries."""
-        rows = self._db.rows(
+        return self._db.rows(
             "SELECT author, sum(max(0, visible - missing)), sum(size - max(visible, missing))"
             " FROM journal_logs"
             " WHERE journal = (SELECT id FROM journal_names WHERE name = ?)"
             " AND (size > missing OR size = 0) GROUP BY author ORDER BY 2 DESC, author LIMIT ?",
             (journal, limit),
         )
-        return [(author, shown, hidden) for author, shown, hidden in rows]
 
     def _sorted(
         self, journal: str, start: Sequence[Any], until: int, limit: int
@@ -219,10 +211,7 @@ class JournalView:
     def staged(
         self, journal: str, task_id: bytes, *, skip: int = 0, limit: int = -1
     ) -> list[Staged]:
-        """Return the entries that a task has written to `journal` but that are not published yet.
-
-        They are ordered after all entries that `read` returns.
-        """
+        """Return a task's unpublished entries in `journal`, which follow all published entries."""
         rows = self._db.rows(
             "SELECT journal, author, nonce, originator, tag, text FROM journal_staged"
             " WHERE task = ? AND journal = ? ORDER BY number LIMIT ? OFFSET ?",
@@ -264,13 +253,12 @@ class JournalView:
         "frozen" counts the logs whose author signed conflicting histories, and "hidden" counts the
         entries that are not shown as a result.
         """
-        row = self._db.row(
+        (row,) = self._db.rows(
             "SELECT count(*), coalesce(sum(size - missing), 0), count(frozen_at),"
             " coalesce(sum(size - max(visible, missing)), 0) FROM journal_logs"
             " WHERE journal = (SELECT id FROM journal_names WHERE name = ?)",
             (journal,),
         )
-        assert row is not None
         return dict(zip(("logs", "entries", "frozen", "hidden"), row, strict=True))
 
     def written_by(self, journal: str, node: bytes) -> int:
@@ -325,10 +313,7 @@ class JournalView:
         return {key: visible - ahead.get(log, 0) for log, key, visible in logs}
 
     def why(self, places: Iterable[tuple[int, int]], *, now_ms: int) -> list[dict[str, object]]:
-        """Return diagnostic details about journal entries, including hidden entries.
-
-        `places` identifies each entry by its log's row ID and its sequence number.
-        """
+        """Return diagnostics for the entries at (log row ID, sequence number), even if hidden."""
         facts = []
         for log, seq in places:
             found = self._db.row(

@@ -78,12 +78,9 @@ class JournalWriter:
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
     ) -> str:
-        """Store an entry; the next `flush` signs it and adds it to the journal.
+        """Store an entry and return its ID. The next `seal` signs it and adds it to the journal.
 
-        To see the entry in the view immediately, call `flush` in the same transaction.
-
-        Returns:
-            The entry's id.
+        To see the entry in the view immediately, call `JournalEngine.flush` in this transaction.
 
         Raises:
             JournalError: the name or the entry is invalid, or the log of this author is full.
@@ -113,7 +110,7 @@ class JournalWriter:
         ids: list[str] = []
         for text in texts:
             nonce = self._random.randbytes(NONCE_BYTES)
-            entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text, None)
+            entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text)
             try:
                 self.store.append(journal, author, entry)
             except JournalError as failure:
@@ -197,22 +194,12 @@ class JournalWriter:
         self._staging_tasks().discard(task_id)
         self.store.drop_staged(task_id)
 
-    def staged(self, task_id: bytes) -> list[Staged]:
-        """Return a task's unpublished journal entries, which only the task itself sees."""
-        return self.store.staged(task_id)
-
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
-        """Store the signed statement that `node` runs the local agent `agent`.
-
-        Peers receive this attestation before the agent's journal entries.
-        """
+        """Store the attestation that `node` runs the local `agent`, to send with its entries."""
         self.store.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
-        """Record that the operator accepts the conflicting log histories that `author` has signed.
-
-        The author's later logs, which were hidden because of the conflict, become visible again.
-        """
+        """Record that the operator accepts `author`'s forked logs, which unhides its later logs."""
         self.store.accept_forks(author)
 
     def rolled_back(self) -> None:
@@ -221,10 +208,7 @@ class JournalWriter:
         self.may_have_unsealed = True
 
     def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries.
-
-        For each batch, yield the updated log and the message to send to peers.
-        """
+        """Sign all new entries. For each batch, yield the updated log and the message for peers."""
         if not self.may_have_unsealed:
             return
         self._release(now)
@@ -247,7 +231,7 @@ class JournalWriter:
     def _release(self, now: Moment) -> None:
         """Append the next batch of finished tasks' pending entries to their journals."""
         released = self.store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
-        self.has_more = len(released.entries) > 0 and not released.is_all
+        self.has_more = not released.is_all
         for task_id, staged in released.entries:
             entry = _entry(staged, task_id, self.clock.tick(now.wall_ms))
             self.store.append(staged.journal, staged.author, entry)
@@ -263,10 +247,7 @@ class JournalWriter:
             )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the log to which `author` appends `journal` entries, creating it on first use.
-
-        An author starts a new log each time that the node starts.
-        """
+        """Return `author`'s log in `journal` for this run of the node, creating it on first use."""
         log = self.store.own_log(journal, author, self._run)
         if log is not None:
             return log
@@ -286,7 +267,7 @@ class JournalWriter:
         statement = checkpoint.sealed(author, now)
         batch = Batch([time for time, _ in entries], data, leaves, frontier)
         grown = self.store.extend(log, batch, statement)
-        return grown, Entries(log.id, log.size, tuple(data), statement.raw, None, None)
+        return grown, Entries(log.id, log.size, tuple(data), checkpoint=statement.raw)
 
 
 def _entry(staged: Staged, task_id: bytes, time: int) -> Entry:

@@ -257,10 +257,8 @@ class Database:
     def transaction(self, *, fsync: bool = False) -> Iterator[None]:
         """Run the block in a transaction, or in a savepoint if a transaction is already open.
 
-        BEGIN is deferred until the first statement, which saves 13 µs for an empty block.
-
-        Args:
-            fsync: After the outermost block commits, block until the commit is on disk.
+        BEGIN is deferred until the first statement, which saves 13 µs for an empty block. With
+        `fsync`, the outermost block does not return until its commit is on disk.
         """
         depth = self._depth
         if depth == 0:
@@ -341,10 +339,7 @@ class Database:
                     raise self._flush_failure from error
 
     def note_flushed(self, position: int) -> None:
-        """Record that everything up to `position` is on disk.
-
-        Raises if an fsync has ever failed.
-        """
+        """Record that everything up to `position` is on disk. Raises if an fsync ever failed."""
         if self._flush_failure is not None:
             raise self._flush_failure
         self.flushed = max(self.flushed, position)
@@ -379,9 +374,7 @@ class Database:
             raise self._failed(error) from error
 
     def touch(self) -> None:
-        """Make a write that changes no data, so that committing tests whether the disk is
-        writable.
-        """
+        """Make a write that changes no data, so that the commit tests for a writable disk."""
         self.execute(f"PRAGMA user_version = {self.value('PRAGMA user_version')}")
 
     def rows(self, sql: str, params: Sequence[Any] = ()) -> list[Row]:
@@ -745,11 +738,7 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
 
 
 def _refuse_newer(connection: apsw.Connection, path: str) -> int:
-    """Return the format of the database without writing to it.
-
-    Raises:
-        NewerFormat: a later release wrote the database.
-    """
+    """Return the database's format without writing to it. Raises NewerFormat."""
     try:
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.set_busy_timeout(round(BUSY_TIMEOUT_S * 1_000))

@@ -15,6 +15,7 @@ from sync import merkle
 from sync.errors import JournalError
 from sync.journal import messages
 from sync.journal.entry import Checkpoint, Cursor, Entry, LogName, Previous
+from sync.merkle import leaf_hash
 from tests.forging import one_bit_off
 
 pytestmark = pytest.mark.slow("long")
@@ -53,7 +54,7 @@ def test_entry_encoding_matches_the_spec_vectors(case: dict[str, Any]) -> None:
     )
     assert entry.encode().hex() == case["bytes"]
     assert Entry.parse(entry.encode()) == entry
-    assert entry.leaf.hex() == case["leaf"]
+    assert leaf_hash(entry.encode()).hex() == case["leaf"]
 
 
 def test_log_id_and_checkpoint_match_the_spec_vectors() -> None:

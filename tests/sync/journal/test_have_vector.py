@@ -24,7 +24,7 @@ rows = st.lists(
 
 
 def test_tags_distinguish_different_logs() -> None:
-    log = LogState(bytes(16), "notes", bytes(32), 5, b"r" * 32, None, None, False)
+    log = LogState("notes", bytes(32), 5, b"r" * 32, None, None, False)
     before = Previous(bytes(16), 1, bytes(32))
     tags = [
         tag(log),

@@ -21,7 +21,7 @@ from sync.journal.messages import (
     Have,
     Misbehaved,
     Names,
-    OlderPeer,
+    PeerSupports,
     PolicyChanged,
     Received,
     Row,
@@ -384,7 +384,7 @@ def test_older_peer_is_not_sent_attestations_it_cannot_parse() -> None:
     mesh.perform(carol, carol.write("by an agent", mesh.now, author=agent.public_key))
     mesh.perform(carol, carol.write("by carol", mesh.now))
     mesh.connect(carol, old)
-    carol.handle(OlderPeer(old.id), mesh.now)
+    carol.handle(PeerSupports(old.id, windows=False, holes=False, mutual=False), mesh.now)
     mesh.settle(30)
     assert old.texts(mesh.now) == ["by carol"]
 
@@ -422,8 +422,8 @@ def test_staged_entries_are_seen_by_their_task_only_and_committed_once() -> None
         first = stage("a", 1)
         assert stage("changed", 1) == first
         stage("b", 2)
-    assert [staged.text for staged in one.engine.staged(task)] == ["a", "b"]
-    assert one.view.staged("notes", task) == one.engine.staged(task)
+    assert [staged.text for staged in one.store.staged(task)] == ["a", "b"]
+    assert one.view.staged("notes", task) == one.store.staged(task)
     assert one.view.staged("other", task) == []
     assert one.texts(mesh.now) == []
     with one.database.transaction():
@@ -434,7 +434,7 @@ def test_staged_entries_are_seen_by_their_task_only_and_committed_once() -> None
     with one.database.transaction():
         stage("c", 3)
         one.engine.drop_staged(task)
-    assert one.engine.staged(task) == []
+    assert one.store.staged(task) == []
 
 
 def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
@@ -456,7 +456,7 @@ def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
         flushes, last = flushes + 1, len(one.texts(mesh.now))
     assert flushes > 3
     assert sorted(one.texts(mesh.now)) == sorted(texts)
-    assert one.engine.staged(bytes(32)) == []
+    assert one.store.staged(bytes(32)) == []
 
 
 def test_one_task_writes_a_bounded_number_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
