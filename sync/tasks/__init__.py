@@ -6,4 +6,6 @@ The sender stores a signed task and retransmits it until it is acknowledged (`se
 
 A running agent can ask the sender questions (`questions.py`) and stream text (`previews.py`). A
 task that is only waiting is parked in the database (`parked.py`). See docs/spec/tasks.md.
+
+Unless its docstring says otherwise, a method that writes must be called in a transaction.
 """

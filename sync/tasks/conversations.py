@@ -108,10 +108,7 @@ class StoredQuestion(NamedTuple):
 
 
 class QuestionTable:
-    """Stores the questions that agents ask, on either the sending or the receiving side of a task.
-
-    The receiving side deletes them when the task ends.
-    """
+    """Stores one side's copy of agents' questions. The receiver deletes them when a task ends."""
 
     def __init__(self, database: SqlConnection, side: Side) -> None:
         self._db = database
@@ -192,7 +189,6 @@ class Conversation(NamedTuple):
     """A series of tasks from one caller to one agent that share an A2A context ID.
 
     Attributes:
-        key: The conversation's primary key in the database.
         account: The name of the storage quota that the conversation counts against.
         peer: The public key of the node at the other end.
     """
@@ -247,10 +243,7 @@ class StoredMessage(NamedTuple):
 
 
 def account_of_client(client: str | None) -> str:
-    """Return the name of the storage quota that an API client's conversations count against.
-
-    Pass None to get the quota of the node's owner.
-    """
+    """Return the storage quota for an API client's conversations, or the owner's for None."""
     return f"by {client or ''}"
 
 

@@ -143,10 +143,15 @@ def as_given(message: str) -> str:
     return compact(fields)
 
 
+def node_metadata(text: str, key: str) -> Json:
+    """Return a validated A2A object's OURS metadata, or {} without parsing if `key` is absent."""
+    ours = json.loads(text).get("metadata", {}).get(OURS) if f'"{key}"' in text else None
+    return ours if isinstance(ours, dict) else {}
+
+
 def required_builtin(message: str) -> object:
     """Return the built-in agent to which a validated Message is restricted, or None."""
-    ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{BUILTIN}"' in message else None
-    return ours.get(BUILTIN) if isinstance(ours, dict) else None
+    return node_metadata(message, BUILTIN).get(BUILTIN)
 
 
 def as_attended(message: str) -> str:
@@ -158,8 +163,7 @@ def as_attended(message: str) -> str:
 
 def is_attended(message: str) -> bool:
     """Return whether a validated Message has the mark of `as_attended`."""
-    ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{ATTENDED}"' in message else None
-    return isinstance(ours, dict) and ours.get(ATTENDED) is True
+    return node_metadata(message, ATTENDED).get(ATTENDED) is True
 
 
 def in_context(message: str, context_id: str) -> str:
@@ -169,8 +173,7 @@ def in_context(message: str, context_id: str) -> str:
 
 def given_history(message: str) -> list[str] | None:
     """Return the history embedded in a Message: None if there is none, or [] if it is invalid."""
-    ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{OURS}"' in message else None
-    history = ours.get("history") if isinstance(ours, dict) else None
+    history = node_metadata(message, OURS).get("history")
     if not isinstance(history, list):
         return None
     texts = [compact(item) for item in history]

@@ -1,9 +1,9 @@
 """Remember the tasks whose messages have left a conversation, until their content is erased.
 
-A task leaves more behind than its messages, such as its result and a signed receipt. Those are
-found by the task's ID, which would be lost with the messages. So a long conversation of the owner
-lists the turns that it has trimmed, and they become *due* when the conversation is deleted or
-expires. The rows are written in the transaction that deletes the messages, so a crash loses none.
+Erasing a conversation also erases each task's result and signed receipt. That needs the task IDs,
+which would be lost when old messages are trimmed from one of the owner's conversations. This table
+keeps those IDs, and marks them as *due* for erasure when the conversation is deleted or expires.
+Rows are written in the transaction that deletes the messages, so a crash loses none.
 """
 
 from typing import Final, NamedTuple
@@ -24,8 +24,8 @@ SCHEMA: Final = (
     """,
     "CREATE INDEX IF NOT EXISTS dropped_turns_due ON dropped_turns (key, task_id) WHERE is_due",
 )
-_BATCH_ROWS: Final = 256
-_LAST_NUMBER: Final = (1 << 63) - 1
+_BATCH_ROWS: Final = 256  # bounds the time that one batch of erasures blocks the event loop
+_LAST_NUMBER: Final = (1 << 63) - 1  # the largest integer in SQLite
 
 
 class DroppedTurn(NamedTuple):
@@ -41,18 +41,15 @@ class DroppedTurn(NamedTuple):
 
 
 class DroppedTurns:
-    """The table of dropped turns. Every method runs in the caller's transaction.
-
-    Attributes:
-        on_due: Called when turns have become due, before the commit.
-    """
+    """The table of dropped turns. Every method runs in the caller's transaction."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
-        self.on_due: Hook[[], None] = Hook(lambda: None)
+        self.on_due: Hook[[], None] = Hook(lambda: None)  # called before turns are committed as due
 
     def add(self, key: bytes, *, through: int = _LAST_NUMBER) -> None:
         """List the tasks of a conversation's messages, up to the message number `through`."""
+        # Only the receiver's copy of a conversation has an account that starts with "from".
         self._db.execute(
             "INSERT OR IGNORE INTO dropped_turns"
             " SELECT key, task_id, peer, iif(account GLOB 'from *', agent, ''), 0"
@@ -63,6 +60,7 @@ class DroppedTurns:
 
     def add_tasks_of(self, agent: str) -> None:
         """Mark a local agent's tasks for erasure, including those that left no message."""
+        # The key is empty, because these tasks need not belong to any conversation.
         self._db.execute(
             "REPLACE INTO dropped_turns SELECT x'', id, peer, agent, 1 FROM tasks_received"
             " WHERE agent = ?",
@@ -78,12 +76,14 @@ class DroppedTurns:
 
     def due(self, *, after: DroppedTurn | None = None) -> list[DroppedTurn]:
         """Return the next batch of turns to erase."""
+        cursor = (after.key, after.task_id) if after else (b"", b"")
         rows = self._db.rows(
             "SELECT key, task_id, peer, agent FROM dropped_turns"
             " WHERE is_due AND (key, task_id) > (?, ?) ORDER BY key, task_id LIMIT ?",
-            (*(after[:2] if after else (b"", b"")), _BATCH_ROWS),
+            (*cursor, _BATCH_ROWS),
         )
         return [DroppedTurn(*row) for row in rows]
 
     def remove(self, turn: DroppedTurn) -> None:
-        self._db.execute("DELETE FROM dropped_turns WHERE key = ? AND task_id = ?", turn[:2])
+        sql = "DELETE FROM dropped_turns WHERE key = ? AND task_id = ?"
+        self._db.execute(sql, (turn.key, turn.task_id))

@@ -55,7 +55,7 @@ from sync.tasks.events import (
     TrustLost,
 )
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.messages import CLOCK_AHEAD, Disposition, JsonBody, ReceiptBody
+from sync.tasks.messages import CLOCK_AHEAD, Disposition, ReceiptBody
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.pools import OrderQueue
 from sync.tasks.questions import Asking, NewReply, Replying
@@ -114,20 +114,19 @@ class TaskEngine:
         self.mail = outbox.mail
         self.seal_receipt = outbox.seal_receipt
         self._sender = TaskSender(store, author, outbox, clock, limits)
-        self._receiver = TaskReceiver(
+        self.receiver = TaskReceiver(
             *(store, policy, outbox, clock, limits),
             me=author.public_key,
             cancel_made_by=self._sender.cancel_made_by,
         )
         self.placing = self._sender.placing
-        self.receiver = self._receiver
-        self.views = TaskViews(store, outbox, clock, self._receiver, self._sender.previews)
+        self.views = TaskViews(store, outbox, clock, self.receiver, self._sender.previews)
         self.waits = WaitNotices(store, outbox)
-        self._previews = self._receiver.previews
+        self._previews = self.receiver.previews
         self._steps = StepDelivery(store, store.steps, outbox, me=author.public_key)
         self._confirmations = StepDelivery(store, store.confirmations, outbox, me=author.public_key)
         self._of_questions: dict[Kind, Asking | Replying] = {
-            Kind.QUESTION: self._receiver.asking,
+            Kind.QUESTION: self.receiver.asking,
             Kind.REPLY: self._sender.replying,
         }
         self._progress: dict[bytes, _Progress] = {}
@@ -155,14 +154,14 @@ class TaskEngine:
         self._outbox.load()
         self._sender.load()
         self._sweep_at = now.mono_s
-        effects = self._receiver.load(now)
+        effects = self.receiver.load(now)
         for peer in self._outbox.delivery.up():
             effects += self._outbox.pump(peer, now)
         return effects
 
     def rolled_back(self) -> None:
         """Forget task runs started in a failed transaction. Call this before the next commit."""
-        self._receiver.rolled_back()
+        self.receiver.rolled_back()
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
         """Handle `event` and return its effects.
@@ -179,24 +178,24 @@ class TaskEngine:
                 return [TaskRefusal(peer, why)]
             case AttemptEnded(task_id, outcome, label):
                 self._progress.pop(task_id, None)  # the result replaces the progress
-                return self._receiver.attempt_ended(task_id, outcome, now, label)
+                return self.receiver.attempt_ended(task_id, outcome, now, label)
             case EndFound(task_id, outcome):
-                return self._receiver.end_found(task_id, outcome, now)
+                return self.receiver.end_found(task_id, outcome, now)
             case AttemptLost(task_id):
                 self._progress.pop(task_id, None)
-                return self._receiver.attempt_lost(task_id, now)
+                return self.receiver.attempt_lost(task_id, now)
             case TaskParked(task_id):
                 last = self._send_progress(task_id, now)
                 self._progress.pop(task_id, None)
                 self._plan_unpark(now)
-                return last + self._receiver.parked(task_id, now)
+                return last + self.receiver.parked(task_id, now)
             case SlotsFreed(agent):
-                return self._receiver.start_due(now, agent)
+                return self.receiver.start_due(now, agent)
             case TaskHeld(task_id):
-                self._receiver.hold(task_id)
+                self.receiver.hold(task_id)
                 return []
             case TaskResumed(task_id):
-                return self._receiver.resume(task_id, now)
+                return self.receiver.resume(task_id, now)
             case ProgressMade(task_id, text):
                 return self._progress_made(task_id, text, now)
             case TextWritten():
@@ -206,17 +205,17 @@ class TaskEngine:
             case PeerHello() | TaskPosted() | MailRead():
                 return self._hello_or_mail(event, now)
             case AgentReady(agent):
-                return self._receiver.agent_ready(agent, now)
+                return self.receiver.agent_ready(agent, now)
             case AgentStopped(agent):
-                self._receiver.agent_stopped(agent)
+                self.receiver.agent_stopped(agent)
                 return []
             case AgentRemoved(agent, why):
-                return self._receiver.agent_removed(agent, why, now)
+                return self.receiver.agent_removed(agent, why, now)
             case TrustLost(peer):
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
-                return self._receiver.trust_lost(peer, now)
+                return self.receiver.trust_lost(peer, now)
             case RightsChanged(peer):
-                return self._receiver.rights_changed(peer, now)
+                return self.receiver.rights_changed(peer, now)
             case _:
                 assert_never(event)
 
@@ -231,7 +230,7 @@ class TaskEngine:
         if is_swept:
             # Do not expire a sent task while its result may still be in the mailbox.
             is_unread = self._waits_for_mail(now)
-            effects += ([] if is_unread else self._sender.sweep(now)) + self._receiver.sweep(now)
+            effects += ([] if is_unread else self._sender.sweep(now)) + self.receiver.sweep(now)
             if self._purge_at <= now.mono_s:
                 self._purge(now)
             clock_ms = self._clock.settled_ms(now)
@@ -244,13 +243,13 @@ class TaskEngine:
             if is_unread:
                 self._sweep_at = now.mono_s + MAIL_PAUSE_S
             is_behind = self._purge_at <= now.mono_s
-            if self._receiver.free() or self._store.running.free() or is_behind:
+            if self.receiver.free() or self._store.running.free() or is_behind:
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
         parked = self._store.parked
         # Also check after every sweep, because the wall clock may have jumped.
         while parked.has_woken or is_swept or self._unpark_at <= now.mono_s:
             parked.has_woken = is_swept = False
-            effects += self._receiver.start_due(now)
+            effects += self.receiver.start_due(now)
             self._plan_unpark(now)
         return effects + self._outbox.flush(now)
 
@@ -286,19 +285,13 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """Reject a batch of the tasks in `queue`, with the reason `why`.
-
-        The tasks were sent to a pool (the nodes with a given tag), and no node in it can run them.
-        """
+        """Reject a batch of the tasks in `queue`, because no node in their pool can run them."""
         return self._sender.give_up(queue, why, now)
 
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Reassign a task that may run more than once to the node `member` of its pool.
-
-        See `Placing.move`.
-        """
+        """Reassign an at-least-once task to `member` of its pool. See `Placing.move`."""
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
             self._store.drop_steps(task_id)
@@ -326,7 +319,7 @@ class TaskEngine:
             SubmitRefused: The task has finished, or has asked too many questions.
             MalformedTask: The parts are not valid A2A 1.0.
         """
-        asked = self._receiver.asking.ask(task_id, call, parts, now, label)
+        asked = self.receiver.asking.ask(task_id, call, parts, now, label)
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
 
     def record_step(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
@@ -360,14 +353,14 @@ class TaskEngine:
 
         If `call` is given, do so only if the host call with that number asked the question.
         """
-        return self._receiver.asking.withdraw(task_id, call, now)
+        return self.receiver.asking.withdraw(task_id, call, now)
 
     def note_history_read(self, task_id: bytes) -> None:
         """Record that the agent running this task has read its conversation history.
 
         The task is then stored as part of a conversation, even if it has no context ID.
         """
-        self._receiver.asking.note_reader(task_id)
+        self.receiver.asking.note_reader(task_id)
 
     def release(self, client: str, now: Moment) -> list[Effect]:
         """Clean up after the API client `client` was removed.
@@ -387,9 +380,7 @@ class TaskEngine:
         return [task_id for queue in waiting for _, task_id in queue]
 
     def listen_to_outbox(self, need_link: Callable[[bytes], None]) -> None:
-        """Register a callback that receives a peer's key whenever a message is queued for the
-        peer.
-        """
+        """Register a callback that receives a peer's key whenever a message is queued for it."""
         self._outbox.need_link = need_link
 
     def clock_high_ms(self, now: Moment) -> int:
@@ -436,9 +427,9 @@ class TaskEngine:
             case TaskPosted(envelope):
                 assert envelope.expires_ms is not None, "task envelopes always expire"
                 self._note_task(envelope.expires_ms, now)
-                return self._receiver.posted_task(envelope, now)
+                return self.receiver.posted_task(envelope, now)
             case MailRead():
-                return self._receiver.mail_read(now)
+                return self.receiver.mail_read(now)
             case _:
                 assert_never(event)
 
@@ -447,7 +438,7 @@ class TaskEngine:
             raise MalformedTask("the envelope's author is not the peer that sent it")
         match envelope.kind:
             case Kind.TASK:
-                effects = self._receiver.task(envelope, now)
+                effects = self.receiver.task(envelope, now)
                 if envelope.expires_ms is not None:
                     self._note_task(envelope.expires_ms, now)
                 return effects
@@ -458,22 +449,19 @@ class TaskEngine:
             case Kind.PROGRESS:
                 return self._sender.progress(envelope)
             case Kind.CANCEL:
-                return self._receiver.cancel(envelope, now)
+                return self.receiver.cancel(envelope, now)
             case Kind.QUESTION:
                 return self._sender.replying.question_arrived(envelope, now)
             case Kind.REPLY:
-                effects = self._receiver.asking.reply_arrived(envelope, now)
-                return effects + self._receiver.notify_if_held(envelope.in_reply_to or b"", now)
+                effects = self.receiver.asking.reply_arrived(envelope, now)
+                return effects + self.receiver.notify_if_held(envelope.in_reply_to or b"", now)
             case Kind.PIECE:
                 return self._sender.piece(envelope)
             case _:
                 raise MalformedTask(f"a {envelope.kind.value} is not a task message")
 
     def _receipts(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Process a peer's receipt, which acknowledges or defers messages from our outbox.
-
-        Then send the peer any further messages for which there is now room.
-        """
+        """Process a peer's receipt, and then send the messages for which there is now room."""
         effects: list[Effect] = []
         signed: list[Outgoing] = []
         for receipt in ReceiptBody.decode(envelope.body).receipts:
@@ -486,7 +474,7 @@ class TaskEngine:
                 peer = outgoing.peer
                 reason = receipt.reason
                 if reason.startswith(CLOCK_AHEAD) and _must_date_again(outgoing, now):
-                    half = of_question or (self._receiver if is_result else self._sender)
+                    half = of_question or (self.receiver if is_result else self._sender)
                     effects += half.re_sign(outgoing, now)
                     continue
                 self.mail.rest(outgoing, now, reason)
@@ -495,7 +483,7 @@ class TaskEngine:
             elif of_question is not None:
                 of_question.settled(outgoing)
             elif is_result:
-                self._receiver.acknowledged(outgoing)
+                self.receiver.acknowledged(outgoing)
                 if receipt.disposition is Disposition.DONE:
                     signed.append(outgoing)
             else:
@@ -505,10 +493,7 @@ class TaskEngine:
         return effects + self._outbox.pump(envelope.author, now)
 
     def _waits_for_mail(self, now: Moment) -> bool:
-        """Return whether to postpone expiring overdue tasks until our mailbox on a broker is read.
-
-        The unread messages in that mailbox may include the tasks' results.
-        """
+        """Return whether overdue tasks must wait, because unread mail may hold their results."""
         if not self.mail.is_used:
             return False
         next_ms = self._store.sent.next_expiry_ms(self._limits.result_grace_ms)
@@ -521,7 +506,7 @@ class TaskEngine:
         self._unpark_at = now.mono_s + wait_ms / 1_000 if is_soon else math.inf
 
     def _progress_made(self, task_id: bytes, text: str, now: Moment) -> list[Effect]:
-        if not self._receiver.is_running(task_id):
+        if not self.receiver.is_running(task_id):
             return []
         progress = self._progress.setdefault(task_id, _Progress(now.mono_s))
         cut = text[: self._limits.progress_characters_max]
@@ -544,22 +529,17 @@ class TaskEngine:
         progress.text = None
         self.waits.replaced(task_id)
         progress.next_at = now.mono_s + self._limits.progress_pause_s
-        return self._outbox.send_once(
-            Kind.PROGRESS, JsonBody(update).encode(), peer=task.peer, now=now, about=task_id
-        )
+        return self._outbox.send_progress(task.peer, task_id, update, now)
 
     def _purge(self, now: Moment) -> None:
         """Delete one batch of old tasks, and schedule another immediately if more remain."""
-        has_more = self._sender.purge(now) | self._receiver.purge(now)
+        has_more = self._sender.purge(now) | self.receiver.purge(now)
         has_more |= self._store.conversations.purge(self._clock.settled_ms(now))
         self._purge_at = now.mono_s + (0 if has_more else _PURGE_PAUSE_S)
         self._new_tasks = 0
 
     def _note_task(self, expires_ms: int, now: Moment) -> None:
-        """Schedule an expiry check for a new task.
-
-        After every _PURGE_TASKS new tasks, also schedule the deletion of old ones.
-        """
+        """Schedule an expiry check for a new task, and a purge after every _PURGE_TASKS tasks."""
         self._new_tasks += 1
         if self._new_tasks == _PURGE_TASKS:
             self._purge_at = self._sweep_at = now.mono_s

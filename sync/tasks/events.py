@@ -91,10 +91,7 @@ class EndFound:
 
 @dataclass(frozen=True, slots=True)
 class AttemptLost:
-    """An event: a task was interrupted without an outcome, and must be run again.
-
-    This happens, for example, when its agent is stopped.
-    """
+    """A task must run again, because it was interrupted, for example by its agent stopping."""
 
     task_id: bytes
 
@@ -137,10 +134,7 @@ class ProgressMade:
 
 @dataclass(frozen=True, slots=True)
 class TextWritten:
-    """A running task streamed `text`, starting at character `offset`.
-
-    Secrets are already redacted.
-    """
+    """A running task streamed `text`, which is already redacted, at character `offset`."""
 
     task_id: bytes
     offset: int
@@ -272,10 +266,7 @@ class DropStaged:
 
 @dataclass(frozen=True, slots=True)
 class TaskRefusal:
-    """A task was refused, and the local operator should be told.
-
-    The peer is notified separately.
-    """
+    """A task was refused, and the operator should be told. The peer is notified separately."""
 
     peer: bytes
     why: str

@@ -53,7 +53,6 @@ class Wanted:
     Attributes:
         before_ms: Only include tasks created before this time.
         since_ms: Paging may stop once it reaches tasks older than this.
-        agent: The name of the target agent.
         text: A case-insensitive substring of the title, or a prefix of the id.
         state: A final A2A state, or `OPEN` for unfinished tasks.
         is_brief: Omit the agents' results.
@@ -74,20 +73,14 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class OfClient:
-    """A filter for the tasks that one API client sent to an agent.
-
-    Attributes:
-        context_id: The A2A context to match, or None for any.
-        state: The A2A state to match, or empty for any.
-        since_ms: Only include tasks updated at or after this time.
-    """
+    """A filter for the tasks that one API client sent to an agent. The defaults match all."""
 
     client: str
     peer: bytes
     agent: str
     context_id: str | None = None
-    state: str = ""
-    since_ms: int = 0
+    state: str = ""  # an A2A state
+    since_ms: int = 0  # only include tasks updated at or after this time
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,9 +106,7 @@ class TaskLists:
         self._database = database
 
     def sent(self, wanted: Wanted, limit: int, below: int | None = None) -> Page[SentTask]:
-        """Return a page of matching sent tasks, scanning WINDOW_ROWS rows from the cursor
-        `below`.
-        """
+        """Return a page of matching sent tasks, from the WINDOW_ROWS rows before `below`."""
         rows = _SENT_BRIEF if wanted.is_brief else SENT
         sql = f"SELECT number, {rows.columns} FROM tasks_sent WHERE {_SENT_WANTED}"
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)
@@ -225,8 +216,7 @@ class TaskLists:
             " GROUP BY agent",
             (below, WINDOW_ROWS, since_ms),
         )
-        found = [(agent, completed, others) for agent, completed, others in rows]
-        return Page(found, max(0, below - WINDOW_ROWS))
+        return Page(rows, max(0, below - WINDOW_ROWS))
 
 
 def _next_number(database: SqlConnection, table: str) -> int:
@@ -289,7 +279,4 @@ def find_offered(database: SqlConnection, envelope_id: bytes) -> tuple[str, byte
     This scans the whole outbox (up to 10,000 rows per peer), so use it only for interactive
     commands.
     """
-    found = database.row(
-        "SELECT kind, task_id, peer FROM tasks_outbox WHERE id = ?", (envelope_id,)
-    )
-    return None if found is None else (found[0], found[1], found[2])
+    return database.row("SELECT kind, task_id, peer FROM tasks_outbox WHERE id = ?", (envelope_id,))

@@ -36,10 +36,7 @@ _BLOB: Final = SCHEME.encode()
 
 
 class MailBatch(NamedTuple):
-    """One message for a peer's mailbox on a broker.
-
-    It holds either envelopes (`rows`) or acknowledgments (`lines`).
-    """
+    """One message for a peer's mailbox, with either envelopes (`rows`) or receipts (`lines`)."""
 
     rows: Sequence[Outgoing] = ()
     lines: Sequence[Receipt] = ()
@@ -56,8 +53,6 @@ def needs_link(envelope: bytes) -> bool:
 
 class OutgoingMail:
     """Delivers outbox envelopes to disconnected peers through their mailboxes on a broker.
-
-    Methods that write must be called in a transaction.
 
     Attributes:
         is_used: Whether this node has a broker.
@@ -91,10 +86,7 @@ class OutgoingMail:
         self._linked_through: dict[bytes, int] = {}
 
     def load(self, last_number: int) -> None:
-        """Rebuild the in-memory state from the database.
-
-        `last_number` is the highest row number in the outbox.
-        """
+        """Rebuild the in-memory state. `last_number` is the highest row number in the outbox."""
         self._peers = {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_posted")}
         self._after.clear()
         self._lines.clear()
@@ -108,10 +100,7 @@ class OutgoingMail:
     # --- what the outbox reports ----------------------------------------------------------------
 
     def added(self, row: Outgoing) -> None:
-        """Arrange to send the new outbox message `row` through the broker, if its peer uses one.
-
-        Call this if the message could not be sent over a live connection immediately.
-        """
+        """Arrange to mail a new outbox row that could not be sent over a link immediately."""
         if self.serves(row.peer):
             # The task may already be in the mailbox, so a cancellation bypasses the window.
             if row.kind is Kind.CANCEL and self._window(row.peer)[0] < 2 * self._limits.window:
@@ -119,10 +108,7 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Stop resending outbox row `number` to `peer`'s mailbox on the broker.
-
-        Call this once the message has been acknowledged or dropped.
-        """
+        """Stop mailing outbox row `number`, which was acknowledged or dropped."""
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
             sql = "DELETE FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -132,10 +118,7 @@ class OutgoingMail:
             self.notify(peer)
 
     def rest(self, row: Outgoing, now: Moment, reason: str) -> None:
-        """Schedule the message `row` to be resent through the broker after BUSY_PAUSE_MS.
-
-        Call this if the peer responded that it is busy. `reason` is the explanation that it gave.
-        """
+        """Mail `row` again after BUSY_PAUSE_MS, because the peer is busy for `reason`."""
         if row.peer in self._peers:
             self._db.execute(
                 "UPDATE tasks_posted SET again_ms = ?, reason = ? WHERE peer = ? AND number = ?",
@@ -159,10 +142,7 @@ class OutgoingMail:
         self.notify(peer)
 
     def peer_restarted(self, peer: bytes) -> None:
-        """Schedule the tasks that `peer` has acknowledged to be sent again through the broker.
-
-        Call this when `peer` has restarted, because it may have lost them.
-        """
+        """Arrange to mail `peer`'s acknowledged tasks again, since a restart may lose them."""
         self._again[peer] = set()
         self._after.pop(peer, None)
         self.notify(peer)
@@ -197,10 +177,7 @@ class OutgoingMail:
         return MailBatch(rows, has_more=has_more or bool(rows))
 
     def stored(self, rows: Sequence[Outgoing], now: Moment) -> list[Effect]:
-        """Record that a broker has stored the messages `rows`, and schedule their next resend.
-
-        Return a `Changed` effect for each task among them.
-        """
+        """Record that a broker has stored `rows`, and schedule their next resend."""
         for row in rows:
             sql = "SELECT posts FROM tasks_posted WHERE peer = ? AND id = ?"
             if (posts := self._db.value(sql, (row.peer, row.id))) is not None:
@@ -257,10 +234,7 @@ class OutgoingMail:
         return (0, "") if row is None else (row[0], row[1])
 
     def waits_for_link(self, task_id: bytes) -> bool:
-        """Return whether a task is waiting for its disconnected peer because it refers to a blob.
-
-        A blob's content is transferred separately, so the task cannot go via a broker's mailbox.
-        """
+        """Return whether a task waits for its disconnected peer. See `needs_link`."""
         task = self._store.sent.get(task_id)
         if task is None or task.outbox is None or not self.serves(task.peer):
             return False
@@ -268,10 +242,7 @@ class OutgoingMail:
         return row is not None and not row.kept and needs_link(row.data)
 
     def may_have_arrived(self, task: SentTask) -> bool:
-        """Return whether an unacknowledged task may have reached its peer.
-
-        If so, the response may still arrive by mail, that is, through a broker's mailbox.
-        """
+        """Return whether an unacknowledged task may have reached a peer that can reply by mail."""
         if task.outbox is None or task.peer == self._me:
             return False
         sql = "SELECT 1 FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -311,9 +282,7 @@ class OutgoingMail:
 
     def _window(self, peer: bytes) -> tuple[int, int]:
         sql = "SELECT count(*), coalesce(sum(size_bytes), 0) FROM tasks_posted WHERE peer = ?"
-        row = self._db.row(sql, (peer,))
-        assert row is not None, "an aggregate query always returns a row"
-        return row[0], row[1]
+        return self._db.rows(sql, (peer,))[0]
 
     def _fill_window(self, peer: bytes, room_bytes: int) -> bool:
         """Queue the next outbox envelopes for delivery to `peer`'s mailbox on a broker.
@@ -336,8 +305,8 @@ class OutgoingMail:
                 if row.kept:
                     self._store.outbox.keep(peer, row.number, is_kept=False)
                 self._add(row)
-                count = count + 1
-                size_bytes = size_bytes + size
+                count += 1
+                size_bytes += size
             self._after[peer] = row.number
         if len(rows) < _READ_ROWS:
             self._again.pop(peer, None)

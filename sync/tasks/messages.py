@@ -543,7 +543,7 @@ def split_traceparent(message: str) -> tuple[str, str]:
 
 def text_parts(text: str) -> str:
     """Return a JSON array with one text part."""
-    return json.dumps([{"text": text}], ensure_ascii=False, separators=(",", ":"))
+    return _compact([{"text": text}])
 
 
 def result_task(task_id: str, context_id: str | None, outcome: Outcome, wall_ms: int) -> str:

@@ -25,6 +25,7 @@ from sync.tasks.messages import (
     REASON_CHARACTERS_MAX,
     RECEIPTS_MAX,
     Disposition,
+    JsonBody,
     Receipt,
     ReceiptBody,
 )
@@ -37,10 +38,7 @@ _CLOCK_STEP_MS = 1_000
 
 
 class Outbox:
-    """Stores outgoing signed messages (envelopes), and resends them until they are acknowledged.
-
-    Call its methods in a transaction.
-    """
+    """Stores outgoing signed messages (envelopes), and resends them until they are acknowledged."""
 
     def __init__(
         self,
@@ -124,10 +122,7 @@ class Outbox:
     def send_once(
         self, kind: Kind, body: bytes, *, peer: bytes, now: Moment, about: bytes
     ) -> list[Effect]:
-        """Sign and send a best-effort envelope.
-
-        If there is no link, drop it and request a connection.
-        """
+        """Sign and send a best-effort envelope. Without a link, drop it and request a link."""
         if not self.delivery.is_up(peer):
             self.need_link(peer)
             return []
@@ -135,6 +130,11 @@ class Outbox:
             kind, body, issued_ms=now.wall_ms, audience=peer, in_reply_to=about
         )
         return [SendEnvelope(peer, data)]
+
+    def send_progress(self, peer: bytes, task_id: bytes, update: str, now: Moment) -> list[Effect]:
+        """Send the A2A TaskStatusUpdateEvent `update` to a task's sender, with best effort."""
+        body = JsonBody(update).encode()
+        return self.send_once(Kind.PROGRESS, body, peer=peer, now=now, about=task_id)
 
     def pump(self, peer: bytes, now: Moment) -> list[Effect]:
         """Send stored envelopes to `peer`, oldest first, up to the limit on unacknowledged ones."""
@@ -168,10 +168,7 @@ class Outbox:
         return effects
 
     def offered(self, peer: bytes, envelope_id: bytes) -> Outgoing | None:
-        """Look up an envelope that was sent to `peer` and still awaits acknowledgment.
-
-        Return None unless it was sent over the current connection or via a broker's mailbox.
-        """
+        """Return an unacknowledged envelope that was sent over the current link or by mail."""
         number = self.delivery.number(peer, envelope_id) or self.mail.number(peer, envelope_id)
         return None if number is None else self._store.outbox.get(peer, number)
 
@@ -191,10 +188,7 @@ class Outbox:
         self.mail.answered(outgoing.peer, outgoing.number)
 
     def flush(self, now: Moment) -> list[Effect]:
-        """Send the acknowledgments that are due, batched per peer.
-
-        Those for a disconnected peer go to its mailbox on a broker.
-        """
+        """Send the acknowledgments that are due, batched per peer, over its link or by mail."""
         effects: list[Effect] = []
         for peer, lines in self.receipts.take(now.mono_s):
             if self.delivery.is_up(peer):
@@ -281,10 +275,7 @@ class Delivery:
         self._heap.clear()
 
     def link_full(self, peer: bytes, id_: bytes | None, now: float) -> None:
-        """Record that the link's queue rejected an envelope.
-
-        Retry when it drains, or after a delay.
-        """
+        """Record that the link's queue rejected an envelope. Retry when it drains, or later."""
         link = self._links.get(peer)
         if link is None:
             return
@@ -331,10 +322,7 @@ class Delivery:
         self._links[peer].more = False
 
     def is_next(self, peer: bytes) -> bool:
-        """Return whether a new envelope can be sent to `peer` immediately.
-
-        It can if no older one is waiting and the limit on envelopes in flight is not reached.
-        """
+        """Return whether a new envelope can go now: none is waiting, and the window has room."""
         link = self._links.get(peer)
         return (
             link is not None
@@ -503,10 +491,7 @@ class TaskClock:
     """The latest wall-clock time seen, persisted so that expired tasks stay expired."""
 
     def __init__(self, store: TaskStore, settled_ms: Callable[[], int] | None) -> None:
-        """Create the clock, which persists its time in `store`.
-
-        `settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`.
-        """
+        """`settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`."""
         self._store = store
         self._settled_ms = settled_ms
         self._high_ms = 0

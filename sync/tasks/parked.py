@@ -49,8 +49,6 @@ FOR_APPROVAL: Final = "a person's approval"
 class ParkedTasks:
     """Storage for parked tasks, which are suspended until an event or a timeout.
 
-    Methods use the caller's transaction.
-
     Attributes:
         on_wake: Called with the key of each event that occurs. It must not write to the database.
         has_woken: Set when an event makes a task ready to resume. The task engine resets it.
@@ -103,10 +101,7 @@ class ParkedTasks:
         self.on_wake(key)
 
     def due(self, agent: str, now_ms: int, limit: int) -> list[bytes]:
-        """Return the IDs of the agent's parked (suspended) tasks that are ready to resume.
-
-        Tasks that were explicitly woken come before those whose wait timed out.
-        """
+        """Return the agent's parked tasks that can resume: first woken, then timed-out tasks."""
         if not self.counts[agent]:
             return []
         rows = self._db.rows(
@@ -126,8 +121,7 @@ class ParkedTasks:
         """Return what a parked (suspended) task waits for and until when, or None if not parked."""
         if not self.counts:
             return None
-        row = self._db.row("SELECT why, until_ms FROM tasks_parked WHERE task_id = ?", (task_id,))
-        return None if row is None else (row[0], row[1])
+        return self._db.row("SELECT why, until_ms FROM tasks_parked WHERE task_id = ?", (task_id,))
 
     def note_turn(self, agent: str, task_id: bytes) -> None:
         """Record that the task `task_id` holds the lock on `agent`'s database and journal.

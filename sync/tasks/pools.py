@@ -116,19 +116,12 @@ class Order(NamedTuple):
     is_behind: bool = False
     member: bytes | None = None
 
-    @property
-    def queue(self) -> OrderQueue:
-        return OrderQueue(self.pool, self.agent, self.home)
-
 
 _COLUMNS: Final = ", ".join(Order._fields)
 
 
 class OrderTable:
-    """Storage for tasks that were sent to a pool of nodes and are not yet acknowledged.
-
-    It also records which node each conversation is pinned to.
-    """
+    """The unacknowledged pool tasks, and the member that each conversation is pinned to."""
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database

@@ -32,7 +32,7 @@ from sync.tasks.conversations import (
 from sync.tasks.dialogue import QUESTIONS_MAX, QuestionBody, ReplyBody
 from sync.tasks.events import Changed, Effect, TaskLimits, TaskPolicy
 from sync.tasks.label_bits import LabelBits, bits_in, without_bits
-from sync.tasks.messages import BODY_BYTES_MAX, Disposition, JsonBody
+from sync.tasks.messages import BODY_BYTES_MAX, Disposition
 from sync.tasks.outbox import Outbox
 from sync.tasks.own_devices import OwnDevices
 from sync.tasks.parked import FOR_APPROVAL
@@ -106,10 +106,10 @@ class _QuestionSide:
         self._table.put(task.id, question._replace(outbox=row.number))
         return effects
 
-    def _withdraw(self, task: SentTask | ReceivedTask, number: int = 0) -> None:
-        """Stop retransmitting the task's questions and replies, starting at question `number`."""
+    def _withdraw(self, task: SentTask | ReceivedTask) -> None:
+        """Stop retransmitting the task's questions and replies."""
         for question in self._table.offered(task.id):
-            if question.number >= number and question.outbox is not None:
+            if question.outbox is not None:
                 self._outbox.drop(task.peer, question.outbox)
                 self._table.unset_outbox(task.id, question.outbox)
 
@@ -155,7 +155,7 @@ class _QuestionSide:
 class Asking(_QuestionSide):
     """Sends local agents' questions to their tasks' senders, and receives the replies.
 
-    It also maintains the conversation history that agents read. Call its methods in a transaction.
+    It also maintains the conversation history that agents read.
     """
 
     def __init__(
@@ -174,10 +174,7 @@ class Asking(_QuestionSide):
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """Send an agent's question to the sender of its task. See `TaskEngine.ask`.
-
-        Replaying the host call with the number `call` does not send the question again.
-        """
+        """See `TaskEngine.ask`."""
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             raise SubmitRefused("cannot ask a question: the task has ended")
@@ -208,10 +205,7 @@ class Asking(_QuestionSide):
         return [*effects, Changed(task_id)]
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """Withdraw a task's unanswered question, and try to notify the task's sender.
-
-        If `call` is given, do so only if the agent's call with that number asked the question.
-        """
+        """See `TaskEngine.withdraw`. The task's sender is notified with best effort."""
         task = self._store.received.get(task_id)
         question = self._table.open(task_id)
         if task is None or question is None or call not in {None, question.call}:
@@ -225,16 +219,10 @@ class Asking(_QuestionSide):
         self, task: ReceivedTask, question: StoredQuestion, now: Moment
     ) -> list[Effect]:
         update = dialogue.withdrawal(task.id, task.context_id, question.id, now.wall_ms)
-        body = JsonBody(update).encode()
-        return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
+        return self._outbox.send_progress(task.peer, task.id, update, now)
 
     def reply_here(self, task: ReceivedTask, order: NewReply, now: Moment) -> list[Effect]:
-        """Reply to a task's question on the node that runs the task, instead of from its sender.
-
-        This is for tasks that the node's owner sent from another of their devices.
-
-        See `TaskEngine.reply`.
-        """
+        """Like `TaskEngine.reply`, for a local task that the owner sent from another device."""
         message, question = self._prepare_reply(task, order, is_open=task.finished_ms is None)
         if question is None:
             return []
@@ -244,10 +232,7 @@ class Asking(_QuestionSide):
         return [*notice, *self._take_reply(task, question, message, now)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Handle a reply from a task's sender to the agent's question, and acknowledge it.
-
-        The reply is ignored if the question has already been answered.
-        """
+        """Acknowledge a reply from a task's sender, and store it unless the question has one."""
         task_id = envelope.in_reply_to
         assert task_id is not None, "reply envelopes always have in_reply_to"
         body = ReplyBody.decode(envelope.body)
@@ -300,19 +285,14 @@ class Asking(_QuestionSide):
         return [stored.message for stored in kept]
 
     def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
-        """Return the latest earlier task in the same conversation with a message that contains
-        `text`.
-        """
+        """Return the latest earlier task of the same conversation with `text` in a message."""
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return None
         return self._store.conversations.task_with(self._conversation(task).key, text)
 
     def note_reader(self, task_id: bytes) -> None:
-        """Record that the agent running this task has read its conversation history.
-
-        The task is then stored as part of a conversation, even if it has no context ID.
-        """
+        """See `TaskEngine.note_history_read`."""
         self._readers.add(task_id)
 
     def ended(self, task: ReceivedTask, result: str, now: Moment) -> None:
@@ -361,13 +341,7 @@ class Asking(_QuestionSide):
 
 
 class Replying(_QuestionSide):
-    """Receives agents' questions about the tasks that this node sent, and sends the replies.
-
-    Call its methods in a transaction.
-    """
-
-    def __init__(self, store: TaskStore, outbox: Outbox, limits: TaskLimits) -> None:
-        super().__init__(store, store.questions, outbox, limits)
+    """Receives agents' questions about the tasks that this node sent, and sends the replies."""
 
     def question_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Store a new question. For a duplicate, resend the existing reply."""

@@ -64,10 +64,7 @@ _Turn = tuple[tuple[bytes, bool], bytes, str]
 
 
 class TaskReceiver:
-    """Accepts tasks from peers, schedules them on local agents, and sends back their results.
-
-    Call its methods in a transaction.
-    """
+    """Accepts tasks from peers, schedules them on local agents, and sends back their results."""
 
     def __init__(
         self,
@@ -125,10 +122,7 @@ class TaskReceiver:
         """Reset the scheduling state, and start any queued tasks that have a free slot."""
         self.rolled_back()
         self._started_rows.clear()
-        effects: list[Effect] = []
-        for agent in sorted(self._ready_agents):
-            effects += self._fill_slots(agent, now)
-        return effects
+        return self._restart_queues(self._ready_agents, now)
 
     def rolled_back(self) -> None:
         """Restore the set of running tasks after a failed transaction."""
@@ -215,13 +209,9 @@ class TaskReceiver:
 
     def mail_read(self, now: Moment) -> list[Effect]:
         """Start the tasks that arrived through the broker, now that the whole mailbox is read."""
-        agents = sorted(set(self._posted.values()))
+        agents = set(self._posted.values())
         self._posted = {}
-        effects: list[Effect] = []
-        for agent in agents:
-            self._started_rows.pop(agent, None)
-            effects += self._fill_slots(agent, now)
-        return effects
+        return self._restart_queues(agents, now)
 
     def cancel(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Cancel a task at the request of its sender."""
@@ -271,9 +261,7 @@ class TaskReceiver:
         self._store.count(result.peer, kept_bytes=-rows.drop_answer(result.task_id))
 
     def re_sign(self, result: Outgoing, now: Moment) -> list[Effect]:
-        """Re-sign a result that the peer deferred because our clock was ahead when it was
-        signed.
-        """
+        """Re-sign a result that was timestamped while our clock was ahead."""
         self._outbox.drop(result.peer, result.number)
         task = self._store.received.get(result.task_id)
         assert task is not None, "a result in the outbox has its task"
@@ -289,10 +277,7 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def start_due(self, now: Moment, agent: str | None = None) -> list[Effect]:
-        """Start the tasks of `agent` that are ready to run.
-
-        Without `agent`, do so for every agent that has parked (suspended) tasks.
-        """
+        """Start the ready tasks of `agent`, or of every agent that has parked tasks."""
         agents = sorted(self._store.parked.counts) if agent is None else [agent]
         return [effect for name in agents for effect in self._fill_slots(name, now)]
 
@@ -354,8 +339,7 @@ class TaskReceiver:
 
     def attempt_lost(self, task_id: bytes, now: Moment) -> list[Effect]:
         agent, _ = self._running.pop(task_id, ("", 0))
-        self._started_rows.pop(agent, None)
-        return self._fill_slots(agent, now) if agent else []
+        return self._restart_queues([agent], now) if agent else []
 
     def hold(self, task_id: bytes) -> None:
         """Do not start the task until `resume`. The task can still be cancelled or expire."""
@@ -369,15 +353,11 @@ class TaskReceiver:
         if task_id not in self._held_tasks or task is None:
             return []
         self._held_tasks.remove(task_id)
-        self._started_rows.pop(task.agent, None)
         notice = self._tell_sender(task, TaskState.WORKING, "it was resumed", now)
-        return notice + self._fill_slots(task.agent, now)
+        return notice + self._restart_queues([task.agent], now)
 
     def notify_if_held(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Notify a task's sender if the task is paused until the operator resumes it.
-
-        The sender would otherwise assume that the task is running.
-        """
+        """Tell a task's sender if the task is paused, which would otherwise seem to be running."""
         task = self._store.received.get(task_id) if task_id in self._held_tasks else None
         return self._tell_sender(task, TaskState.SUBMITTED, messages.HELD, now) if task else []
 
@@ -387,8 +367,7 @@ class TaskReceiver:
         if task.peer == self._me or task.finished_ms is not None:
             return []
         update = messages.status_update(task.id.hex(), task.context_id, text, now.wall_ms, state)
-        body = JsonBody(update).encode()
-        return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
+        return self._outbox.send_progress(task.peer, task.id, update, now)
 
     def trust_lost(self, peer: bytes, now: Moment) -> list[Effect]:
         """Stop all tasks from `peer`, which is no longer trusted, including those delegated onward.
@@ -418,10 +397,7 @@ class TaskReceiver:
             reason = self._why_not_allowed(task)
             if reason is not None and (task.id in self._running or not may_renew):
                 effects += self._stop(task, f"no longer allowed: {reason}", now)
-        for agent in sorted(self._await_renewal.pop(peer, ())):
-            self._started_rows.pop(agent, None)
-            effects += self._fill_slots(agent, now)
-        return effects
+        return effects + self._restart_queues(self._await_renewal.pop(peer, ()), now)
 
     def free(self) -> bool:
         """Delete one batch of stored results for untrusted peers. Return whether more remain.
@@ -439,12 +415,9 @@ class TaskReceiver:
 
     def sweep(self, now: Moment) -> list[Effect]:
         """End the waiting tasks that have expired. Running tasks are stopped by the sandbox."""
-        effects: list[Effect] = []
         agents = self._maybe_expired
         self._maybe_expired = set()
-        for agent in sorted(agents):  # the clock may have been corrected
-            self._started_rows.pop(agent, None)
-            effects += self._fill_slots(agent, now)
+        effects = self._restart_queues(agents, now)  # the clock may have been corrected
         for task in self._listed(self._store.received.overdue(self._clock.settled_ms(now))):
             if task.id not in self._running:
                 effects += self._expire(task, now)
@@ -486,10 +459,7 @@ class TaskReceiver:
     def _reason_to_refuse(
         self, envelope: Envelope, now: Moment, *, is_of_agents: bool
     ) -> tuple[Disposition, str] | None:
-        """Return a receipt code and reason if the task has expired or its sender is over quota.
-
-        Otherwise, return None. No record of the task is stored for these refusals.
-        """
+        """Return a refusal, which is not stored, for an expired task or an exceeded quota."""
         clock_ms = self._clock.ms(now)  # may correct the stored clock
         purged_through_ms = self._store.peer(envelope.author).purged_through_ms
         assert envelope.expires_ms is not None, "task envelopes always expire"
@@ -507,10 +477,7 @@ class TaskReceiver:
         return reason or self.devices.refusal(task.peer, task.named_context)
 
     def _why_over_quota(self, peer: bytes, *, share: float) -> str:
-        """Return a refusal message if `peer` has used the fraction `share` of any task quota.
-
-        Otherwise, return an empty string.
-        """
+        """Return a refusal if `peer` has used the fraction `share` of any task quota, or ""."""
         account = self._store.with_sponsored(self._sponsor(peer))
         limits = self._limits
         if account.received >= share * limits.received_rows_max:
@@ -616,11 +583,16 @@ class TaskReceiver:
 
     # --- starting and ending --------------------------------------------------------------------
 
-    def _fill_slots(self, agent: str, now: Moment) -> list[Effect]:
-        """Start tasks up to the agent's concurrency limit.
+    def _restart_queues(self, agents: Iterable[str], now: Moment) -> list[Effect]:
+        """Like `_fill_slots`, but also reconsider the tasks that were skipped earlier."""
+        effects: list[Effect] = []
+        for agent in sorted(agents):
+            self._started_rows.pop(agent, None)
+            effects += self._fill_slots(agent, now)
+        return effects
 
-        Suspended tasks that were woken go first, then queued tasks in round-robin order.
-        """
+    def _fill_slots(self, agent: str, now: Moment) -> list[Effect]:
+        """Start tasks up to the agent's concurrency limit: woken tasks first, then queued ones."""
         self.on_load(agent)
         effects: list[Effect] = []
         while agent in self._ready_agents:
@@ -637,11 +609,7 @@ class TaskReceiver:
         return effects
 
     def _next_to_resume(self, agent: str, now: Moment) -> ReceivedTask | None:
-        """Return the agent's next task to resume, or None.
-
-        That is the task that must be replayed first after a restart, or else a suspended task that
-        was woken.
-        """
+        """Return the task that must be replayed first after a restart, or else a woken task."""
         rows = self._store.received
         parked = self._store.parked
         first = self._first.pop(agent, None)
@@ -853,11 +821,7 @@ class _Offer:
 
 
 def _repeatable(task: ReceivedTask, now: Moment) -> str:
-    """Return the A2A Task JSON to send in response to a duplicate of the finished `task`.
-
-    This is the stored result. If its output was deleted after delivery, it is a failure that says
-    so.
-    """
+    """Return a finished task's result for a duplicate, or a failure if its output was deleted."""
     assert task.result is not None, "an accepted task has a result once it finishes"
     if task.final_state is not TaskState.COMPLETED or '"artifacts":[' in task.result:
         return task.result

@@ -177,7 +177,6 @@ class RunningTasks:
         )
 
     def began(self, task_id: bytes) -> None:
-        """Record that a task starts to run."""
         self._db.execute(
             "INSERT INTO tasks_running VALUES (?, 1, 0, 0, '')"
             " ON CONFLICT DO UPDATE SET is_running = 1",
@@ -290,10 +289,7 @@ class RunningTasks:
             raise TooManyCalls(
                 task_id, f"could not record host call {number}: the limit is {CALLS_MAX} calls"
             )
-        if len(answer) > ANSWER_BYTES_MAX:
-            raise TooManyCalls(
-                task_id, f"a host call result of {len(answer)} bytes is too large to record"
-            )
+        _check_size(task_id, answer)
         if self._bytes.get(task_id, TASK_BYTES_MAX) + len(answer) > TASK_BYTES_MAX:
             self._bytes[task_id] = self._stored_bytes(task_id)
             if self._bytes[task_id] + len(answer) > TASK_BYTES_MAX:
@@ -314,10 +310,7 @@ class RunningTasks:
         Raises:
             TooManyCalls: The result exceeds ANSWER_BYTES_MAX.
         """
-        if len(answer) > ANSWER_BYTES_MAX:
-            raise TooManyCalls(
-                task_id, f"a host call result of {len(answer)} bytes is too large to record"
-            )
+        _check_size(task_id, answer)
         if task_id in self._bytes:
             self._bytes[task_id] += len(answer)
         self._db.execute(
@@ -330,6 +323,12 @@ class RunningTasks:
             "SELECT sum(length(answer)) FROM task_calls WHERE task_id = ?", (task_id,)
         )
         return total or 0
+
+
+def _check_size(task_id: bytes, answer: bytes) -> None:
+    if len(answer) > ANSWER_BYTES_MAX:
+        why = f"a host call result of {len(answer)} bytes is too large to record"
+        raise TooManyCalls(task_id, why)
 
 
 class Recordings:
@@ -395,6 +394,4 @@ class Recordings:
             self._count, self._bytes = self._measured()
 
     def _measured(self) -> tuple[int, int]:
-        row = self._db.row("SELECT COUNT(*), COALESCE(SUM(LENGTH(trace)), 0) FROM task_traces")
-        assert row is not None, "an aggregate query always returns a row"
-        return int(row[0]), int(row[1])
+        return self._db.rows("SELECT COUNT(*), COALESCE(SUM(LENGTH(trace)), 0) FROM task_traces")[0]

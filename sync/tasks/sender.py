@@ -132,10 +132,7 @@ class NewTask(NamedTuple):
 
 
 class TaskSender:
-    """Sends tasks to peers, and tracks each task until it ends.
-
-    Call its methods in a transaction.
-    """
+    """Sends tasks to peers, and tracks each task until it ends."""
 
     def __init__(
         self,
@@ -151,7 +148,7 @@ class TaskSender:
         self._clock = clock
         self._limits = limits
         self._support = PeerSupport(store.database, me=author.public_key)
-        self.replying = Replying(store, outbox, limits)
+        self.replying = Replying(store, store.questions, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
         self._offered_at = math.inf  # the commit count when acknowledged tasks were requeued
@@ -232,9 +229,7 @@ class TaskSender:
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
-        """If `order` is a retry of an earlier task, return that task's ID.
-
-        Otherwise return None.
+        """Return the ID of the earlier task that `order` retries, or None.
 
         Raises SubmitRefused if a different task to the same agent already used `message_id`. If
         either task is addressed to a pool of nodes, agents with the same name on any node count as
@@ -562,9 +557,9 @@ class TaskSender:
                 f"the task's expiry is in the past or too far ahead: {expires_ms} ms is not {span}"
             )
         short_ms = now.wall_ms + SHORT_LIFE_MS
-        support = PeerSupport(self._store.database, me=self._author.public_key)
-        is_pool = bool(tag_of(order.peer))  # every release with pools supports long tasks
-        if expires_ms <= short_ms or is_pool or support.supports(order.peer, Feature.LONG_TASKS):
+        peer = order.peer
+        is_pool = bool(tag_of(peer))  # every release with pools supports long tasks
+        if expires_ms <= short_ms or is_pool or self._support.supports(peer, Feature.LONG_TASKS):
             return expires_ms
         if order.origin is None:
             raise SubmitRefused(

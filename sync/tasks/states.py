@@ -127,10 +127,7 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
 
 
 class DeliveryStatus(enum.IntEnum):
-    """A sent task's delivery status, as tallied in the per-peer counters.
-
-    Values are stored on disk.
-    """
+    """A sent task's delivery status, as in the per-peer counters. Values are stored on disk."""
 
     QUEUED = 0
     ACKNOWLEDGED = 1
@@ -142,7 +139,6 @@ class SenderPhase(enum.Enum):
     """The lifecycle phases of a sent task.
 
     Attributes:
-        status: The task's delivery status.
         is_ended: Whether the task has a final result.
         is_answered: Whether that result came from the peer, rather than being generated locally.
     """

@@ -4,13 +4,11 @@ import math
 from dataclasses import replace
 from typing import Final
 
-from identity.envelope import Kind
 from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.support import PeerSupport
 from sync.tasks.dialogue import OURS, state_update
 from sync.tasks.events import Changed, Effect
-from sync.tasks.messages import JsonBody
 from sync.tasks.outbox import Outbox
 from sync.tasks.steps import StepTable, WorkStep
 from sync.tasks.store import TaskStore
@@ -21,10 +19,7 @@ PAUSE_S: Final = 0.05  # between batches
 
 
 class StepDelivery:
-    """Reports coding agents' actions (steps) to their tasks' senders, in rate-limited batches.
-
-    Call its methods in a transaction.
-    """
+    """Reports coding agents' actions (steps) to their tasks' senders, in rate-limited batches."""
 
     def __init__(self, store: TaskStore, table: StepTable, outbox: Outbox, *, me: bytes) -> None:
         self._table = table
@@ -43,13 +38,7 @@ class StepDelivery:
     def record(
         self, task_id: bytes, step: WorkStep, now: Moment, *, may_have_ended: bool = False
     ) -> tuple[int, list[Effect]]:
-        """Store or update a coding agent's action (step), and report it to the task's sender.
-
-        Return the step's number and the side effects to perform.
-
-        Raises:
-            MalformedTask: the task has ended, or has no step with this number.
-        """
+        """Store or update a step, and report it to the sender. See `TaskEngine.record_step`."""
         task = self._store.received.get(task_id)
         count = self._table.count(task_id)
         if task is None or not (task.finished_ms is None or may_have_ended) or step.number > count:
@@ -100,9 +89,6 @@ class StepDelivery:
             task = self._store.received.get(task_id)
             update = state_update(task_id, task and task.context_id, None, now.wall_ms)
             update = f'{update[:-1]},"metadata":{{"{OURS}":{{"{key}":[{",".join(steps)}]}}}}}}'
-            body = JsonBody(update).encode()
-            effects += self._outbox.send_once(
-                Kind.PROGRESS, body, peer=peer, now=now, about=task_id
-            )
+            effects += self._outbox.send_progress(peer, task_id, update, now)
         self._due[peer] = now.mono_s + PAUSE_S
         return effects

@@ -10,7 +10,6 @@ The node's confirmations of a task's changes are a second series, with the same 
 
 # ruff: noqa: S608 - the table names are constants
 
-import json
 from collections.abc import Sequence
 from dataclasses import asdict, astuple, dataclass
 from typing import Final, NamedTuple, Self
@@ -18,7 +17,7 @@ from typing import Final, NamedTuple, Self
 from sync.errors import MalformedTask
 from sync.sql import SqlConnection
 from sync.support import Feature
-from sync.tasks.dialogue import OURS, compact
+from sync.tasks.dialogue import compact, node_metadata
 
 
 class StepSeries(NamedTuple):
@@ -86,10 +85,7 @@ _CUT: Final = "…"
 
 @dataclass(frozen=True, slots=True)
 class WorkStep:
-    """One action by a coding agent.
-
-    Steps are numbered from 1, and 0 means "assign the next number".
-    """
+    """One action by a coding agent. Numbers start at 1, and 0 means "assign the next number"."""
 
     number: int
     kind: str
@@ -138,8 +134,8 @@ def steps_in(update: str, key: str) -> list[WorkStep] | None:
 
     Raises MalformedTask if they are invalid.
     """
-    ours = json.loads(update).get("metadata", {}).get(OURS) if f'"{key}"' in update else None
-    if not isinstance(ours, dict) or key not in ours:
+    ours = node_metadata(update, key)
+    if key not in ours:
         return None
     if not isinstance(ours[key], list) or len(ours[key]) > UPDATE_STEPS_MAX:
         raise MalformedTask(f"expected an array of at most {UPDATE_STEPS_MAX} steps in the update")
@@ -150,10 +146,7 @@ def steps_in(update: str, key: str) -> list[WorkStep] | None:
 
 
 class StepTable:
-    """Storage for the actions (steps) that coding agents report for sent and received tasks.
-
-    Methods use the caller's transaction.
-    """
+    """Storage for the actions (steps) that coding agents report for sent and received tasks."""
 
     def __init__(self, database: SqlConnection, series: StepSeries) -> None:
         self.series = series
@@ -221,10 +214,7 @@ class StepTable:
             self._db.execute(f"DELETE FROM {self._table} WHERE task_id = ?", (task_id,))
 
     def take_unsent(self, peer: bytes, *, bytes_max: int) -> tuple[bytes, list[str]]:
-        """Mark a batch of one task's unsent steps as sent.
-
-        Return the task's ID and the steps as JSON.
-        """
+        """Mark a batch of one task's unsent steps as sent. Return its ID and the steps as JSON."""
         rows = self._db.rows(
             f"SELECT task_id, number, kind, title, status, exit_code, output FROM {self._table}"
             f" INDEXED BY {self._table}_unsent WHERE peer = ? AND is_unsent ORDER BY rowid LIMIT ?",
@@ -242,10 +232,7 @@ class StepTable:
         return first, taken
 
     def doubt(self, peer: bytes) -> None:
-        """Mark the recorded agent actions of `peer`'s tasks as unsent, so that they are resent.
-
-        Tasks whose result `peer` has acknowledged are skipped.
-        """
+        """Mark the steps of `peer`'s tasks as unsent, unless it has acknowledged the result."""
         self._db.execute(
             f"UPDATE {self._table} SET is_unsent = 1 WHERE peer = ? AND EXISTS (SELECT 1"
             " FROM tasks_received WHERE id = task_id AND (finished_ms IS NULL OR outbox NOT NULL))",

@@ -69,10 +69,7 @@ class NewRows(Generic[RecordT]):
 
 
 class TaskStore:
-    """All task tables, the per-peer counters and the stored clock.
-
-    Only one store may write to these tables, because it caches rows.
-    """
+    """All task tables, the per-peer counters and the stored clock."""
 
     def __init__(self, database: SqlConnection) -> None:
         """Create the store; `database` must have been opened with `SCHEMA`."""
@@ -120,14 +117,12 @@ class TaskStore:
         if sponsor not in self._sponsors:
             return self.peer(sponsor)
         self._write_accounts()
-        row = self._db.row(
+        ((received, owed, owed_bytes, kept_bytes),) = self._db.rows(
             "SELECT coalesce(sum(received), 0), coalesce(sum(owed), 0),"
             " coalesce(sum(owed_bytes), 0), coalesce(sum(kept_bytes), 0) FROM tasks_peers"
             " WHERE peer IN (SELECT ?1 UNION SELECT peer FROM tasks_sponsored WHERE sponsor = ?1)",
             (sponsor,),
         )
-        assert row is not None, "an aggregate query always returns a row"
-        received, owed, owed_bytes, kept_bytes = row
         return PeerTotals(
             received=received, owed=owed, owed_bytes=owed_bytes, kept_bytes=kept_bytes
         )
@@ -138,11 +133,10 @@ class TaskStore:
         The sum is computed in SQL, because delegated grants can create very many peers.
         """
         self._write_accounts()
-        row = self._db.row(
+        (row,) = self._db.rows(
             "SELECT coalesce(sum(sent), 0), coalesce(sum(acknowledged), 0),"
             " coalesce(sum(expired), 0), coalesce(sum(refused), 0) FROM tasks_peers"
         )
-        assert row is not None, "an aggregate query always returns a row"
         return PeerTotals(*row)
 
     def peers(self) -> list[bytes]:
@@ -382,11 +376,7 @@ class SentTable:
         )
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
-        """Mark a sent task as cancelled.
-
-        `outbox` is the outbox row of the cancellation message, or None once the peer has
-        acknowledged it.
-        """
+        """Mark a task as cancelled. `outbox` is the cancellation's row, until acknowledged."""
         self._update(task_id, cancel=True, cancel_outbox=outbox)
 
     def end(
@@ -462,10 +452,7 @@ class SentTable:
 
 
 class ReceivedTable:
-    """Storage for the tasks received from peers.
-
-    Parked (suspended) tasks are excluded from the scheduling queues.
-    """
+    """The tasks received from peers. Parked tasks are excluded from the scheduling queues."""
 
     def __init__(self, database: SqlConnection, parked_tasks: parked.ParkedTasks) -> None:
         self._db = database
@@ -525,10 +512,7 @@ class ReceivedTable:
         )
 
     def queues(self, agent: str) -> Mapping[Queue, int]:
-        """Return the length of each of the agent's nonempty queues.
-
-        The result is a live view, not a copy.
-        """
+        """Return a live view of the lengths of the agent's nonempty queues."""
         if agent not in self._queues:
             if len(self._queues) >= AGENTS_MAX:
                 self._queues.clear()
@@ -545,10 +529,7 @@ class ReceivedTable:
         return sum(self.queues(agent).values())
 
     def park(self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int, why: str) -> None:
-        """Suspend a started task until one of the events `keys` occurs, or until `until_ms`.
-
-        The task leaves its scheduling queue in the meantime.
-        """
+        """Take a started task out of its queue until one of the events `keys`, or `until_ms`."""
         task = self.get(task_id)
         assert task is not None, "an unfinished task is stored"
         self._new.drop(task_id)
@@ -770,10 +751,7 @@ class OutboxTable:
         return self._db.value(sql, (peer,)) is not None
 
     def peers(self) -> list[bytes]:
-        """Return the peers that have any message in the outbox.
-
-        That includes acknowledged tasks, which stay in the outbox until they finish.
-        """
+        """Return the peers with any outbox row, including acknowledged but unfinished tasks."""
         return [peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_outbox")]
 
     def overdue(self, before_ms: int, limit: int) -> list[Outgoing]:

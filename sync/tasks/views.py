@@ -1,6 +1,6 @@
 """Read-only queries about tasks: their state, and the reasons for it."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
@@ -9,7 +9,7 @@ from sync.errors import UnknownTask
 from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
 from sync.tasks.label_bits import without_bits
-from sync.tasks.lists import ClientTasks, OfClient, Page, Place, TaskLists, Wanted
+from sync.tasks.lists import Page, TaskLists, Wanted
 from sync.tasks.mail import MAY_BE_DONE
 from sync.tasks.messages import Disposition
 from sync.tasks.outbox import Outbox, TaskClock
@@ -101,7 +101,7 @@ class TaskViews:
         self.confirmations = store.confirmations
         self._previews = previews
         self._store = store
-        self._lists = TaskLists(store.database)
+        self.lists = TaskLists(store.database)
         self._outbox = outbox
         self._clock = clock
         self._receiver = receiver
@@ -195,10 +195,7 @@ class TaskViews:
         return table.open(view.id)
 
     def has_asked(self, task_id: bytes, call: int) -> bool:
-        """Return whether a local task asked its sender a question in the host call numbered `call`.
-
-        A withdrawn question does not count.
-        """
+        """Return whether a local task asked a question in host call `call`, unless withdrawn."""
         return self._store.asked.by_call(task_id, call) is not None
 
     def reply_to(self, task_id: bytes, call: int) -> str | None:
@@ -231,15 +228,12 @@ class TaskViews:
         return None if found is None else found[0]
 
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
-        """Return the task's buffered progress updates that a watcher missed.
-
-        These are the updates whose step counter is strictly between `after` and `view.step`.
-        """
+        """Return the task's buffered progress updates between the steps `after` and `view.step`."""
         return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:
         """Return a task's subtasks, oldest first, without their output."""
-        return [_view_sent(task) for task in self._lists.made_by(task_id, limit)]
+        return [_view_sent(task) for task in self.lists.made_by(task_id, limit)]
 
     def list(
         self,
@@ -257,26 +251,10 @@ class TaskViews:
         """
         limit = max(0, min(limit, LIST_ROWS_MAX))
         if role == "sent":
-            sent = self._lists.sent(wanted, limit, below)
+            sent = self.lists.sent(wanted, limit, below)
             return Page([_view_sent(task) for task in sent.tasks], sent.below)
-        received = self._lists.received(wanted, limit, below, besides=besides)
+        received = self.lists.received(wanted, limit, below, besides=besides)
         return Page([self._view_received(task) for task in received.tasks], received.below)
-
-    def open_of_owner(self, devices: Collection[bytes], *, limit: int) -> Sequence[bytes]:
-        """Return the newest unfinished tasks that the owner sent, from this node or from
-        `devices`.
-        """
-        return self._lists.open_of_owner(devices, limit)
-
-    def new_of_owner(
-        self, devices: Collection[bytes], after: tuple[int, int] | None
-    ) -> tuple[Sequence[bytes], tuple[int, int]]:
-        """Return the tasks that the owner has sent since the cursor `after`, and a new cursor."""
-        return self._lists.new_of_owner(devices, after)
-
-    def of_client(self, wanted: OfClient, before: Place) -> ClientTasks:
-        """Return one page of a client's tasks, most recently updated first."""
-        return self._lists.of_client(wanted, before)
 
     def why(self, task_id: bytes, now: Moment) -> dict[str, Fact]:
         """Return diagnostic fields that explain a task's state. Raises UnknownTask."""

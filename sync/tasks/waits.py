@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from identity.envelope import Kind
 from sync.clock import Moment
 from sync.tasks import messages
 from sync.tasks.events import Effect
@@ -28,10 +27,7 @@ class WaitNotices:
         self._told: dict[bytes, tuple[bytes, WaitReason | None]] = {}
 
     def due(self, waits: Mapping[bytes, WaitReason]) -> list[bytes]:
-        """Return a batch of tasks whose connected senders need an update on why the task waits.
-
-        `waits` maps each waiting task's ID to its current reason.
-        """
+        """Return a batch of tasks whose connected senders do not know their reason in `waits`."""
         changed = (
             task_id
             for task_id in {**waits, **self._told}
@@ -56,10 +52,7 @@ class WaitNotices:
             if wait is not None:
                 self._told[task_id] = task.peer, wait
             update = messages.status_update(task_id.hex(), task.context_id, wait or "", now.wall_ms)
-            body = messages.JsonBody(update).encode()
-            effects += self._outbox.send_once(
-                Kind.PROGRESS, body, peer=task.peer, now=now, about=task_id
-            )
+            effects += self._outbox.send_progress(task.peer, task_id, update, now)
         return effects
 
     def replaced(self, task_id: bytes) -> None:
@@ -67,10 +60,7 @@ class WaitNotices:
         self._told.pop(task_id, None)
 
     def link_up(self, peer: bytes) -> None:
-        """Arrange to tell a reconnected `peer` again why its tasks are waiting.
-
-        The previous connection may have lost those notices.
-        """
+        """Arrange to resend `peer`'s notices, which the previous connection may have lost."""
         for task_id, (sender, _) in self._told.items():
             if sender == peer:
                 self._told[task_id] = peer, None

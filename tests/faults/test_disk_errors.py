@@ -211,7 +211,7 @@ async def test_database_process_can_finish_only_its_own_agents_tasks(
         secrets=known,
         commit=CommitWindow(node.mesh, is_busy=bool).commit,
     )
-    node.mesh.tasks._receiver._running.clear()  # as after startup, when agents are not ready yet
+    node.mesh.tasks.receiver._running.clear()  # as after startup, when agents are not ready yet
     async with trio.open_nursery() as nursery:
         await nursery.start(attempts.run)
         assert node.database.value(FINISHED) == finished
@@ -242,7 +242,7 @@ async def test_agent_database_stores_unredacted_result(
     monkeypatch.setattr(Attempts, "_is_owners", lambda *_: True)
     if is_recovered:
         # As after startup, when agents are not ready yet.
-        node.mesh.tasks._receiver._running.clear()
+        node.mesh.tasks.receiver._running.clear()
     handle, ends = node.mesh.tasks.handle, []
 
     def note_end(event: Any, now: Any) -> Any:

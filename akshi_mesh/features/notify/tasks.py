@@ -56,7 +56,7 @@ class TaskEventPoller:
         """
         before = self._asked
         self._asked = {}
-        open_ids = self.views.open_of_owner(self.devices(), limit=WATCHED_MAX)
+        open_ids = self.views.lists.open_of_owner(self.devices(), limit=WATCHED_MAX)
         for task_id in dict.fromkeys((*before, *open_ids)):
             with suppress(UnknownTask):  # it was deleted
                 view = self.views.get(task_id)

@@ -130,9 +130,9 @@ class UnattendedPoller:
             if self._note_failure(view):
                 yield self._failure(view, "could not finish", details=config.details)
         devices = self.tasks.devices()
-        new_ids, self._cursor = self.tasks.views.new_of_owner(devices, self._cursor)
+        new_ids, self._cursor = self.tasks.views.lists.new_of_owner(devices, self._cursor)
         candidates = dict.fromkeys((*self._open, *new_ids[-WATCHED_MAX:]))
-        self._open = self.tasks.views.open_of_owner(devices, limit=WATCHED_MAX)
+        self._open = self.tasks.views.lists.open_of_owner(devices, limit=WATCHED_MAX)
         skipped = {*self._open, *self._scheduled}
         for view in self._finished(task_id for task_id in candidates if task_id not in skipped):
             if view.state is TaskState.COMPLETED:

@@ -87,7 +87,7 @@ class TaskListing:
         """Return the ids and cursors of an API client's newest tasks, up to `most`."""
         found: list[tuple[bytes, Place]] = []
         while before is not None and len(found) < most:
-            page = self.mesh.tasks.views.of_client(wanted, before)
+            page = self.mesh.tasks.views.lists.of_client(wanted, before)
             found += page.tasks
             before = page.below
             await trio.lowlevel.checkpoint()

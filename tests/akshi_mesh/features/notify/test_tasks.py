@@ -26,7 +26,7 @@ def told(role, peer, *, is_private, details):
     view = TaskView(b"t", role, peer, "guide", None, TaskState.INPUT_REQUIRED, 0, 1, *[None] * 4)
     question = SimpleNamespace(id="q", message=json.dumps({"parts": [{"text": "rent-940?"}]}))
     views = SimpleNamespace(
-        open_of_owner=lambda *_, **__: [view.id],
+        lists=SimpleNamespace(open_of_owner=lambda *_, **__: [view.id]),
         get=lambda _: view,
         question=lambda _: question,
         continued_by=lambda _: None,
@@ -68,7 +68,7 @@ def test_end_of_checkout_or_push_is_not_notified(task_id, kind, asked, is_told):
     view = TaskView(b"t", "sent", ME, "coder", None, TaskState.COMPLETED, 0, 1, 90_000, *[None] * 3)
     marked = StoredMessage(task_id, kind, 0, json.dumps({"metadata": {KEY: {asked: {}}}}))
     views = SimpleNamespace(
-        open_of_owner=lambda *_, **__: [view.id],
+        lists=SimpleNamespace(open_of_owner=lambda *_, **__: [view.id]),
         get=lambda _: view,
         question=lambda _: None,
         continued_by=lambda _: (ME, "coder", "job"),

@@ -31,6 +31,7 @@ class FakeNode:
         self.tasks = {}
         self.get = self.tasks.get
         self.open_of_owner = self.continued_by = lambda *_, **__: ()
+        self.lists = self
         tasks = TaskEventPoller(self, me=ME, devices=list, name_of=str, has_private_data=bool)
         self.poller = UnattendedPoller(database, tasks, self.schedules, self.seen.__contains__)
         self.poller.reset()
@@ -107,11 +108,11 @@ def test_private_reasons_and_answers_need_details(node, details):
 def test_only_new_tasks_from_this_node_or_an_own_device_are_watched():
     ann, bob = pair()
     linked(ann, bob)
-    _, start = bob.tasks.views.new_of_owner([ann.me], None)
+    _, start = bob.tasks.views.lists.new_of_owner([ann.me], None)
     task_id = ann.submit(bob)
     deliver(ann, bob)
-    assert ann.tasks.views.new_of_owner([], start)[0] == [task_id]
-    assert bob.tasks.views.new_of_owner([], start)[0] == []
-    found, cursor = bob.tasks.views.new_of_owner([ann.me], start)
+    assert ann.tasks.views.lists.new_of_owner([], start)[0] == [task_id]
+    assert bob.tasks.views.lists.new_of_owner([], start)[0] == []
+    found, cursor = bob.tasks.views.lists.new_of_owner([ann.me], start)
     assert found == [task_id]
-    assert bob.tasks.views.new_of_owner([ann.me], cursor)[0] == []
+    assert bob.tasks.views.lists.new_of_owner([ann.me], cursor)[0] == []
