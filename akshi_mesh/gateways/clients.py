@@ -12,10 +12,11 @@ Without a valid token, only the cards of exposed agents are visible.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
 from ipaddress import ip_address
+from types import MappingProxyType
 from typing import Final, Protocol
 from urllib.parse import urlsplit
 
@@ -32,9 +33,9 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.gateways.a2a.card import Cards
-from akshi_mesh.gateways.a2a.large import BlobDownloads, with_links
+from akshi_mesh.gateways.a2a.large import download_blob, with_links
 from akshi_mesh.gateways.a2a.push import PushClients, Pusher
-from akshi_mesh.gateways.a2a.server import A2AServer, WellKnown
+from akshi_mesh.gateways.a2a.server import A2AServer
 from akshi_mesh.gateways.listen import listening, tls_of
 from akshi_mesh.gateways.mcp import McpServer
 from akshi_mesh.gateways.models import ModelServer
@@ -48,6 +49,11 @@ CLIENT_SHARE: Final = 0.15  # fraction of event loop time; the tasks cause more 
 WRONG_TOKENS_PER_S: Final = 5.0
 WRONG_TOKENS_BURST: Final = 50.0
 REFUSED: Final = {"www-authenticate": 'Bearer realm="akshi-node"'}
+# The first segment of a request's path selects its handler, which gets the rest of the path. A
+# handler must redact secrets from its response. A ControlError is sent as a status with no body.
+ClientHandler = Callable[[Caller, str, Request], Awaitable[Response]]
+PublicHandler = Callable[[str, Request], Response | None]  # None if the path needs a token
+
 log = structlog.get_logger()
 
 
@@ -72,17 +78,10 @@ async def serve_clients(
     cleaned: Callable[[str], str],
     task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve API clients until cancelled.
+    """Serve API clients until cancelled. `task_status` receives the server's URL.
 
-    Args:
-        config: The listen address and TLS certificate.
-        api: The node's API, to which client requests are forwarded.
-        clients: Authenticates tokens.
-        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
-        key_id: The public identifier of the key that signs agent cards.
-        sign: Signs bytes with that key.
-        cleaned: Redacts secrets from a string.
-        task_status: Receives the server's URL once it is listening.
+    `find` resolves ``bob/reader`` to ``did:key:…/reader``, or to None. `sign` signs agent cards
+    with the key `key_id`, and `cleaned` redacts secrets from a string.
 
     Raises:
         Unavailable: The port is in use, or the certificate is unusable.
@@ -100,21 +99,24 @@ async def serve_clients(
             pusher = Pusher(api, clients, config.push, linked, nursery)
             cards = Cards(api, url, exposed, key_id=key_id, sign=sign, encoded=encoded)
             agents = A2AServer(api, find, cards.response, linked, pusher)
-            protocols: dict[str, ClientProtocol] = {
-                "a2a": agents,
-                ".well-known": WellKnown(agents, config.card or ""),
-                "blobs": BlobDownloads(api),
-                "mcp": McpServer(api, cleaned),
-                "v1": ModelServer(api, encoded, find),
-                "api": OperationServer(api.with_redactor(cleaned)),
-                "metrics": Metrics(api, cleaned),
+            handlers: dict[str, ClientHandler] = {
+                "a2a": agents.answer,
+                "blobs": partial(download_blob, api),
+                "mcp": McpServer(api, cleaned).answer,
+                "v1": ModelServer(api, encoded, find).answer,
+                "api": api.with_redactor(cleaned).answer,
+                "metrics": partial(scrape_metrics, api, cleaned),
+            }
+            public: dict[str, PublicHandler] = {
+                "a2a": agents.public,
+                ".well-known": partial(agents.well_known, config.card or ""),
             }
             answer = partial(
                 answer_requests,
-                ClientsApp(clients, protocols, origins=_origins(url, port)),
+                ClientsApp(clients, handlers, public=public, origins=_origins(url, port)),
                 tls=tls.context if tls else None,
                 connections_max=CONNECTIONS_MAX,
-                share=LoopShare(takes_idle_time=_always),  # for unauthenticated connections
+                share=LoopShare(takes_idle_time=lambda: True),  # until a client authenticates
             )
             task_status.started(url)
             if tls:
@@ -125,10 +127,6 @@ async def serve_clients(
 
 def _encoded(cleaned: Callable[[str], str], value: object) -> bytes:
     return cleaned(encode(value)).encode()
-
-
-def _always() -> bool:
-    return True
 
 
 def _origins(url: str, port: int) -> set[str]:
@@ -144,50 +142,13 @@ def _exposed(clients: Clients, find: Callable[[str], str | None], name: str) -> 
     return target if target and clients.is_exposed(target) else None
 
 
-class ClientProtocol(Protocol):
-    """A protocol handler, selected by the first segment of the request path."""
-
-    def public(self, path: str, request: Request) -> Response | None:
-        """Return the response if `path` needs no authentication, otherwise None."""
-        ...
-
-    async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Handle an authenticated request. The handler must redact secrets from its response.
-
-        Raises:
-            ControlError: Sent to the client as an HTTP status with no body.
-        """
-        ...
-
-
-class OperationServer:
-    """Serve node operations to clients, using the same protocol as the node's Unix socket."""
-
-    def __init__(self, api: Api) -> None:
-        self._api = api
-
-    def public(self, path: str, request: Request) -> None:  # noqa: ARG002 - nothing is public
-        return None
-
-    async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        return await self._api.answer(caller, path, request)
-
-
-class Metrics:
-    """The Prometheus scrape endpoint."""
-
-    def __init__(self, api: Api, cleaned: Callable[[str], str]) -> None:
-        self._api = api
-        self._cleaned = cleaned
-
-    def public(self, path: str, request: Request) -> None:  # noqa: ARG002 - nothing is public
-        return None
-
-    async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        if path or request.method != "GET":
-            return Response(status_code=404)
-        text = await self._api.call(caller, metrics_operations.read)
-        return Response(self._cleaned(text), media_type="text/plain; version=0.0.4")
+async def scrape_metrics(
+    api: Api, cleaned: Callable[[str], str], caller: Caller, path: str, request: Request
+) -> Response:
+    if path or request.method != "GET":
+        return Response(status_code=404)
+    text = await api.call(caller, metrics_operations.read)
+    return Response(cleaned(text), media_type="text/plain; version=0.0.4")
 
 
 class ClientShares:
@@ -216,7 +177,7 @@ class ClientShares:
 
 
 class ClientsApp:
-    """The ASGI application, which authenticates requests and routes them to a protocol.
+    """The ASGI application, which authenticates requests and routes them to a handler.
 
     A request with an Origin header outside `origins` is rejected, so other websites cannot call the
     API from a browser.
@@ -225,12 +186,14 @@ class ClientsApp:
     def __init__(
         self,
         clients: Clients,
-        protocols: Mapping[str, ClientProtocol],
+        handlers: Mapping[str, ClientHandler],
         *,
+        public: Mapping[str, PublicHandler] = MappingProxyType({}),
         origins: Collection[str] = (),
     ) -> None:
         self._clients = clients
-        self._protocols = protocols
+        self._handlers = handlers
+        self._public_handlers = public
         self._origins = {None, *origins}
         self._hosts = {urlsplit(origin).hostname for origin in origins}
         # Unauthenticated connections have a single share of the event loop between them. Once a
@@ -245,25 +208,25 @@ class ClientsApp:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         first, _, path = scope["path"].lstrip("/").partition("/")
-        protocol = self._protocols.get(first)
+        handler = self._handlers.get(first)
         caller = self._clients.caller(_token(request))
-        short = self._public(caller, protocol, path, request)
-        short = short or self._refusal(caller, protocol, request)
+        short = self._public(caller, self._public_handlers.get(first), path, request)
+        short = short or self._refusal(caller, handler, request)
         if short is None:
             assert caller is not None, "unauthenticated requests were rejected above"
-            assert protocol is not None, "unknown protocols were rejected above"
-            if await self._serve(caller, protocol, path, request, send):
+            assert handler is not None, "unknown paths were rejected above"
+            if await self._serve(caller, handler, path, request, send):
                 return
             short = Response(status_code=401, headers=REFUSED)
         await answer_stranger(short, request, send)
 
     def _public(
-        self, caller: Caller | None, protocol: ClientProtocol | None, path: str, request: Request
+        self, caller: Caller | None, handler: PublicHandler | None, path: str, request: Request
     ) -> Response | None:
         """Return the response if `path` needs no authentication, otherwise None."""
-        if protocol is None or request.method != "GET":
+        if handler is None or request.method != "GET":
             return None
-        return protocol.public(path, request) if caller or self._is_for_us(request) else None
+        return handler(path, request) if caller or self._is_for_us(request) else None
 
     def _is_for_us(self, request: Request) -> bool:
         """Return whether the Host header is one of this server's names, or an IP address.
@@ -277,7 +240,7 @@ class ClientsApp:
             return False
 
     def _refusal(
-        self, caller: Caller | None, protocol: ClientProtocol | None, request: Request
+        self, caller: Caller | None, handler: ClientHandler | None, request: Request
     ) -> Response | None:
         """Return an error response if the request must be rejected, otherwise None."""
         if request.headers.get("origin") not in self._origins:
@@ -287,16 +250,16 @@ class ClientsApp:
                 log.warning("client.refused", why="no valid token")
             return Response(status_code=401, headers=REFUSED)
         self._shares.for_request(caller.name).take_over()
-        if protocol is None:
+        if handler is None:
             return Response(status_code=404)
         if self._asking[caller.name] >= AT_ONCE:
             return Response(status_code=429, headers={"retry-after": "1"})
         return None
 
     async def _serve(
-        self, caller: Caller, protocol: ClientProtocol, path: str, request: Request, send: Send
+        self, caller: Caller, handler: ClientHandler, path: str, request: Request, send: Send
     ) -> bool:
-        """Pass an authenticated request to `protocol`, and send its response.
+        """Pass an authenticated request to `handler`, and send its response.
 
         Revoking the client's token cancels the request. Return False if that happened before any of
         the response was sent, and True otherwise.
@@ -312,7 +275,7 @@ class ClientsApp:
         try:
             with trio.CancelScope() as valid, self._clients.serving(caller.name, valid):
                 try:
-                    response = await protocol.answer(caller, path, request)
+                    response = await handler(caller, path, request)
                 except ControlError as refused:  # its message may contain a secret
                     response = Response(status_code=refused.http_status)
                 await response(request.scope, request.receive, sending)

@@ -63,22 +63,13 @@ INSTRUCTIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ServedTool:
-    """A tool offered by the MCP server.
+    """A tool offered by the MCP server."""
 
-    Attributes:
-        scope: The scope that a client needs to see and call the tool.
-        about: The description for the model.
-        fields: The arguments, as JSON Schema properties.
-        needed: The required arguments.
-        changes: Whether the tool has side effects.
-        perform: Runs the tool and returns its result.
-    """
-
-    scope: str
-    about: str
-    fields: Mapping[str, Json]
-    needed: tuple[str, ...]
-    changes: bool
+    scope: str  # the scope that a client needs to see and call the tool
+    about: str  # the description for the model
+    fields: Mapping[str, Json]  # the arguments, as JSON Schema properties
+    needed: tuple[str, ...]  # the required arguments
+    changes: bool  # whether the tool has side effects
     perform: Callable[["McpServer", Caller, Json], Awaitable[object]]
 
     def listed(self, name: str) -> Json:
@@ -108,23 +99,14 @@ class _WholeResult:
 Report = Callable[[str], Awaitable[None]]  # sends a progress message
 
 
+@dataclass(eq=False, repr=False)
 class McpServer:
-    """Exposes the node's agents, journals and approvals to API clients as MCP tools.
+    """Exposes the node's agents, journals and approvals to API clients as MCP tools."""
 
-    `cleaned` redacts secrets from a string. `report` sends a progress notification, and is set only
-    on the temporary instance that serves a request with a progress token.
-    """
-
-    def __init__(
-        self, api: Api, cleaned: Callable[[str], str], report: Report | None = None
-    ) -> None:
-        self._api = api
-        self._report = report
-        self._cleaned = cleaned
-
-    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
-        """Return None, because the MCP server has no paths that work without authentication."""
-        return None
+    api: Api
+    cleaned: Callable[[str], str]  # redacts secrets
+    # Set only on the temporary instance that serves a request with a progress token.
+    report: Report | None = None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         """Handle one MCP JSON-RPC message from an authenticated client, and return the response."""
@@ -160,7 +142,7 @@ class McpServer:
         async def report(text: str) -> None:
             await write(_event(self._json(progress_note(token, next(steps), text))))
 
-        server = McpServer(self._api, self._cleaned, report)
+        server = McpServer(self.api, self.cleaned, report)
         response = await server._perform(caller, message, request)
         return StreamEnd(response, _event(response))
 
@@ -187,16 +169,14 @@ class McpServer:
         # Return it as a result, so that the model can correct itself.
         except ControlError as refused:
             message = f"{refused}{f' ({refused.hint})' if refused.hint else ''}"
-            return tool_result(self._cleaned(message), is_error=True)
+            return tool_result(self.cleaned(message), is_error=True)
         if isinstance(found, _WholeResult):
             return found.result
         text = found if isinstance(found, str) else encode(found)
         return tool_result(text)
 
     def _json(self, value: object, *, status: int = 200) -> Response:
-        return Response(
-            self._cleaned(encode(value)).encode(), status, media_type="application/json"
-        )
+        return Response(self.cleaned(encode(value)).encode(), status, media_type="application/json")
 
     # --- tools ------------------------------------------------------------------------------------
 
@@ -206,14 +186,14 @@ class McpServer:
         The first content block is a JSON list of addresses, which is easy for a program to parse.
         If any agents have descriptions, a second block provides those for a language model to read.
         """
-        agents = await described_agents(self._api, caller)
+        agents = await described_agents(self.api, caller)
         result = tool_result(encode([agent["agent"] for agent in agents]))
         if described := [agent for agent in agents if len(agent) > 1]:
             result["content"].append(content_of({"text": encode(described)}))
         return _WholeResult(result | {"structuredContent": {"agents": agents}})
 
     async def _ask_agent(self, caller: Caller, given: Json) -> object:
-        task = await self._api.call(
+        task = await self.api.call(
             caller,
             task_operations.send,
             given["agent"],
@@ -223,7 +203,7 @@ class McpServer:
         return await self._follow(caller, task["id"], given)
 
     async def _reply_to_agent(self, caller: Caller, given: Json) -> object:
-        call = self._api.call
+        call = self.api.call
         before = await call(caller, task_operations.wait, given["task"], wait_s=0, shown=0)
         task = await call(caller, task_operations.reply, given["task"], given["text"])
         return await self._follow(caller, task["id"], given, shown=len(before["piece"]))
@@ -240,11 +220,11 @@ class McpServer:
         first `shown` characters of the task's output.
         """
         wait_s = min(float(given.get("seconds", WAIT_S)), WAIT_S_MAX)
-        if self._report is not None and wait_s > 0:
+        if self.report is not None and wait_s > 0:
             with trio.move_on_after(wait_s):
-                await self._report_steps(caller, task_id, self._report, shown)
+                await self._report_steps(caller, task_id, self.report, shown)
             wait_s = 0
-        task = await self._api.call(caller, task_operations.wait, task_id, wait_s=wait_s)
+        task = await self.api.call(caller, task_operations.wait, task_id, wait_s=wait_s)
         if task["state"] == task_operations.TaskState.COMPLETED and not task["why"]:
             return await self._answer_of(caller, task)
         summary = {"task": task["id"], "state": task["state"], "why": task["why"]}
@@ -262,7 +242,7 @@ class McpServer:
         self, caller: Caller, task_id: str, report: Report, shown: int | None
     ) -> None:
         """Report a task's progress and streamed text until it finishes or asks a question."""
-        steps: Any = await self._api.call(
+        steps: Any = await self.api.call(
             caller, task_operations.watch, task_id, after="0" if shown is None else "", pieces=True
         )
         has_written = False
@@ -312,7 +292,7 @@ class McpServer:
     async def _base64_of(self, caller: Caller, task_id: bytes, cid: str) -> str:
         data = bytearray()
         while len(data) <= IMAGES_BYTES_MAX and (
-            piece := await self._api.call(
+            piece := await self.api.call(
                 caller, blob_operations.get, task_id, cid, offset=len(data)
             )
         ):
@@ -325,8 +305,8 @@ class McpServer:
         offset = given.get("offset", 0)
         if blob is None:
             raise BadRequest(f"url: expected one from the answer, which begins with {SCHEME}")
-        task = await self._api.call(caller, task_operations.get, given["task"])
-        data = await self._api.call(
+        task = await self.api.call(caller, task_operations.get, given["task"])
+        data = await self.api.call(
             caller, blob_operations.get, bytes.fromhex(task["id"]), blob.cid, offset=offset
         )
         data = data[:PART_BYTES]
@@ -340,13 +320,13 @@ class McpServer:
         return piece if is_last or not data else {**piece, "next_offset": offset + count}
 
     async def _search_journal(self, caller: Caller, given: Json) -> object:
-        page = await self._api.call(
+        page = await self.api.call(
             caller, journal_operations.search, given["journal"], given["words"], limit=ENTRIES
         )
         return [_entry(entry) for entry in page["entries"]]
 
     async def _read_journal(self, caller: Caller, given: Json) -> object:
-        page = await self._api.call(
+        page = await self.api.call(
             caller, journal_operations.newest, given["journal"], limit=ENTRIES
         )
         return [_entry(entry) for entry in page["entries"]]
@@ -354,14 +334,14 @@ class McpServer:
     async def _list_approvals(self, caller: Caller, given: Json) -> object:
         fields = ["id", "hash", "summary", "agent", "name", "tier", "price", "request"]
         fields += ["is_cut", "omitted_bytes"]
-        found = await self._api.call(caller, approvals_operations.list_)
+        found = await self.api.call(caller, approvals_operations.list_)
         offset = given.get("offset", 0)
         end = offset + QUESTIONS
         page = {"questions": [{key: item.get(key) for key in fields} for item in found[offset:end]]}
         return {**page, "next_offset": end} if end < len(found) else page
 
     async def _answer_approval(self, caller: Caller, given: Json) -> object:
-        return await self._api.call(
+        return await self.api.call(
             caller,
             approvals_operations.answer,
             [given["id"]],

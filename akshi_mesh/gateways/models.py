@@ -16,7 +16,7 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -71,30 +71,17 @@ class _Refused(Exception):
 _REFUSING: Final = (_Refused, MalformedInput, ControlError)
 
 
+@dataclass(eq=False, repr=False)
 class ModelServer:
-    """Serves the node's models and agents through OpenAI- and Anthropic-compatible endpoints.
+    """Serves the node's models and agents through OpenAI- and Anthropic-compatible endpoints."""
 
-    Args:
-        api: The node's own API, through which models and agents are called.
-        encoded: Encodes a value as JSON, with secrets redacted.
-        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None.
-    """
+    api: Api
+    encoded: Callable[[object], bytes]  # encodes a value as JSON, with secrets redacted
+    find: Callable[[str], str | None] = lambda _: None  # `bob/reader` to `did:key:…/reader`
 
-    def __init__(
-        self,
-        api: Api,
-        encoded: Callable[[object], bytes],
-        find: Callable[[str], str | None] = lambda _: None,
-    ) -> None:
-        self._api = api
-        self._find = find
-        self._encoded = encoded
+    def __post_init__(self) -> None:
         self._turns = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, 1))
         self._long = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, LONG_REQUESTS_MAX))
-
-    def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - interface
-        """Return None, because the model API has no paths that work without authentication."""
-        return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         """Handle a request from an authenticated client."""
@@ -119,12 +106,12 @@ class ModelServer:
         return self._refusing(refuse, refusal)
 
     def _refusing(self, refuse: Callable[[ModelRefusal], Json], refusal: ModelRefusal) -> Response:
-        body = self._encoded(refuse(refusal))
+        body = self.encoded(refuse(refusal))
         return Response(body, refusal.status, refusal.headers, media_type="application/json")
 
     async def _models(self, caller: Caller, name: str = "") -> Response:
         if not name:
-            agents = await described_agents(self._api, caller) if caller.agents else []
+            agents = await described_agents(self.api, caller) if caller.agents else []
             names = [*await self._routes(caller), *(agent["agent"] for agent in agents)]
             return self._json(openai.written_models(list(dict.fromkeys(names))))
         await self._require(caller, name)
@@ -141,7 +128,7 @@ class ModelServer:
         """
         if caller.agents and not caller.models:
             return []
-        return await self._api.call(caller, operations.models)
+        return await self.api.call(caller, operations.models)
 
     async def _agent(self, caller: Caller, model: str) -> str | None:
         """Resolve a request's `model` field to the address of an agent.
@@ -149,7 +136,7 @@ class ModelServer:
         Return None if there is no such agent, if the client may not use it, or if a configured
         model has the same name.
         """
-        target = self._find(model) if caller.agents and "/" in model else None
+        target = self.find(model) if caller.agents and "/" in model else None
         if target is None or not caller.may_send_to(target) or model in await self._routes(caller):
             return None
         return target
@@ -200,7 +187,7 @@ class ModelServer:
             transcript = await in_thread_if(work, is_long=len(data) > LONG_BYTES)
             if not (caller.titles and transcript.is_client_generated):
                 form = {key: body.get(key) for key in _FOR_THE_WRITER}
-                return read(form), AgentChat(self._api, caller, target, transcript)
+                return read(form), AgentChat(self.api, caller, target, transcript)
             written = await long_json.write(body | {"model": caller.titles})
             data[:] = written.encode(errors="replace")
         return await request_in(data, read), None
@@ -220,7 +207,7 @@ class ModelServer:
         elif caller.agents and not caller.models:
             raise _no_model(asked.model)
         elif asked.is_streamed:
-            parts = await self._api.call(caller, operations.stream, asked.prompt)
+            parts = await self.api.call(caller, operations.stream, asked.prompt)
         else:
             whole = self._json(asked.whole(await self._prompt(caller, request, asked.prompt)))
             whole.headers.update(asked.headers())
@@ -239,7 +226,7 @@ class ModelServer:
 
     async def _prompt(self, caller: Caller, request: Request, prompt: Json) -> Json:
         async with while_connected(request):
-            reply = await self._api.call(caller, operations.prompt, prompt)
+            reply = await self.api.call(caller, operations.prompt, prompt)
         return _check(reply)
 
     async def _embed(self, caller: Caller, request: Request) -> Response:
@@ -267,7 +254,7 @@ class ModelServer:
             body = openai.write_embeddings(replace(asked, is_base64=True), answers)
             items = body.pop("data")
             yield b""
-            yield self._encoded(body).removesuffix(b"}") + b',"data":['
+            yield self.encoded(body).removesuffix(b"}") + b',"data":['
             for item in items:
                 await settle()
                 vector = item["embedding"]
@@ -275,7 +262,7 @@ class ModelServer:
                     **item,
                     "embedding": vector if asked.is_base64 else openai.numbers_of(vector),
                 }
-                yield (b"," if item["index"] else b"") + self._encoded(entry)
+                yield (b"," if item["index"] else b"") + self.encoded(entry)
             yield b"]}"
 
     async def _write(
@@ -295,22 +282,22 @@ class ModelServer:
                 async for part in parts:
                     await turn.aclose()
                     if part.waits:
-                        await write(asked.aside(part.waits, self._encoded))
+                        await write(asked.aside(part.waits, self.encoded))
                     elif part.reply is None:
-                        await write(asked.text(part.text, self._encoded))
+                        await write(asked.text(part.text, self.encoded))
                     else:
-                        await write(asked.end(_check(part.reply), self._encoded))
+                        await write(asked.end(_check(part.reply), self.encoded))
         except _REFUSING as refused:
             refusal = _refusal_for(refused)
             protocol = asked.protocol
             if own := asked.refusal_events(refusal):
                 await write(own)
-            line = line_of(("error", protocol.refuse(refusal)), self._encoded)
+            line = line_of(("error", protocol.refuse(refusal)), self.encoded)
             return StreamEnd(self._refusing(protocol.refuse, refusal), line)
         return None
 
     def _json(self, value: object) -> Response:
-        return Response(self._encoded(value), media_type="application/json")
+        return Response(self.encoded(value), media_type="application/json")
 
 
 def _read_unless_for_agent(

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import json
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from email.utils import formatdate
 from functools import lru_cache
 from importlib import metadata
@@ -34,40 +35,25 @@ EXTENSIONS: Final = {  # docs/spec/a2a-binding.md
 MESH: Final = "urn:akshi:a2a:mesh:1"  # docs/spec/a2a-binding.md
 
 
+@dataclass(eq=False, repr=False)
 class Cards:
-    """Serves signed A2A Agent Cards for the agents that API clients may use.
+    """Serves signed A2A Agent Cards for the agents that API clients may use."""
 
-    Args:
-        api: The node's API, used to look up each agent's description and skills.
-        url: This server's base URL.
-        exposed: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if no client may
-            use that agent.
-        key_id: The public identifier of the signing key.
-        sign: Signs bytes with that key.
-        encoded: Encodes a value as JSON, with secrets redacted.
-    """
+    api: Api
+    url: str  # this server's base URL
+    # Resolves `bob/reader` to `did:key:…/reader`, or to None if no client may use that agent.
+    exposed: Callable[[str], str | None]
+    _: KW_ONLY
+    key_id: str  # the public identifier of the key that `sign` uses
+    sign: Callable[[bytes], bytes]
+    encoded: Callable[[object], bytes]  # encodes a value as JSON, with secrets redacted
 
-    def __init__(
-        self,
-        api: Api,
-        url: str,
-        exposed: Callable[[str], str | None],
-        *,
-        key_id: str,
-        sign: Callable[[bytes], bytes],
-        encoded: Callable[[object], bytes],
-    ) -> None:
-        self._api = api
-        self._url = url
-        self._exposed = exposed
-        self._key_id = key_id
-        self._sign = sign
-        self._encoded = encoded
+    def __post_init__(self) -> None:
         self._written = lru_cache(maxsize=256)(self._write)
 
     def response(self, name: str, request: Request) -> Response:
         """Respond to an HTTP request for the A2A Agent Card that describes the agent `name`."""
-        target = self._exposed(name)
+        target = self.exposed(name)
         if target is None:
             return Response(status_code=404)
 
@@ -85,7 +71,7 @@ class Cards:
         rights = frozenset({CapRight("a2a", target)})
         reader = Caller("card", frozenset({"directory:read"}), agents=rights)
         try:
-            (listing,) = await self._api.call(reader, directory.agents, target.partition("/")[0])
+            (listing,) = await self.api.call(reader, directory.agents, target.partition("/")[0])
         except ControlError:
             return Profile()
         return next(
@@ -100,12 +86,12 @@ class Cards:
         If `is_new`, the card has only A2A 1.0 fields. Otherwise it also has the A2A 0.3 fields, and
         carries two signatures: one that covers them, and one for verifiers that drop them.
         """
-        url = f"{self._url}/a2a/{name}"
+        url = f"{self.url}/a2a/{name}"
         forms = [agent_card(name, url, target, profile, release=metadata.version("akshi-mesh"))]
         if not is_new:
             forms.insert(0, v0_3.with_old_fields(forms[0], url))
-        signatures = [signature_of(form, key_id=self._key_id, sign=self._sign) for form in forms]
-        body = self._encoded(forms[0] | {"signatures": signatures})
+        signatures = [signature_of(form, key_id=self.key_id, sign=self.sign) for form in forms]
+        body = self.encoded(forms[0] | {"signatures": signatures})
         return body, {
             "cache-control": f"public, max-age={FRESH_S}",
             "etag": f'"{hashlib.sha256(body).hexdigest()[:32]}"',
@@ -184,11 +170,8 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
 def signature_of(card: Json, *, key_id: str, sign: Callable[[bytes], bytes]) -> Json:
     """Sign `card` as an Ed25519 JWS (A2A specification, section 8.4).
 
-    Args:
-        card: Must not contain signatures, numbers, nulls or empty values. Verifiers disagree
-            about which empty values are signed.
-        key_id: The key's DID, including its fragment.
-        sign: Signs bytes with that key.
+    `card` must not contain signatures, numbers, nulls or empty values, because verifiers disagree
+    about which empty values are signed. `key_id` is the key's DID, including its fragment.
     """
     protected = _base64url(_canonical({"alg": "EdDSA", "kid": key_id, "typ": "JOSE"}))
     signature = sign(protected + b"." + _base64url(_canonical(card)))

@@ -12,19 +12,12 @@ BAD_REQUEST: Final = "type.googleapis.com/google.rpc.BadRequest"
 
 @dataclass(frozen=True, slots=True)
 class ErrorKind:
-    """An error type from section 5.4 of the A2A specification.
+    """An error type from section 5.4 of the A2A specification."""
 
-    Attributes:
-        code: The JSON-RPC error code.
-        http_status: The status code for HTTP+JSON.
-        status: The gRPC status name.
-        reason: A machine-readable identifier.
-    """
-
-    code: int
-    http_status: int
-    status: str
-    reason: str
+    code: int  # for JSON-RPC
+    http_status: int  # for HTTP+JSON
+    status: str  # the gRPC status name
+    reason: str  # a machine-readable identifier
 
 
 TASK_NOT_FOUND: Final = ErrorKind(-32001, 404, "NOT_FOUND", "TASK_NOT_FOUND")

@@ -286,32 +286,24 @@ def with_links(encoded: Callable[[object], bytes], url: str) -> Callable[[object
     return encode
 
 
-class BlobDownloads:
-    """Serve the blobs in a task's result to the client that sent the task."""
-
-    def __init__(self, api: Api) -> None:
-        self._api = api
-
-    def public(self, path: str, request: Request) -> None:  # noqa: ARG002 - nothing is public
-        return None
-
-    async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        link = _LINK.fullmatch(path)
-        if link is None or request.method != "GET":
-            return Response(status_code=404)
-
-        async def read(offset: int) -> bytes:
-            await settle()
-            task_id = bytes.fromhex(link[1])
-            return await self._api.call(caller, operations.get, task_id, link[2], offset=offset)
-
-        async def pieces() -> AsyncGenerator[bytes]:
-            # If the blob is evicted during the download, the error aborts the connection, so the
-            # client does not mistake the partial data for the whole file.
-            for offset in range(0, int(link[3]), PIECE_BYTES):
-                yield await read(offset)
-
-        with suppress(ControlError):
-            if len(await read(int(link[3]) - 1)) == 1:  # verifies the size given in the URL
-                return Stream(pieces(), "application/octet-stream")
+async def download_blob(api: Api, caller: Caller, path: str, request: Request) -> Response:
+    """Serve a blob in a task's result to the client that sent the task."""
+    link = _LINK.fullmatch(path)
+    if link is None or request.method != "GET":
         return Response(status_code=404)
+
+    async def read(offset: int) -> bytes:
+        await settle()
+        task_id = bytes.fromhex(link[1])
+        return await api.call(caller, operations.get, task_id, link[2], offset=offset)
+
+    async def pieces() -> AsyncGenerator[bytes]:
+        # If the blob is evicted during the download, the error aborts the connection, so the
+        # client does not mistake the partial data for the whole file.
+        for offset in range(0, int(link[3]), PIECE_BYTES):
+            yield await read(offset)
+
+    with suppress(ControlError):
+        if len(await read(int(link[3]) - 1)) == 1:  # verifies the size given in the URL
+            return Stream(pieces(), "application/octet-stream")
+    return Response(status_code=404)

@@ -11,6 +11,7 @@ client can read its webhook config for as long as the task is stored.
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -45,42 +46,27 @@ class PushClients(Protocol):
     @property
     def pushes(self) -> PushStore: ...
 
-    def named(self, client: str) -> Caller | None:
-        """Return the client with this name, or None."""
-        ...
+    def named(self, client: str) -> Caller | None: ...
 
 
+@dataclass(eq=False, repr=False)
 class Pusher:
-    """Watch tasks and deliver their updates to webhooks.
+    """Watch tasks and deliver their updates to webhooks."""
 
-    Args:
-        api: Used to watch tasks.
-        clients: The clients and their webhooks.
-        private: Rules that allow non-public webhook addresses.
-        encoded: Encodes a value as JSON, with secrets redacted.
-        nursery: Runs the watchers.
-    """
+    api: Api
+    clients: PushClients
+    private: Sequence[EndpointRule]  # rules that allow non-public webhook addresses
+    encoded: Callable[[object], bytes]  # encodes a value as JSON, with secrets redacted
+    nursery: trio.Nursery  # runs the watchers
 
-    def __init__(
-        self,
-        api: Api,
-        clients: PushClients,
-        private: Sequence[EndpointRule],
-        encoded: Callable[[object], bytes],
-        nursery: trio.Nursery,
-    ) -> None:
-        self._api = api
-        self._clients = clients
-        self._private = private
-        self._encoded = encoded
-        self._nursery = nursery
+    def __post_init__(self) -> None:
         self._limits = defaultdict[str, trio.CapacityLimiter](
             partial(trio.CapacityLimiter, AT_ONCE)
         )
         self._shares = defaultdict[str, LoopShare](LoopShare)  # one per client, across its webhooks
         self._followed: dict[tuple[str, str, str], trio.CancelScope] = {}
-        for name, push in clients.pushes.all():
-            caller = clients.named(name)
+        for name, push in self.clients.pushes.all():
+            caller = self.clients.named(name)
             if caller is not None:
                 self._start(caller, push)
 
@@ -92,18 +78,18 @@ class Pusher:
             Denied: There are too many webhooks.
         """
         self.check(push)
-        self._clients.pushes.keep(caller.name, push)
+        self.clients.pushes.keep(caller.name, push)
         self.stop(caller, push)
         self._start(caller, push)
 
     def of_task(self, caller: Caller, task_id: str) -> list[Push]:
         """Return the webhooks that `caller` registered for a task."""
-        return self._clients.pushes.of_task(caller.name, task_id)
+        return self.clients.pushes.of_task(caller.name, task_id)
 
     def drop(self, caller: Caller, push: Push) -> None:
         """Stop delivering to a webhook and delete it."""
         self.stop(caller, push)
-        self._clients.pushes.drop(caller.name, push.task_id, push.id)
+        self.clients.pushes.drop(caller.name, push.task_id, push.id)
 
     def stop(self, caller: Caller, push: Push) -> None:
         """Stop delivering to a webhook."""
@@ -121,20 +107,20 @@ class Pusher:
             url = Url.parse(push.url)
         except MalformedInput as malformed:
             raise A2AError(errors.INVALID_PARAMS, malformed.why, field="url") from malformed
-        is_private = any(rule.covers(url, "POST") for rule in self._private)
+        is_private = any(rule.covers(url, "POST") for rule in self.private)
         if url.scheme != "https" and not is_private:
             raise A2AError(errors.INVALID_PARAMS, "expected https", field="url")
         return url, is_private
 
     def _start(self, caller: Caller, push: Push) -> None:
         scope = self._followed[caller.name, push.task_id, push.id] = trio.CancelScope()
-        self._nursery.start_soon(self._follow, caller, push, scope)
+        self.nursery.start_soon(self._follow, caller, push, scope)
 
     async def _follow(self, caller: Caller, push: Push, scope: trio.CancelScope) -> None:
         with scope:
             with contained("client.not_told", client=caller.name):
-                task = await self._api.call(caller, operations.get, push.task_id)
-                steps: Any = await self._api.call(caller, operations.watch, push.task_id)
+                task = await self.api.call(caller, operations.get, push.task_id)
+                steps: Any = await self.api.call(caller, operations.watch, push.task_id)
                 async with aclosing(steps):
                     async for step in steps:
                         ended = step.event["task"]
@@ -142,10 +128,10 @@ class Pusher:
                         event = event or status_update(step.event, task["context_id"])
                         if push.version == V0_3:
                             event = v0_3.old_notification(event)
-                        await self._deliver(caller, push, self._encoded(event))
+                        await self._deliver(caller, push, self.encoded(event))
             # If this write fails, the client is notified again after the next restart.
             with contained("client.not_told", client=caller.name):
-                self._clients.pushes.retire(caller.name, push)
+                self.clients.pushes.retire(caller.name, push)
             self._followed.pop((caller.name, push.task_id, push.id), None)
 
     async def _deliver(self, caller: Caller, push: Push, body: bytes) -> None:
@@ -160,7 +146,7 @@ class Pusher:
         why = ""
         for pause_s in PAUSES_S:
             async with self._limits[caller.name]:
-                is_client = self._clients.named(caller.name) is not None
+                is_client = self.clients.named(caller.name) is not None
                 if not is_client or push not in self.of_task(caller, push.task_id):
                     return
                 share = self._shares[caller.name]

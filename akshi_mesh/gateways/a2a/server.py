@@ -12,6 +12,7 @@ import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
@@ -74,39 +75,30 @@ _FLAGS: Final = {"includeArtifacts", "include_artifacts"}
 Events = AsyncGenerator[tuple[str, Json]]  # (event ID, event)
 
 
+@dataclass(eq=False, repr=False)
 class A2AServer:
-    """Handle A2A requests for all exposed agents.
+    """Handle A2A requests for all exposed agents."""
 
-    Args:
-        api: The node's API, through which tasks are sent, read and cancelled.
-        find: Resolves ``bob/reader`` to ``did:key:…/reader``, or to None if it is unknown.
-        card: Responds to a request for an agent's card.
-        encoded: Encodes a value as JSON, with secrets redacted.
-        pusher: Delivers push notifications.
-    """
+    api: Api
+    find: Callable[[str], str | None]  # resolves `bob/reader` to `did:key:…/reader`, if it is known
+    card: Callable[[str, Request], Response]  # responds to a request for an agent's card
+    encoded: Callable[[object], bytes]  # encodes a value as JSON, with secrets redacted
+    pusher: Pusher
 
-    def __init__(
-        self,
-        api: Api,
-        find: Callable[[str], str | None],
-        card: Callable[[str, Request], Response],
-        encoded: Callable[[object], bytes],
-        pusher: Pusher,
-    ) -> None:
-        self._api = api
-        self._find = find
-        self._card = card
-        self._encoded = encoded
-        self._pusher = pusher
-        self._bodies = LargeBodies(api)
+    def __post_init__(self) -> None:
+        self._bodies = LargeBodies(self.api)
 
     def public(self, path: str, request: Request) -> Response | None:
         """Serve the agent card, which needs no token. Return None for any other path."""
         for card_path in CARD_PATHS:
             agent, slash, rest = path.partition(card_path)
             if slash and not rest.strip("/"):
-                return self._card(agent, request)
+                return self.card(agent, request)
         return None
+
+    def well_known(self, agent: str, path: str, request: Request) -> Response | None:
+        """Serve the card of `agent` at /.well-known, where clients look first."""
+        return self.public(f"{agent}/.well-known/{path}", request)
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         """Handle an authenticated client's A2A request, over JSON-RPC or HTTP+JSON.
@@ -115,7 +107,7 @@ class A2AServer:
         """
         node, _, rest = path.partition("/")
         agent, _, rest = rest.partition("/")
-        target = self._find(f"{node}/{agent}")
+        target = self.find(f"{node}/{agent}")
         if target is None or not caller.may_send_to(target):
             return Response(status_code=404)
         if rest:
@@ -186,7 +178,7 @@ class A2AServer:
             async with aclosing(events):
                 async for cursor, event in events:
                     name = f"id: {cursor}\n".encode() if cursor else b""
-                    yield name + b"data: " + self._encoded(wrap(event)) + b"\n\n"
+                    yield name + b"data: " + self.encoded(wrap(event)) + b"\n\n"
 
         return Stream(pieces(), "text/event-stream", quiet=COMMENT)
 
@@ -213,13 +205,13 @@ class A2AServer:
         Return the task.
         """
         if sent.push is not None:
-            self._pusher.check(read_push(sent.push, ""))
+            self.pusher.check(read_push(sent.push, ""))
         wait_s = wait_s if sent.waits and sent.push is None else 0.0
         if sent.task_id:
             task = await self._reply(call, sent, wait_s=wait_s)
         else:
             with continuing(sent.traceparent):
-                task = await self._api.call(
+                task = await self.api.call(
                     call.caller,
                     operations.send,
                     call.target,
@@ -232,7 +224,7 @@ class A2AServer:
                     wait_s=wait_s,
                 )
         if sent.push is not None:
-            self._pusher.add(call.caller, read_push(sent.push, task["id"], call.version))
+            self.pusher.add(call.caller, read_push(sent.push, task["id"], call.version))
         return task
 
     async def _reply(self, call: "_Call", sent: SentMessage, *, wait_s: float) -> TaskInfo:
@@ -240,7 +232,7 @@ class A2AServer:
         try:
             if sent.context_id not in {None, task["context_id"]}:
                 raise BadRequest("message.contextId: does not match the task's context")
-            return await self._api.call(
+            return await self.api.call(
                 call.caller,
                 operations.reply,
                 task["id"],
@@ -262,7 +254,7 @@ class A2AServer:
         task = await self._submit(call, sent, wait_s=BRIEF_WAIT_S)
         if sent.waits and not _is_final_or_waiting(task):
             async with while_connected(call.request):
-                task = await self._api.call(call.caller, operations.wait, task["id"], wait_s=WAIT_S)
+                task = await self.api.call(call.caller, operations.wait, task["id"], wait_s=WAIT_S)
         if not sent.task_id and (message := message_of(task)):
             return {"message": message}
         return {"task": await self._with_history(call, task, sent.history_length)}
@@ -283,7 +275,7 @@ class A2AServer:
         """
         if _is_final_or_waiting(task):
             return message_of(task)
-        steps: Any = await self._api.call(call.caller, operations.watch, task["id"], pieces=True)
+        steps: Any = await self.api.call(call.caller, operations.watch, task["id"], pieces=True)
         async with aclosing(steps):
             with trio.move_on_after(MESSAGE_S):
                 async for step in steps:
@@ -305,7 +297,7 @@ class A2AServer:
         after = call.request.headers.get("last-event-id", "")
         seen = cursor_of(after or ("0" if task["state"] == TaskState.SUBMITTED else ""))
         first = None if after else {"task": await self._with_history(call, task, history_length)}
-        steps: Any = await self._api.call(
+        steps: Any = await self.api.call(
             call.caller, operations.watch, task["id"], after=seen, pieces=True
         )
 
@@ -337,7 +329,7 @@ class A2AServer:
         task = task_of(info)
         if not length:
             return task
-        turns = await self._api.call(
+        turns = await self.api.call(
             call.caller, operations.turns, call.target, info["context_id"], task_id=info["id"]
         )
         history = [turn["message"] for turn in turns if turn["kind"] != "answer"]
@@ -345,14 +337,14 @@ class A2AServer:
 
     async def _own(self, call: "_Call", task_id: str) -> TaskInfo:
         """Fetch a task. Raise unless the caller sent it to the agent in the request's URL."""
-        task: TaskInfo = await self._api.call(call.caller, operations.get, task_id)
+        task: TaskInfo = await self.api.call(call.caller, operations.get, task_id)
         if f"{task['pool'] or task['peer']}/{task['agent']}" != call.target:
             raise A2AError(errors.TASK_NOT_FOUND, f"task {task_id[:80]!r} not found for this agent")
         return task
 
     async def _list(self, call: "_Call") -> Json:
         wanted = read_list(call.params)
-        page = await self._api.call(
+        page = await self.api.call(
             call.caller,
             operations.own,
             call.target,
@@ -381,14 +373,14 @@ class A2AServer:
             raise A2AError(
                 errors.TASK_NOT_CANCELABLE, "the task has ended, so it cannot be cancelled"
             )
-        await self._api.call(call.caller, operations.cancel, task["id"])
+        await self.api.call(call.caller, operations.cancel, task["id"])
         # `wait` would return immediately if the task has an open question, so use `watch`.
-        steps: Any = await self._api.call(call.caller, operations.watch, task["id"])
+        steps: Any = await self.api.call(call.caller, operations.watch, task["id"])
         async with aclosing(steps):
             with trio.move_on_after(CANCEL_S):
                 async for _ in steps:
                     pass
-        return task_of(await self._api.call(call.caller, operations.get, task["id"]))
+        return task_of(await self.api.call(call.caller, operations.get, task["id"]))
 
     async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - interface
         raise A2AError(errors.UNSUPPORTED, "there is no extended agent card; use the public card")
@@ -396,12 +388,12 @@ class A2AServer:
     async def _add_push(self, call: "_Call") -> Json:
         task = await self._own(call, read_id(call.params, "taskId"))
         push = read_push(call.params, task["id"], call.version)
-        self._pusher.add(call.caller, push)  # a finished task sends its result immediately
+        self.pusher.add(call.caller, push)  # a finished task sends its result immediately
         return push_of(push)
 
     async def _pushes(self, call: "_Call") -> list[Push]:
         task = await self._own(call, read_id(call.params, "taskId"))
-        return self._pusher.of_task(call.caller, task["id"])
+        return self.pusher.of_task(call.caller, task["id"])
 
     async def _list_pushes(self, call: "_Call") -> Json:
         return {
@@ -421,7 +413,7 @@ class A2AServer:
         wanted = read_id(call.params)
         for push in await self._pushes(call):
             if push.id == wanted:
-                self._pusher.drop(call.caller, push)
+                self.pusher.drop(call.caller, push)
         return {}
 
     def _json(
@@ -431,21 +423,7 @@ class A2AServer:
         status: int = 200,
         media: str = "application/json",
     ) -> Response:
-        return Response(self._encoded(value), status, media_type=media)
-
-
-class WellKnown:
-    """Serve one agent's card at /.well-known, where clients look first."""
-
-    def __init__(self, server: A2AServer, agent: str) -> None:
-        self._server = server
-        self._agent = agent
-
-    def public(self, path: str, request: Request) -> Response | None:
-        return self._server.public(f"{self._agent}/.well-known/{path}", request)
-
-    async def answer(self, caller: Caller, path: str, request: Request) -> Response:  # noqa: ARG002 - all is public
-        return Response(status_code=404)
+        return Response(self.encoded(value), status, media_type=media)
 
 
 class _Call:
@@ -498,7 +476,6 @@ def _from_0_3(method: str, params: Json) -> tuple[str, Json, bool]:
 
 
 def _is_request_id(value: object) -> bool:
-    """Return whether `value` is a valid JSON-RPC request ID."""
     if type(value) is float:
         return math.isfinite(value)
     return value is None or type(value) in {str, int}

@@ -30,7 +30,7 @@ from akshi_mesh.gateways.clients import (
     CONNECTIONS_MAX,
     ClientsApp,
     ClientShares,
-    Metrics,
+    scrape_metrics,
 )
 from akshi_mesh.http.server import TAKEN_S, answer_requests
 from identity.errors import AkshiError
@@ -58,11 +58,12 @@ async def ask(path: str, *, api: FakeApi, post: Any = None, **headers: str) -> h
         is_exposed = target and OneClient().is_exposed(target)
         return JSONResponse({"name": name}) if is_exposed else Response(status_code=404)
 
-    protocols: Any = {
-        "a2a": A2AServer(api, find, card, encoded, None),  # type: ignore[arg-type]
-        "metrics": Metrics(api, lambda text: text.replace("secret", "…")),  # type: ignore[arg-type]
+    agents = A2AServer(api, find, card, encoded, None)  # type: ignore[arg-type]
+    handlers: Any = {
+        "a2a": agents.answer,
+        "metrics": partial(scrape_metrics, api, lambda text: text.replace("secret", "…")),  # type: ignore[arg-type]
     }
-    app = ClientsApp(OneClient(), protocols, origins=["http://node"])
+    app = ClientsApp(OneClient(), handlers, public={"a2a": agents.public}, origins=["http://node"])
     transport = httpx.ASGITransport(app)
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -152,9 +153,9 @@ async def test_requests_and_pushes_end_with_their_token(
         await trio.sleep(2)
         pytest.fail("the request goes on")
 
-    protocols: Any = {"mcp": SimpleNamespace(answer=answer)}
+    handlers: Any = {"mcp": answer}
     async with httpx.AsyncClient(
-        transport=httpx.ASGITransport(ClientsApp(service, protocols))
+        transport=httpx.ASGITransport(ClientsApp(service, handlers))
     ) as http:
         assert (await http.post("http://node/mcp", headers=headers)).status_code == 401
     assert service.pushes.all() == []
@@ -190,16 +191,13 @@ async def test_concurrent_requests_are_limited_per_client() -> None:
     class Waiting:
         count = 0
 
-        def public(self, *_: object) -> None:
-            return None
-
         async def answer(self, *_: object) -> NoReturn:
             self.count += 1
             await trio.sleep_forever()
             raise AssertionError
 
     waiting = Waiting()
-    app = ClientsApp(OneClient(), {"mcp": waiting})
+    app = ClientsApp(OneClient(), {"mcp": waiting.answer})
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://n") as http:
         post = partial(http.post, "/mcp", headers={"authorization": "Bearer secret"})
         for _ in range(2):  # cancelled requests no longer count
@@ -241,8 +239,10 @@ async def test_anonymous_client_that_does_not_read_loses_its_slot(
 async def test_anonymous_load_does_not_throttle_authenticated_client(
     token: str, autojump_clock: trio.testing.MockClock
 ) -> None:
-    protocols: Any = {"metrics": Metrics(FakeApi({metrics_operations.read: ""}), str)}  # type: ignore[arg-type]
-    transport = httpx.ASGITransport(ClientsApp(OneClient(), protocols))
+    handlers: Any = {
+        "metrics": partial(scrape_metrics, FakeApi({metrics_operations.read: ""}), str)
+    }  # type: ignore[arg-type]
+    transport = httpx.ASGITransport(ClientsApp(OneClient(), handlers))
     strangers = LoopShare()
     with strangers.charged():
         async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:

@@ -74,7 +74,7 @@ async def served() -> AsyncIterator[str]:
         port = listener.getsockname()[1]
         api: Any = FakeApi({client_operations.agents: [], directory_operations.agents: []})
         origins = _origins(f"http://127.0.0.1:{port}", port)
-        app = ClientsApp(OneClient(), {"mcp": McpServer(api, str)}, origins=origins)
+        app = ClientsApp(OneClient(), {"mcp": McpServer(api, str).answer}, origins=origins)
 
         async def authorised(scope: Scope, receive: Receive, send: Send) -> None:
             scope["headers"].append((b"authorization", b"Bearer secret"))
