@@ -7,7 +7,8 @@ a NATS broker or iroh. Start with `base.py` for the interfaces, then read `links
       reconnect_policy.py   decides when to dial which peer
       refusal_policy.py     decides when to refuse a trusted peer
       dialer.py             opens a connection directly, or through a peer or broker
-      link.py               one live link; wire.py has its format, pace.py its flow control
+      live_link.py          the network path and the use of one link
+      link.py               runs one link; wire.py has its format, pace.py its flow control
       stalls.py             detects links that stall repeatedly
       relay.py              links through another peer
       brokers.py            links through NATS servers; circuit.py has their format

@@ -13,10 +13,16 @@ from typing import Final
 import trio
 
 from akshi_mesh.transport.address import SCHEMES, Address
-from akshi_mesh.transport.authenticator import Authenticator
+from akshi_mesh.transport.authenticator import ANSWER_S, Authenticator
 from akshi_mesh.transport.base import Connection, Transport
 from akshi_mesh.transport.brokers import Brokers
-from akshi_mesh.transport.errors import DialFailed, NoAddressAnswers, NotReached, no_address
+from akshi_mesh.transport.errors import (
+    DialFailed,
+    NoAddressAnswers,
+    NotReached,
+    Unanswered,
+    no_address,
+)
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.reconnect_policy import JitterSource
 from akshi_mesh.transport.relay import Relay, RelayStream
@@ -24,6 +30,7 @@ from identity.keys import Did
 
 DIRECT_S: Final = 2.0  # timeout for all direct addresses, if a relayed path is available
 RELAYS_TRIED: Final = 3  # relaying peers tried per dial
+JOIN_RELAYS_MAX: Final = 8  # a peer that cannot relay fails fast, but a timeout takes 5 s
 
 MakeTransport = Callable[[Authenticator], Transport]
 
@@ -79,6 +86,36 @@ class Dialer:
         if at_broker is not None:
             raise NoAddressAnswers(f"{at_broker}; {failure}", hint=at_broker.hint)
         raise failure
+
+    async def dial_once(
+        self, peer: bytes, addresses: tuple[Address, ...], likely: Sequence[bytes] = ()
+    ) -> str:
+        """Connect once to a peer that need not be trusted, to show it an invitation.
+
+        If no address works, directly connected peers are tried as relays, starting with those in
+        `likely`. Brokers are tried last.
+
+        Returns:
+            The address at which the peer has accepted this node.
+
+        Raises:
+            NoAddressAnswers: no node answers at any address.
+            Unanswered: the peer does not let this node in.
+            DialFailed: the peer refuses for another reason, or another node answers.
+        """
+        relays = sorted(set(self.neighbours()) - {peer}, key=lambda key: key not in likely)
+        connection = await self.connect(peer, addresses, relays=relays[:JOIN_RELAYS_MAX])
+        is_accepted = False
+        try:
+            with trio.move_on_after(ANSWER_S):  # the peer only sends once it trusts this node
+                is_accepted = bool(await connection.stream.receive_some())
+        except trio.BrokenResourceError:
+            pass
+        finally:
+            await trio.aclose_forcefully(connection.stream)
+        if not is_accepted:
+            raise Unanswered(f"{Did(peer)} closed the connection")
+        return connection.address
 
     async def connect_directly(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
         """Return a connection at the first address that works, or raise `DialFailed`."""

@@ -26,7 +26,7 @@ from typing import Final, NoReturn, assert_never
 import trio
 
 from akshi_mesh.transport.address import Address, AddressBook
-from akshi_mesh.transport.authenticator import ANSWER_S, Authenticator
+from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import (
     Connection,
     GrantExchange,
@@ -47,16 +47,15 @@ from akshi_mesh.transport.errors import (
     DialFailed,
     HostUnreachable,
     MalformedRecord,
-    Unanswered,
     key_shared,
 )
 from akshi_mesh.transport.farewell import send_farewell
 from akshi_mesh.transport.handshake import Initiation, Refusal
 from akshi_mesh.transport.interfaces import is_gone
-from akshi_mesh.transport.iroh_relay import IrohStream
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
 from akshi_mesh.transport.listener import PeerListener
+from akshi_mesh.transport.live_link import UPKEEP, LiveLink, is_use
 from akshi_mesh.transport.reconnect_policy import (
     BOTH_DIALLED_S,
     REPLACED,
@@ -79,11 +78,11 @@ from akshi_mesh.transport.reconnect_policy import (
     ReconnectPolicy,
 )
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
-from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, Relay, RelayStream
+from akshi_mesh.transport.relay import Relay, RelayStream
 from akshi_mesh.transport.screening import HelloScreen, screen_link
 from akshi_mesh.transport.stalls import Stalls
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
-from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, STREAM, SYNC
+from akshi_mesh.transport.wire import RELAY, STREAM, SYNC
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
@@ -95,39 +94,10 @@ UPGRADE_EVERY_S: Final = 600.0
 TICK_S: Final = 1.0
 STOPPING: Final = "the node is stopping"
 UNTRUSTED: Final = "it is no longer trusted"
-WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
-JOIN_RELAYS_MAX: Final = 8  # a peer that cannot relay fails fast, but a timeout takes 5 s
 # If a direct link opens earlier than this, the policy may keep the relayed one.
 SETTLED_S: Final = BOTH_DIALLED_S + TICK_S
 
 _NO_GRANTS: Final = NoGrants()
-_UPKEEP: Final = frozenset({HELLO, SYNC, ADDRESS})  # these never trigger a dial
-_DIGEST_BYTES_MAX: Final = 64  # an idle link only carries journal digests, up to this size
-
-
-@dataclass(slots=True)
-class _LiveLink:
-    peer: bytes
-    link: Link
-    address: str
-    dialled_by_us: bool
-    circuit: RelayStream | None  # if a peer relays the link
-    own_host: str | None
-    upgrade_at: float  # the next attempt to replace this link, if it is not direct
-    used_at: float  # time of the last message other than maintenance traffic
-    is_wide_at_broker: bool = False
-    over_iroh: IrohStream | None = None
-    has_wide_circuits: bool = False  # advertised in the peer's hello
-
-    @property
-    def via(self) -> bytes | None:
-        """Return the peer that relays the link."""
-        return self.circuit.via if self.circuit else None
-
-    @property
-    def is_direct(self) -> bool:
-        """Return whether the connection is direct, rather than relayed by a peer or a broker."""
-        return not self.address.startswith(THROUGH)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,25 +106,14 @@ class _OngoingDial:
     known: tuple[Address, ...]  # the addresses of the peer when it began
 
 
-def _default_hint(_peer: bytes, failure: HostUnreachable) -> str | None:
-    return failure.hint
-
-
 class Links:
     """Manages a node's encrypted connections (links) to its peers.
 
     Start it with ``await nursery.start(partial(links.run, listen=...))``.
 
     Args:
-        key: the signing key of this node.
-        network: the network name. Handshakes with nodes of other networks fail.
-        addresses: the known addresses of peers.
         transports: maps each address scheme to a function that creates its transport.
-        is_trusted: returns True if a public key is trusted now.
-        timestamps: the store of handshake timestamps.
         sink: receives the events and messages of all links.
-        wall_ms: returns the wall clock time.
-        random: the source of jitter.
         is_useful: returns whether a peer has any permission on this node, or has ever been sent a
             task by it. Only such peers may exceed their share of event loop time when the loop is
             otherwise idle.
@@ -162,8 +121,6 @@ class Links:
             own.
         had_link: returns whether a peer has ever been connected, even before a restart. When many
             peers need dialing, these are dialed first.
-        grants: supplies the signed grants that this node presents in handshakes, and checks those
-            that peers present.
         slept_s: returns how many seconds this machine has spent suspended since it booted.
         passes_on: True if peers may connect to each other through this node.
 
@@ -222,7 +179,7 @@ class Links:
         )
         self._transports = {name: make(self.authenticator) for name, make in transports.items()}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
-        self._dialer = self._make_dialer(key, random, started_ms=wall_ms())
+        self._add_dialer(NodeRun(key.seed, started_ms=wall_ms()), random)
         self.streams = self._make_multiplexer()
         self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins
         self._nursery: trio.Nursery | None = None
@@ -230,8 +187,8 @@ class Links:
         self.has_neighbours = False  # True while there is a direct link or a broker
         self._policy_changed = Signal()
         self._link_numbers = itertools.count(1)
-        self._live: dict[int, _LiveLink] = {}  # by number; for a moment, a peer may have two
-        self._current: dict[bytes, _LiveLink] = {}  # the link that each peer uses
+        self._live: dict[int, LiveLink] = {}  # by number; for a moment, a peer may have two
+        self._current: dict[bytes, LiveLink] = {}  # the link that each peer uses
         self._dials: dict[bytes, _OngoingDial] = {}
         self._failures: dict[bytes, DialFailed] = {}  # each peer's last failure, for `links`
         self._down_since: dict[bytes, float] = {}  # peers without a link
@@ -240,13 +197,19 @@ class Links:
 
     def _add_hooks(self) -> None:
         self.may_dial: Hook[[bytes], bool] = Hook(self._is_trusted)
-        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(_default_hint)
+        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(
+            lambda _peer, failure: failure.hint
+        )
         self.explain: Hook[[LinkInfo], LinkInfo] = Hook(lambda link: link)
         self.screen_for: Hook[[bytes], HelloScreen | None] = Hook(lambda _peer: None)
 
-    @property
-    def brokers(self) -> Brokers:
-        return self._dialer.brokers
+    def _add_dialer(self, run: NodeRun, random: JitterSource) -> None:
+        self.brokers = Brokers(
+            self._me, run, self.authenticator, accept=self._accept, start=self._start
+        )
+        self.dialer = Dialer(
+            self._transports, self._relay, self.authenticator, self.neighbours, random, self.brokers
+        )
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
         return Relay(
@@ -269,14 +232,6 @@ class Links:
         )
         self.demand.reasons.append(streams.has_streams)
         return streams
-
-    def _make_dialer(self, key: SigningKey, random: JitterSource, *, started_ms: int) -> Dialer:
-        me = key.public_key
-        run = NodeRun(key.seed, started_ms=started_ms)
-        brokers = Brokers(me, run, self.authenticator, accept=self._accept, start=self._start)
-        return Dialer(
-            self._transports, self._relay, self.authenticator, self.neighbours, random, brokers
-        )
 
     async def run(
         self,
@@ -347,42 +302,12 @@ class Links:
             self.brokers.use(urls)
             self._report_neighbours()
 
-    async def dial_once(
-        self, peer: bytes, addresses: tuple[Address, ...], likely: Sequence[bytes] = ()
-    ) -> str:
-        """Connect once to a peer that need not be trusted, to show it an invitation.
-
-        If no address works, directly connected peers are tried as relays, starting with those in
-        `likely`. Brokers are tried last.
-
-        Returns:
-            The address at which the peer has accepted this node.
-
-        Raises:
-            NoAddressAnswers: no node answers at any address.
-            Unanswered: the peer does not let this node in.
-            DialFailed: the peer refuses for another reason, or another node answers.
-        """
-        relays = sorted(set(self.neighbours()) - {peer}, key=lambda key: key not in likely)
-        connection = await self._dialer.connect(peer, addresses, relays=relays[:JOIN_RELAYS_MAX])
-        is_accepted = False
-        try:
-            with trio.move_on_after(ANSWER_S):  # the peer only sends once it trusts this node
-                is_accepted = bool(await connection.stream.receive_some())
-        except trio.BrokenResourceError:
-            pass
-        finally:
-            await trio.aclose_forcefully(connection.stream)
-        if not is_accepted:
-            raise Unanswered(f"{Did(peer)} closed the connection")
-        return connection.address
-
     def dial_farewell(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
         """Try once, in the background, to deliver the last messages for an untrusted `peer`."""
 
         async def dial() -> None:
             with suppress(DialFailed):
-                await self._send_farewell(await self._dialer.connect(peer, addresses))
+                await self._send_farewell(await self.dialer.connect(peer, addresses))
 
         if self._nursery is not None:
             self._start(dial)
@@ -497,37 +422,23 @@ class Links:
 
         If it is not connected, any message other than background sync traffic also triggers a dial.
         """
-        if peer not in self._current and message_type not in _UPKEEP:
+        if peer not in self._current and message_type not in UPKEEP:
             self.need(peer)
         live = self._current.get(peer)
-        if live is not None and _is_use(message_type, body):
+        if live is not None and is_use(message_type, body):
             live.used_at = trio.current_time()
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
     def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
-        """Enlarge the flow control window for journal sync with `peer`, if the network path allows.
+        """Call `LiveLink.widen`, once `peer` has announced support for large windows.
 
-        Call this only if the peer has announced support for large windows. `has_wide_circuits` is
-        whether it also supports them on connections relayed by a third node, both as an endpoint
-        and as the relay. On such a connection, the window is enlarged only if the peer or the relay
-        has that support.
+        `has_wide_circuits` is whether it also supports them on connections relayed by a third node,
+        both as an endpoint and as the relay.
         """
-        live = self._current.get(peer)
-        if live is None:
-            return
-        live.has_wide_circuits = has_wide_circuits
-        if live.circuit is not None:
-            between = self._current.get(live.circuit.via)
-            if between is None or not between.has_wide_circuits:
-                live.link.limit_flight(NARROW_FLIGHT_BYTES)
-                if not has_wide_circuits:
-                    return
-            live.circuit.unread_bytes_max = WIDE_BYTES_MAX
-        elif not (live.is_direct or live.over_iroh):  # the broker buffers the data in flight
-            if sum(other.is_wide_at_broker for other in self._live.values()) >= WIDE_AT_BROKERS_MAX:
-                return
-            live.is_wide_at_broker = True
-        live.link.widen()
+        if live := self._current.get(peer):
+            live.has_wide_circuits = has_wide_circuits
+            relay = self._current.get(live.via) if live.via else None
+            live.widen(relay=relay, among=self._live.values())
 
     def charge(self, peer: bytes, used_ms: float) -> None:
         """Deduct `used_ms` from the event loop time that `peer` may consume.
@@ -555,9 +466,7 @@ class Links:
     def host_of(self, peer: bytes) -> str | None:
         """Return the host at the other end of a direct link; None if there is none."""
         live = self._current.get(peer)
-        if live is None or not live.is_direct:
-            return None
-        return Address.parse(live.address).host if live.dialled_by_us else live.address
+        return live.host if live else None
 
     def links(self) -> list[LinkInfo]:
         """Return the state of every peer that has or should have a link."""
@@ -580,7 +489,7 @@ class Links:
         link = LinkInfo(
             peer=peer,
             state=state,
-            address=live.address if live else None,
+            address=live.connection.address if live else None,
             dialled_by_us=live.dialled_by_us if live else False,
             since_s=live.link.age_s if live else now - self._down_since.get(peer, now),
             last_failure=str(failure) if failure else None,
@@ -588,7 +497,7 @@ class Links:
             bytes_sent=live.link.bytes_sent if live else 0,
             bytes_received=live.link.bytes_received if live else 0,
             via=live.via if live else None,
-            is_direct_over_iroh=bool(live and live.over_iroh and live.over_iroh.is_direct),
+            is_direct_over_iroh=live.is_direct_over_iroh if live else False,
             round_trip_s=live.link.round_trip_s if live else None,
             next_try_s=None if next_dial is None else max(0.0, next_dial - now),
             failure=failure,
@@ -641,7 +550,7 @@ class Links:
         if (ban_s := self._refusals.banned_for_s(peer, trio.current_time())) > 0:
             raise DialFailed("this node has banned the peer", pause_s=ban_s)
         try:
-            return await self._dialer.connect(peer, addresses)
+            return await self.dialer.connect(peer, addresses)
         except HostUnreachable as failure:
             if self._had_link(peer):
                 failure.hint = self.hint_if_moved(peer, failure)
@@ -673,15 +582,8 @@ class Links:
         screen = self.screen_for(peer)
         if screen and not await self._passes(screen, link, connection, dialled_by_us=dialled_by_us):
             return
-        stream = connection.stream
-        circuit = stream if isinstance(stream, RelayStream) else None
         now = trio.current_time()
-        address = connection.address
-        own_host = connection.own_host
-        live = _LiveLink(
-            peer, link, address, dialled_by_us, circuit, own_host, now + SETTLED_S, now
-        )
-        live.over_iroh = stream if isinstance(stream, IrohStream) else None
+        live = LiveLink(connection, link, dialled_by_us, upgrade_at=now + SETTLED_S, used_at=now)
         self._live[number] = live
         with share:
             self._inform_policy(LinkOpened(peer, number, dialled_by_us))
@@ -695,7 +597,7 @@ class Links:
                 connection.on_broken()
             if link.has_stalled or not link.is_broken:
                 self._stalls.link_ended(
-                    peer, address, age_s=link.age_s, has_stalled=link.has_stalled
+                    peer, connection.address, age_s=link.age_s, has_stalled=link.has_stalled
                 )
         except Exception as bug:
             why = BUG
@@ -762,7 +664,7 @@ class Links:
         live = self._live.get(number)
         if live is None:  # it failed screening, and is only open for the last messages
             return None
-        if any(itertools.starmap(_is_use, messages)):
+        if any(itertools.starmap(is_use, messages)):
             live.used_at = trio.current_time()
         if messages[0][0] >= SYNC:
             try:
@@ -798,11 +700,13 @@ class Links:
 
     def _end_stranded(self) -> None:
         """Close links whose local address is gone, which would otherwise only time out."""
-        hosts = {live.own_host for live in self._live.values() if live.own_host}
+        hosts = {
+            live.connection.own_host for live in self._live.values() if live.connection.own_host
+        }
         if gone := set(filter(is_gone, hosts)):
-            for live in [link for link in self._live.values() if link.own_host in gone]:
+            for live in [link for link in self._live.values() if link.connection.own_host in gone]:
                 live.link.close(
-                    f"this machine has lost the address {live.own_host}", send_bye=False
+                    f"this machine has lost the address {live.connection.own_host}", send_bye=False
                 )
 
     def _end_unused(self, now: float) -> None:
@@ -824,12 +728,12 @@ class Links:
             self._inform_policy(NeedEnded(peer))
             self._tidy(peer)
 
-    def _close(self, live: _LiveLink, why: str) -> None:
+    def _close(self, live: LiveLink, why: str) -> None:
         self._retire(live, why)
         # An untrusted node gets no bytes, not even the reason.
         live.link.close(why, send_bye=self._is_trusted(live.peer))
 
-    def _retire(self, live: _LiveLink, why: str) -> None:
+    def _retire(self, live: LiveLink, why: str) -> None:
         """If `live` is its peer's active link, record and report that the peer disconnected."""
         peer = live.peer
         if self._current.get(peer) is live:
@@ -852,7 +756,7 @@ class Links:
 
         self._start(admit)
 
-    def _upgrade_if_due(self, live: _LiveLink, now: float) -> None:
+    def _upgrade_if_due(self, live: LiveLink, now: float) -> None:
         if live.is_direct or now < live.upgrade_at or self.streams.has_streams(live.peer):
             return
         # An address may still be in its cooldown from an earlier dial.
@@ -863,7 +767,7 @@ class Links:
     async def _upgrade(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
         """Replace a relayed link by a direct one, if the peer answers at one of its addresses."""
         try:
-            connection = await self._dialer.connect_directly(peer, addresses)
+            connection = await self.dialer.connect_directly(peer, addresses)
         except DialFailed:
             return
         await self._run_link(connection, dialled_by_us=True)
@@ -937,8 +841,3 @@ class Links:
                 await self._policy_changed.wait()
             for effect in self._policy.wake(trio.current_time()):
                 self._perform(effect)
-
-
-def _is_use(message_type: int, body: bytes) -> bool:
-    """Return whether a message counts as activity, which keeps an on-demand connection open."""
-    return message_type not in _UPKEEP or (message_type == SYNC and len(body) > _DIGEST_BYTES_MAX)

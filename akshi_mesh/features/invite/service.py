@@ -134,7 +134,7 @@ class InviteService:
         network: the network name.
         may_share: returns whether joining may share a journal without asking the owner.
         reached_at: returns the addresses at which other nodes reach this one.
-        dial_once: connects once to a possibly untrusted node; see `Links.dial_once`.
+        dial_once: connects once to a possibly untrusted node; see `Dialer.dial_once`.
         draw: returns random bytes.
         ways: looks up the brokers and peers through which this node can be reached.
         hooks: used to check and join a device group, if an invitation is for one.
@@ -606,7 +606,7 @@ def build(node: "NodeContext") -> InviteService:
         network=node.config.mesh.network,
         may_share=node.hooks.may_share,
         reached_at=node.reached_at,
-        dial_once=node.links.dial_once,
+        dial_once=node.links.dialer.dial_once,
         draw=secrets.token_bytes,
         ways=Ways(node),
         hooks=node.hooks,

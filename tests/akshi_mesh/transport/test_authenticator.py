@@ -607,10 +607,10 @@ async def test_invitation_admits_only_one_stranger(autojump_clock: MockClock) ->
         theirs.secret = SECRET
     async with trio.open_nursery() as nursery:
         await start_virtual(nursery, [alice, eve, bob])
-        assert await alice.links.dial_once(bob.pk, (at(bob),)) == str(at(bob))
+        assert await alice.links.dialer.dial_once(bob.pk, (at(bob),)) == str(at(bob))
         assert bob.trusted == {alice.pk}
         with pytest.raises(Unanswered):
-            await eve.links.dial_once(bob.pk, (at(bob),))
+            await eve.links.dialer.dial_once(bob.pk, (at(bob),))
         nursery.cancel_scope.cancel()
     assert (bob.trusted, invitations.used_by) == ({alice.pk}, alice.pk)
 

@@ -1,0 +1,84 @@
+"""A running link, with what `links.py` needs to know about its network path and its use."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.base import Connection
+from akshi_mesh.transport.iroh_relay import IrohStream
+from akshi_mesh.transport.limits import THROUGH
+from akshi_mesh.transport.link import Link
+from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, RelayStream
+from akshi_mesh.transport.wire import ADDRESS, HELLO, SYNC
+
+WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
+UPKEEP: Final = frozenset({HELLO, SYNC, ADDRESS})  # message types that never trigger a dial
+
+_DIGEST_BYTES_MAX: Final = 64  # an idle link only carries journal digests, up to this size
+
+
+@dataclass(slots=True, eq=False)
+class LiveLink:
+    """A link that runs over `connection`: directly, through a peer, or through a broker."""
+
+    connection: Connection
+    link: Link
+    dialled_by_us: bool
+    upgrade_at: float  # the next attempt to replace this link, if it is not direct
+    used_at: float  # time of the last message other than maintenance traffic
+    is_wide_at_broker: bool = False
+    has_wide_circuits: bool = False  # advertised in the peer's hello
+
+    @property
+    def peer(self) -> bytes:
+        return self.connection.peer
+
+    @property
+    def via(self) -> bytes | None:
+        """The peer that relays the link, if any."""
+        stream = self.connection.stream
+        return stream.via if isinstance(stream, RelayStream) else None
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the connection is direct, rather than relayed by a peer or a broker."""
+        return not self.connection.address.startswith(THROUGH)
+
+    @property
+    def is_direct_over_iroh(self) -> bool:
+        stream = self.connection.stream
+        return isinstance(stream, IrohStream) and stream.is_direct
+
+    @property
+    def host(self) -> str | None:
+        """The host at the other end, or None unless the connection is direct."""
+        if not self.is_direct:
+            return None
+        address = self.connection.address  # an incoming connection's address has no port
+        return Address.parse(address).host if self.dialled_by_us else address
+
+    def widen(self, *, relay: "LiveLink | None", among: Iterable["LiveLink"]) -> None:
+        """Enlarge the flow control window for journal sync, if the network path can buffer it.
+
+        `relay` is this node's link to the peer `via`, and `among` are all of its links. A circuit
+        is only widened if its other end or its relay supports wide circuits.
+        """
+        stream = self.connection.stream
+        if isinstance(stream, RelayStream):
+            if relay is None or not relay.has_wide_circuits:
+                self.link.limit_flight(NARROW_FLIGHT_BYTES)
+                if not self.has_wide_circuits:
+                    return
+            stream.unread_bytes_max = WIDE_BYTES_MAX
+        elif not (self.is_direct or isinstance(stream, IrohStream)):
+            # A NATS broker buffers the data in flight.
+            if sum(other.is_wide_at_broker for other in among) >= WIDE_AT_BROKERS_MAX:
+                return
+            self.is_wide_at_broker = True
+        self.link.widen()
+
+
+def is_use(message_type: int, body: bytes) -> bool:
+    """Return whether a message counts as activity, which keeps an on-demand link open."""
+    return message_type not in UPKEEP or (message_type == SYNC and len(body) > _DIGEST_BYTES_MAX)
