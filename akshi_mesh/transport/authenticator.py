@@ -15,6 +15,7 @@ message 1 is refused even after a crash.
 
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -101,19 +102,9 @@ async def _no_registrar(_request: bytes) -> None:
     """Ignore a request to the fleet's membership service, until a handler is set."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Authenticator:
     """Turns streams into authenticated connections.
-
-    Args:
-        key: the signing key of this node.
-        network: the network name. Handshakes with nodes of other networks fail.
-        timestamps: the store of handshake timestamps.
-        grants: supplies the signed grants that this node presents in handshakes, and checks those
-            that peers present.
-        sink: notified about refused callers.
-        is_trusted: returns True if a public key is trusted now.
-        refusal: returns the reason to refuse a trusted caller, or None.
-        wall_ms: returns the wall clock time.
 
     Attributes:
         invitations: returns the object that checks invitations from untrusted nodes. By default, no
@@ -129,18 +120,16 @@ class Authenticator:
         farewell: returns those messages.
     """
 
-    def __init__(
-        self,
-        *,
-        key: SigningKey,
-        network: str,
-        timestamps: TimestampStore,
-        grants: GrantExchange,
-        sink: LinkSink,
-        is_trusted: Callable[[bytes], bool],
-        refusal: Callable[[Initiation], Refusal | None],
-        wall_ms: Callable[[], int],
-    ) -> None:
+    key: SigningKey
+    network: str  # handshakes with nodes of other networks fail
+    timestamps: TimestampStore
+    grants: GrantExchange
+    sink: LinkSink  # notified about refused callers
+    is_trusted: Callable[[bytes], bool]
+    refusal: Callable[[Initiation], Refusal | None]  # returns why to refuse a trusted caller
+    wall_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self.invitations: Hook[[], InvitationExchange] = Hook(NoInvitations)
         self.members: Hook[[], MemberExchange] = Hook(NoMembers)
         self.ask_registrar: Hook[[bytes], Awaitable[bytes | None]] = Hook(_no_registrar)
@@ -148,14 +137,6 @@ class Authenticator:
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         self.is_owed_farewell: Hook[[bytes], bool] = Hook(lambda _peer: False)
         self.farewell: Hook[[bytes], Messages] = Hook(lambda _peer: [])
-        self._key = key
-        self._network = network
-        self._timestamps = timestamps
-        self._grants = grants
-        self._sink = sink
-        self._is_trusted = is_trusted
-        self._refusal = refusal
-        self._wall_ms = wall_ms
         self._looks = GrantCheckLimit()
         self._half_open = HalfOpen()
         # Each has its own limit, so that a flood of one kind does not hide the others.
@@ -184,7 +165,7 @@ class Authenticator:
         except StaleTimestamp as stale:
             # This node's clock was set back, or its timestamps were lost. The peer's claim is
             # authenticated, but it may still be a lie.
-            ahead = stale.highest - self._wall_ms() * 1_000
+            ahead = stale.highest - self.wall_ms() * 1_000
             if ahead > TIMESTAMP_AHEAD_MAX:  # our timestamps could never be lowered again
                 days = ahead // TIMESTAMP_AHEAD_MAX
                 raise DialFailed(
@@ -212,7 +193,7 @@ class Authenticator:
         except DialFailed:
             raise
         except Exception as bug:
-            self._sink.report_link_bug(peer, bug)
+            self.sink.report_link_bug(peer, bug)
             raise NotReached(BUG) from bug
         finally:
             if stream is not None and connection is None:
@@ -226,16 +207,16 @@ class Authenticator:
 
         The handshake's anti-replay timestamp will be greater than `above`.
         """
-        now_ms = self._wall_ms()
+        now_ms = self.wall_ms()
         buffer = bytearray()
-        timestamp = self._timestamps.next_timestamp(peer, above=above)
+        timestamp = self.timestamps.next_timestamp(peer, above=above)
         dialling = Initiator(
-            key=self._key,
+            key=self.key,
             peer=peer,
-            network=self._network,
+            network=self.network,
             ephemeral_secret=secrets.token_bytes(32),
         )
-        shown = self._grants.chain_for(peer)
+        shown = self.grants.chain_for(peer)
         secret = self.invitations().secret_for(peer)
         # Message 1 has a single field for either a grant or a membership card.
         has_card = not shown and not secret and self.members().exchanges_membership_with(peer)
@@ -248,10 +229,10 @@ class Authenticator:
         except trio.TooSlowError as failure:
             raise NoAddressAnswers(f"no answer within {ANSWER_S:.0f} s") from failure
         if message is None:  # a node that does not trust the caller closes without an answer
-            command = f"akshi-node trust add {self._key.did}"
+            command = f"akshi-node trust add {self.key.did}"
             raise Unanswered(
                 "no answer: it may not trust this node, or be in a network other than"
-                f" {self._network!r}",
+                f" {self.network!r}",
                 hint=f"{RunOn.OTHER_MACHINE} {command}",
             )
         keys = dialling.settle(message, now_ms)
@@ -275,7 +256,7 @@ class Authenticator:
         trusted.
         """
         why = self.members().take(peer, chain) if chain else "it presented no membership"
-        if not self._is_trusted(peer):
+        if not self.is_trusted(peer):
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}: {why}", hint=f"akshi-node trust add {did}")
 
@@ -316,7 +297,7 @@ class Authenticator:
         except _ForRegistrar as request:
             await self._answer_request(stream, request.message)
         except Exception as bug:
-            self._sink.report_link_bug(None, bug)
+            self.sink.report_link_bug(None, bug)
         finally:
             self._scopes.pop(ticket, None)
             self._half_open.leave(ticket)
@@ -325,7 +306,7 @@ class Authenticator:
         return connection
 
     def _may_connect(self, key: bytes) -> bool:
-        return self._is_trusted(key) or self.is_owed_farewell(key)
+        return self.is_trusted(key) or self.is_owed_farewell(key)
 
     def _may_look(self, source: str, ticket: int) -> bool:
         return ticket == _NO_TICKET or self._looks.may_look(source_of(source), trio.current_time())
@@ -348,7 +329,7 @@ class Authenticator:
                     else "it is not a fleet member"
                 )
             else:
-                why = self._grants.why_not(key, chain)
+                why = self.grants.why_not(key, chain)
             why_not = why or ""
             return not why_not
 
@@ -377,7 +358,7 @@ class Authenticator:
         except CallerRefused as refused:
             why = str(refused)
             if self._lines_of_peers.may_write(f"{refused.peer.hex()} {why}", trio.current_time()):
-                self._sink.note("link.refused", did=str(Did(refused.peer)), source=source, why=why)
+                self.sink.note("link.refused", did=str(Did(refused.peer)), source=source, why=why)
         except (HandshakeFailed, MalformedRecord) as failure:
             self._note("link.garbled", name=source, source=source, why=str(failure))
         else:
@@ -387,7 +368,7 @@ class Authenticator:
                 self.invitations().take(connection.peer, initiation.invitation)
             # The caller is authenticated and present. Check again, since trust may have changed
             # since message 1.
-            if self._may_connect(connection.peer) and self._timestamps.accept(
+            if self._may_connect(connection.peer) and self.timestamps.accept(
                 connection.peer, initiation.timestamp
             ):
                 return connection
@@ -403,7 +384,7 @@ class Authenticator:
             if card.chain:
                 self.members().take(peer, card.chain)
         elif shown:
-            self._grants.take(peer, shown)
+            self.grants.take(peer, shown)
 
     async def _answer(
         self,
@@ -419,7 +400,7 @@ class Authenticator:
         was not replayed.
         """
         answering = Responder(
-            key=self._key, network=self._network, ephemeral_secret=secrets.token_bytes(32)
+            key=self.key, network=self.network, ephemeral_secret=secrets.token_bytes(32)
         )
         buffer = bytearray()
         try:
@@ -432,7 +413,7 @@ class Authenticator:
             initiation = read(answering, message)
             self._half_open.message_1_arrived(ticket)
             version = common_version(initiation.versions)
-            refusal = self._refusal(initiation) if version else Refusal(Reason.VERSION, VERSIONS)
+            refusal = self.refusal(initiation) if version else Refusal(Reason.VERSION, VERSIONS)
             why = ""
             # Check the invitation even for a trusted caller, or a forged one would appear to work.
             if initiation.proof and not refusal:
@@ -463,7 +444,7 @@ class Authenticator:
     def _note_stranger(
         self, claimed: bytes | None, source: str, why_not: str, *, is_named: bool
     ) -> None:
-        if claimed == self._key.public_key:
+        if claimed == self.key.public_key:
             failure = key_shared("this node")
             why = str(failure)
             hint = failure.hint or ""
@@ -478,14 +459,14 @@ class Authenticator:
             if name := self.former_devices().get(claimed):  # it may have been stolen
                 facts = {"why": why_not or f"{name} is no longer one of your devices"}
                 hint = "akshi-node devices list"
-            self._sink.note("link.stranger", did=did, source=source, hint=hint, **facts)
+            self.sink.note("link.stranger", did=did, source=source, hint=hint, **facts)
 
     def _may_name(self, stranger: bytes, source: str) -> bool:
         return self._named.may_write(stranger, trio.current_time(), source=site_of(source))
 
     def _note(self, event: str, *, name: bytes | str, source: str, **facts: str) -> None:
         if self._lines_of_noise.may_write(name, trio.current_time(), source=site_of(source)):
-            self._sink.note(event, source=source, **facts)
+            self.sink.note(event, source=source, **facts)
 
 
 def _halves(keys: Keys) -> tuple[RecordWriter, RecordReader]:
@@ -546,18 +527,14 @@ async def _first_record(
 
 
 class HandshakeTimestamps:
-    """Persists handshake timestamps to prevent replays. Each call is one small transaction."""
+    """The `TimestampStore` in the node's database. Each call is one small transaction."""
 
     def __init__(self, database: Database, *, clock_us: Callable[[], int]) -> None:
         self._database = database
         self._clock_us = clock_us
 
     def next_timestamp(self, peer: bytes, *, above: int) -> int:
-        """Return a timestamp for `peer` that is higher than `above` and all sent before.
-
-        Raises:
-            DialFailed: the node cannot write to its disk, so it must not send a timestamp.
-        """
+        """Raises DialFailed if the disk is not writable, since no timestamp may then be sent."""
         try:
             return self._raise_sent(peer, above)
         except StorageUnavailable as error:
@@ -577,11 +554,10 @@ class HandshakeTimestamps:
         return timestamp
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store a handshake `timestamp` from `peer`, and return whether the handshake may proceed.
+        """Store `timestamp` if it is the highest from `peer`, and return whether it was stored.
 
-        The result is False if the timestamp is not higher than all earlier ones, which indicates a
-        replay. It is also False if the disk is not writable, because the same timestamp could then
-        be accepted again after a crash.
+        If the disk is not writable, the handshake must fail, because the same timestamp could be
+        accepted again after a crash.
         """
         try:
             return self._raise_accepted(peer, timestamp)
@@ -601,7 +577,6 @@ class HandshakeTimestamps:
         return True
 
     def highest(self, peer: bytes) -> int:
-        """Return the highest handshake timestamp accepted from `peer`, or 0 if there is none."""
         return self._read(peer, "accepted")
 
     def _read(self, peer: bytes, column: str) -> int:

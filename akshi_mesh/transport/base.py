@@ -26,25 +26,17 @@ Messages: TypeAlias = Sequence[tuple[int, bytes]]  # (type, body) pairs
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A stream to an authenticated peer, with the ciphers for both directions.
-
-    Attributes:
-        peer: the peer's public key.
-        address: the peer's address, for display.
-        arrived: messages that were received along with the end of the handshake.
-        own_host: this end's IP address, if it could disappear when the network changes; otherwise
-            None, as for loopback.
-        on_broken: called if the link ends with a network error or timeout.
-    """
+    """A stream to an authenticated peer, with the ciphers for both directions."""
 
     peer: bytes
-    address: str
+    address: str  # for display
     stream: trio.abc.Stream
     writer: RecordWriter
     reader: RecordReader
-    arrived: list[tuple[int, bytes]] = field(default_factory=list)
+    arrived: list[tuple[int, bytes]] = field(default_factory=list)  # with the handshake's end
+    # This end's IP address, if it could disappear when the network changes. None for loopback.
     own_host: str | None = None
-    on_broken: Callable[[], None] | None = None
+    on_broken: Callable[[], None] | None = None  # called after a network error or timeout
 
 
 class Transport(Protocol):
@@ -238,33 +230,21 @@ LinkState: TypeAlias = Literal["up", "dialling", "waiting"]
 
 @dataclass(frozen=True, slots=True)
 class LinkInfo:
-    """The state of the link to one peer, as `status` shows it.
-
-    Attributes:
-        since_s: the seconds since the link was opened or, if there is no link, since it went down.
-        via: the peer that relays the link.
-        round_trip_s: how long the last ping took, if one was answered on this link.
-        next_try_s: the time until the next dial, if one is planned.
-        is_direct_over_iroh: True if packets currently go directly to the peer, even though
-            `address` names an iroh relay.
-        failure: the error behind `last_failure`, if the transport found the problem.
-        cause: a code for the problem, which `Links.explain` may set.
-        remedy: the likeliest fix, if `hint` has several.
-    """
+    """The state of the link to one peer, as `status` shows it."""
 
     peer: bytes
     state: LinkState
     address: str | None
     dialled_by_us: bool
-    since_s: float
+    since_s: float  # since the link was opened or, if there is none, since it went down
     last_failure: str | None
     hint: str | None
     bytes_sent: int
     bytes_received: int
-    via: bytes | None = None
-    round_trip_s: float | None = None
-    next_try_s: float | None = None
-    is_direct_over_iroh: bool = False
-    failure: DialFailed | None = None
-    cause: str = ""
-    remedy: str | None = None
+    via: bytes | None = None  # the peer that relays the link
+    round_trip_s: float | None = None  # if a ping was answered on this link
+    next_try_s: float | None = None  # the time until the next dial, if one is planned
+    is_direct_over_iroh: bool = False  # packets currently bypass the iroh relay in `address`
+    failure: DialFailed | None = None  # the error behind `last_failure`, if the transport found it
+    cause: str = ""  # a code for the problem, which `Links.explain` may set
+    remedy: str | None = None  # the likeliest fix, if `hint` has several

@@ -39,17 +39,13 @@ class _Request:
 class BrokerSession:
     """A connection to a NATS broker. Once it closes, nothing is sent and requests fail.
 
-    Args:
-        me: this node's public key, encoded for use in NATS subjects.
-
-    Attributes:
-        on_denied: callbacks that get the lowercased NATS subject of each permission error.
+    `me` is this node's `subject_name`.
     """
 
     def __init__(self, connection: BrokerConnection, me: str) -> None:
         self.url = connection.url
         self.payload_bytes_max = connection.payload_bytes_max
-        self.on_denied: list[Callable[[str], None]] = []
+        self.on_denied: list[Callable[[str], None]] = []  # called with the lowercased subject
         self._connection = connection
         self._me = me
         self._numbers = itertools.count(LINKS + 1)

@@ -23,14 +23,10 @@ IDLE: Final = "idle"  # the close reason, which is also sent to the peer
 
 
 class Demand:
-    """Tracks the unconnected peers that should be dialed on demand.
-
-    Attributes:
-        reasons: callbacks that return True if work is pending for a peer.
-    """
+    """Tracks the unconnected peers that should be dialed on demand."""
 
     def __init__(self) -> None:
-        self.reasons: list[Callable[[bytes], bool]] = []
+        self.reasons: list[Callable[[bytes], bool]] = []  # each says if work is pending for a peer
         self._until: dict[bytes, float] = {}  # ordered by deadline
 
     def is_awaited(self, peer: bytes) -> bool:
@@ -46,10 +42,7 @@ class Demand:
         self._until.pop(peer, None)
 
     def take_ended(self, now: float) -> list[bytes]:
-        """Remove and return the peers that no longer need to be dialed.
-
-        These are the peers whose dialing period has expired and for which no work is pending.
-        """
+        """Remove and return the peers whose dialing period has expired, unless work is pending."""
         ended: list[bytes] = []
         while self._until and next(iter(self._until.values())) <= now:
             peer = next(iter(self._until))

@@ -50,11 +50,8 @@ class NodeRun:
 class DuplicateNodeDetector:
     """Probes a NATS broker for another running node that uses this node's key.
 
-    Its state survives reconnects.
-
-    Args:
-        me: this node's public key, encoded for use in NATS subjects.
-        found: called when such a duplicate starts responding.
+    `me` is this node's `subject_name`. `found` is called when a duplicate starts responding. The
+    detector's state survives reconnects.
     """
 
     def __init__(self, run: NodeRun, me: str, *, found: Callable[[], None]) -> None:

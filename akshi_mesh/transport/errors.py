@@ -34,10 +34,7 @@ class AddressMissing(AkshiError):
 
 
 class MalformedAddress(AkshiError, ValueError):
-    """The text is not an address of a node.
-
-    Raised when an address is parsed, before any connection is tried.
-    """
+    """The text is not an address of a node."""
 
     def __init__(self, text: str, *, why: str) -> None:
         super().__init__(f"address {text!r}: {why}")

@@ -117,14 +117,14 @@ class Handshake:
         remote_static: bytes | None = None,
     ) -> None:
         name = f"Noise_{pattern.name}_25519_ChaChaPoly_SHA256".encode()
-        self._hash = name.ljust(32, b"\0") if len(name) <= 32 else sha256(name).digest()
-        self._chain = self._hash
+        self.handshake_hash = name.ljust(32, b"\0") if len(name) <= 32 else sha256(name).digest()
+        self._chain = self.handshake_hash
         self._cipher: Cipher | None = None
         self._messages = list(pattern.messages)
         self._initiator = initiator
         self._s = static_secret
         self._e = ephemeral_secret
-        self._rs = remote_static
+        self.remote_static = remote_static
         self._re: bytes | None = None
         self._mix_hash(prologue)
         for known, ours in (
@@ -132,17 +132,9 @@ class Handshake:
             (pattern.responder_known, not initiator),
         ):
             if known:
-                key = self._public(self._s) if ours else self._rs
+                key = self._public(self._s) if ours else self.remote_static
                 assert key is not None, "the pattern needs this static key beforehand"
                 self._mix_hash(key)
-
-    @property
-    def handshake_hash(self) -> bytes:
-        return self._hash
-
-    @property
-    def remote_static(self) -> bytes | None:
-        return self._rs
 
     def write(self, payload: bytes | Callable[[bytes], bytes]) -> bytes:
         """Build this side's next Noise handshake message, which carries `payload`.
@@ -162,16 +154,14 @@ class Handshake:
                 out.append(self._seal(self._public(self._s)))
             else:
                 self._mix_dh(step)
-        plaintext = payload if isinstance(payload, bytes) else payload(self._hash)
+        plaintext = payload if isinstance(payload, bytes) else payload(self.handshake_hash)
         return b"".join(out) + self._seal(plaintext)
 
     def read(self, message: bytes, on_static: Callable[[bytes], None] | None = None) -> bytes:
         """Process the next message of the other side, and return its payload.
 
-        Args:
-            message: the whole message.
-            on_static: called with the other side's static key before further Diffie-Hellman
-                operations. It may raise an exception to refuse the key.
+        `on_static` is called with the other side's static key before further Diffie-Hellman
+        operations. It may raise an exception to refuse the key.
 
         Raises:
             HandshakeFailed: the message is malformed or not authentic.
@@ -183,9 +173,9 @@ class Handshake:
             elif step == "s":
                 sealed_bytes = KEY_BYTES + (TAG_BYTES if self._cipher else 0)
                 sealed, message = self._cut(message, sealed_bytes)
-                self._rs = self._open(sealed)
+                self.remote_static = self._open(sealed)
                 if on_static:
-                    on_static(self._rs)
+                    on_static(self.remote_static)
             else:
                 self._mix_dh(step)
         return self._open(message)
@@ -210,7 +200,7 @@ class Handshake:
         return message[:size], message[size:]
 
     def _mix_hash(self, data: bytes) -> None:
-        self._hash = sha256(self._hash + data).digest()
+        self.handshake_hash = sha256(self.handshake_hash + data).digest()
 
     def _hkdf(self, material: bytes) -> tuple[bytes, bytes]:
         secret = hmac.digest(self._chain, material, "sha256")
@@ -221,7 +211,7 @@ class Handshake:
         # The first letter of a token is the initiator's key, the second the responder's.
         ours, theirs = (step[0], step[1]) if self._initiator else (step[1], step[0])
         secret = self._e if ours == "e" else self._s
-        public = self._re if theirs == "e" else self._rs
+        public = self._re if theirs == "e" else self.remote_static
         assert secret is not None, "the pattern needs our static key"
         assert public is not None, "the pattern names a key not yet there"
         try:
@@ -234,12 +224,12 @@ class Handshake:
         self._cipher = Cipher(key)
 
     def _seal(self, plaintext: bytes) -> bytes:
-        sealed = self._cipher.seal(plaintext, self._hash) if self._cipher else plaintext
+        sealed = self._cipher.seal(plaintext, self.handshake_hash) if self._cipher else plaintext
         self._mix_hash(sealed)
         return sealed
 
     def _open(self, sealed: bytes) -> bytes:
-        opened = self._cipher.open(sealed, self._hash) if self._cipher else sealed
+        opened = self._cipher.open(sealed, self.handshake_hash) if self._cipher else sealed
         self._mix_hash(sealed)
         return opened
 
@@ -346,19 +336,12 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """The payload of the second handshake message, which the responder sends.
+    """The payload of the second handshake message, which the responder sends."""
 
-    Attributes:
-        listener: The responder's public key.
-        dialler: The initiator's public key.
-        outcome: The agreed protocol version, or the reason for refusing the connection.
-        chain: The responder's fleet membership certificates, if the initiator asked for them.
-    """
-
-    listener: bytes
-    dialler: bytes
-    outcome: int | Refusal
-    chain: bytes = b""
+    listener: bytes  # the responder's public key
+    dialler: bytes  # the initiator's public key
+    outcome: int | Refusal  # the agreed protocol version, or why the connection is refused
+    chain: bytes = b""  # the responder's fleet membership, if the initiator asked for it
 
     def encode(self) -> bytes:
         fields: dict[int, cbor.Value] = {1: self.listener, 2: self.dialler}
@@ -521,9 +504,7 @@ class Responder:
             )
         if initiation.proof:
             _check_proof(initiation.proof, so_far)
-        if (
-            initiation.key not in trusted_keys
-        ):  # an untrusted key, or the negation −A of a trusted key A
+        if initiation.key not in trusted_keys:  # untrusted, or the negation −A of a trusted key A
             may_look = may_look and initiation.key != self._me
             is_admitted = may_look and (
                 (bool(initiation.grant) and is_granted(initiation.key, initiation.grant))
@@ -600,11 +581,7 @@ def owners(static: bytes) -> tuple[bytes, ...]:
 
 
 def known_static(key: bytes) -> bytes:
-    """Convert the Ed25519 public key in a handshake message to X25519. The result is cached.
-
-    Raises:
-        HandshakeFailed: `key` is not a valid Ed25519 key.
-    """
+    """Convert a handshake's Ed25519 key to X25519, with a cache. Raises HandshakeFailed."""
     try:
         return known_x25519_public(key)
     except MalformedKey as failure:

@@ -32,10 +32,8 @@ class GateVerdict(Enum):
 class IrohGate:
     """Filters and rate-limits incoming connections from an iroh relay, by the caller's key.
 
-    Args:
-        is_trusted: returns True if a key is trusted now.
-        is_expected: returns True if an untrusted key should get the chance to present an
-            invitation, a signed grant or a fleet membership in the handshake.
+    `is_expected` returns True if an untrusted key should get the chance to present an invitation, a
+    signed grant or a fleet membership in the handshake.
     """
 
     def __init__(

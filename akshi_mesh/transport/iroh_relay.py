@@ -85,15 +85,11 @@ class IrohAccess:
 
 
 class IrohStream(FastSocketStream):
-    """The node's end of a socket that the iroh helper forwards over QUIC.
-
-    Attributes:
-        is_direct: True while the packets bypass the relay.
-    """
+    """The node's end of a socket that the iroh helper forwards over QUIC."""
 
     def __init__(self, ours: socket.socket, leave: Callable[[], object]) -> None:
         super().__init__(ours)
-        self.is_direct = False
+        self.is_direct = False  # True while the packets bypass the relay
         self.is_open = False
         self.settled = trio.Event()  # set once opening has succeeded or failed
         self._leave = leave
@@ -104,39 +100,25 @@ class IrohStream(FastSocketStream):
         super().close()
 
 
+@dataclass(eq=False, repr=False)
 class IrohRelay:
-    """A connection to one iroh relay. `run` supervises its helper process.
+    """A connection to one iroh relay. `run` supervises its helper process."""
 
-    Args:
-        accept: runs the link for an incoming connection.
-        start: runs a function in a task that outlives the helper.
+    url: BrokerUrl
+    access: IrohAccess
+    authenticator: Authenticator
+    accept: Callable[[Connection], Awaitable[None]]  # runs the link for an incoming connection
+    start: Callable[[Callable[[], Awaitable[None]]], None]  # starts a task that outlives the helper
 
-    Attributes:
-        tried: set when the first connection attempt has finished.
-        error: why this node is not connected to the relay, or None.
-        pid: the PID of the running helper or its launcher.
-        no_jail: why the helper runs without a jail, or empty.
-    """
-
-    def __init__(
-        self,
-        url: BrokerUrl,
-        access: IrohAccess,
-        authenticator: Authenticator,
-        accept: Callable[[Connection], Awaitable[None]],
-        start: Callable[[Callable[[], Awaitable[None]]], None],
-    ) -> None:
-        self.url = url
-        self.tried = trio.Event()
-        self.error: BrokerLost | None = BrokerLost("not connected yet")
-        self.pid: int | None = None
-        self.no_jail = ""
-        self._access = access
-        self._authenticator = authenticator
-        self._accept = accept
-        self._start = start
-        self._source = f"{THROUGH}{url}"
-        self._gate = IrohGate(is_trusted=access.is_trusted, is_expected=access.is_expected)
+    def __post_init__(self) -> None:
+        self.tried = trio.Event()  # set when the first connection attempt has finished
+        self.error: BrokerLost | None = BrokerLost("not connected yet")  # None while connected
+        self.pid: int | None = None  # of the running helper or its launcher
+        self.no_jail = ""  # why the helper runs without a jail, if it does
+        self._source = f"{THROUGH}{self.url}"
+        self._gate = IrohGate(
+            is_trusted=self.access.is_trusted, is_expected=self.access.is_expected
+        )
         self._scope = trio.CancelScope()
         self._control: socket.socket | None = None
         self._streams: dict[int, IrohStream] = {}
@@ -180,7 +162,7 @@ class IrohRelay:
         """Connect to `peer` through this iroh relay. Raises DialFailed on failure."""
         await self.tried.wait()
         async with self._dials:
-            return await self._authenticator.dial(peer, partial(self._open, peer), self._source)
+            return await self.authenticator.dial(peer, partial(self._open, peer), self._source)
 
     async def _open(self, peer: bytes) -> IrohStream:
         if self.error is None:
@@ -194,7 +176,7 @@ class IrohRelay:
         raise NoAddressAnswers(
             f"the peer is not at the relay {self.url}, or does not trust this node",
             hint=f'{RunOn.OTHER_MACHINE} akshi-node run --detach, with "{self.url}" in [mesh]'
-            f" brokers; and: akshi-node trust add {self._access.key.did}",
+            f" brokers; and: akshi-node trust add {self.access.key.did}",
         )
 
     # --- the process ------------------------------------------------------------------------------
@@ -205,14 +187,14 @@ class IrohRelay:
         Return why it failed, or None if this node stopped it in order to start a new one.
         """
         self._last_words = b""
-        self._token = self._access.token(self.url)
+        self._token = self.access.token(self.url)
         self._dns = await trio.to_thread.run_sync(dns_fingerprint)
         self._offline_deadline = trio.current_time() + OFFLINE_S
         control, theirs = socket.socketpair()
         with control, theirs:
             control.setblocking(False)
-            jail = await trio.to_thread.run_sync(_policy, self._access.hidden, theirs.fileno())
-            side = running_side(jail, needs_jail=self._access.needs_jail)
+            jail = await trio.to_thread.run_sync(_policy, self.access.hidden, theirs.fileno())
+            side = running_side(jail, needs_jail=self.access.needs_jail)
             async with side as (program, self.no_jail):
                 if self.no_jail:
                     log.warning("iroh.unjailed", url=str(self.url), why=self.no_jail)
@@ -239,7 +221,7 @@ class IrohRelay:
         could leak. `control` is the file descriptor of the helper's control socket.
         """
         settings = {
-            "seed": self._access.key.seed.hex(),
+            "seed": self.access.key.seed.hex(),
             "relay": self.url.origin,
             "quic_port": QUIC_PORT if self.url.has_tls else None,
             "token": self._token or None,
@@ -287,7 +269,7 @@ class IrohRelay:
             return True
         if cause == OfflineCause.REFUSED:
             with suppress(BrokerLost):  # a new helper could not read the token either
-                if self._access.is_token_outdated(self.url, self._token):
+                if self.access.is_token_outdated(self.url, self._token):
                     return True
         # Network managers replace resolv.conf by renaming, but the jail's bind mount keeps the old
         # file. The helper would query the previous network's DNS server forever.
@@ -330,17 +312,17 @@ class IrohRelay:
     def _called(self, number: int, key: bytes) -> None:
         verdict = self._gate.decide(key, trio.current_time())
         if verdict is GateVerdict.STRANGER:
-            self._authenticator.report_untrusted_caller(key, self._source)
+            self.authenticator.report_untrusted_caller(key, self._source)
         if verdict is GateVerdict.PASS and (stream := self._add(IrohFrame.ANSWER, number, key)):
-            self._start(partial(self._admit, stream))
+            self.start(partial(self._admit, stream))
         else:
             self._send(frame(IrohFrame.IGNORE, number))
 
     async def _admit(self, stream: IrohStream) -> None:
         if await _wait_open(stream) and (
-            connection := await self._authenticator.admit(stream, self._source, is_limited=True)
+            connection := await self.authenticator.admit(stream, self._source, is_limited=True)
         ):
-            await self._accept(connection)
+            await self.accept(connection)
 
     def _add(self, kind: IrohFrame, number: int, peer: bytes) -> IrohStream | None:
         """Create a socket pair for a stream with `peer`, and pass one end to the iroh subprocess.

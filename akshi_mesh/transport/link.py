@@ -85,9 +85,6 @@ class Link:
         on_room: called when a lane that refused a message has space again.
         share: this peer's share of the event loop.
 
-    Attributes:
-        is_broken: True if the link ended with a network error or timeout.
-        has_stalled: True if it timed out with unacknowledged messages.
     """
 
     def __init__(
@@ -127,7 +124,8 @@ class Link:
         self._measure_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=PINGS_KEPT)
         self._pong: trio.Event | None = None  # only while `measure` waits
-        self.is_broken = self.has_stalled = False
+        self.is_broken = False  # the link ended with a network error or timeout
+        self.has_stalled = False  # it timed out with unacknowledged messages
         self.bytes_sent = 0
         self.bytes_received = 0
         self._arrived = connection.arrived
@@ -284,12 +282,10 @@ class Link:
             self.close(str(failure))
         except trio.BrokenResourceError as failure:
             is_timeout = getattr(failure.__cause__, "errno", None) in _TIMEOUTS
-            why = (
-                "the other machine has acknowledged nothing"
-                if is_timeout
-                else "the connection broke"
-            )
-            self._break(why, is_timeout=is_timeout)
+            if is_timeout:
+                self._break("the other machine has acknowledged nothing")
+            else:
+                self._break("the connection broke", is_timeout=False)
 
     async def _write(self) -> None:
         while True:

@@ -178,10 +178,8 @@ class NatsBridge:
         try:
             with connected, asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.get_loop().run_until_complete(self._task)
-        except (
-            Exception,
-            asyncio.CancelledError,
-        ) as failure:  # a broker can make nats-py raise anything
+        except (Exception, asyncio.CancelledError) as failure:
+            # A broker can make nats-py raise anything.
             lost = _explained(failure, self._access)
         finally:
             self._lost = lost

@@ -37,16 +37,11 @@ class LateInfo(BrokerLost):
 
 
 class NatsWire(Transport):
-    """A nats-py transport over an already connected socket, with proxy, TLS and WebSocket support.
-
-    Attributes:
-        check: called before each read; it raises OSError to end the connection.
-        is_encrypted: whether `open` has established TLS with the broker.
-    """
+    """A nats-py transport over a connected socket, with proxy, TLS and WebSocket support."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.check: Callable[[], None] = lambda: None
-        self.is_encrypted = False
+        self.check: Callable[[], None] = lambda: None  # before each read; may raise OSError
+        self.is_encrypted = False  # whether `open` has established TLS with the broker
         self._reader = reader
         self._writer = writer
         self._websocket: WSConnection | None = None

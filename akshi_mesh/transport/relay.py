@@ -96,9 +96,6 @@ class RelayStream(trio.abc.Stream):
         if not self._is_over:
             self._arrived += data
             self._is_over = not data or len(self._arrived) > self.unread_bytes_max
-        self._wake()
-
-    def _wake(self) -> None:
         self._event.notify()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -134,7 +131,7 @@ class RelayStream(trio.abc.Stream):
         if not self._is_closed:
             self._is_closed = True
             self._relay.leave(self, self._circuit)
-            self._wake()
+            self._event.notify()
         await trio.lowlevel.checkpoint()
 
 
@@ -175,40 +172,20 @@ class _Waiting:
             self.is_over = False
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Relay:
-    """Opens, accepts and forwards circuits: connections that a third node relays between two peers.
+    """Opens, accepts and forwards circuits: connections between two peers through a third."""
 
-    Args:
-        me: this node's public key.
-        send: queues a message on a direct link; returns False if it is missing or full.
-        is_neighbour: returns whether there is a direct link to a node.
-        accept: called with each stream that another node opens to this one.
-        passes_on: whether this node relays circuits between other nodes.
-        entropy: returns random bytes, for circuit IDs.
-        sponsor_of: returns the node whose quota a peer uses.
-        clock_s: returns the monotonic time.
-    """
+    me: bytes
+    send: Send  # queues a message on a direct link; returns False if that is missing or full
+    is_neighbour: Callable[[bytes], bool]  # returns whether there is a direct link to a node
+    accept: Callable[[RelayStream], None]  # gets each stream that another node opens to this one
+    passes_on: bool  # whether this node relays circuits between other nodes
+    entropy: Callable[[int], bytes]  # returns random bytes, for circuit IDs
+    sponsor_of: Callable[[bytes], bytes] = bytes  # returns the node whose quota a peer uses
+    clock_s: Callable[[], float] = trio.current_time
 
-    def __init__(
-        self,
-        *,
-        me: bytes,
-        send: Send,
-        is_neighbour: Callable[[bytes], bool],
-        accept: Callable[[RelayStream], None],
-        passes_on: bool,
-        entropy: Callable[[int], bytes],
-        sponsor_of: Callable[[bytes], bytes] = bytes,
-        clock_s: Callable[[], float] = trio.current_time,
-    ) -> None:
-        self.me = me
-        self._send = send
-        self._is_neighbour = is_neighbour
-        self._accept = accept
-        self.passes_on = passes_on
-        self._entropy = entropy
-        self._sponsor_of = sponsor_of
-        self._clock_s = clock_s
+    def __post_init__(self) -> None:
         self._ends: dict[tuple[bytes, bytes], RelayStream] = {}
         self._passages: dict[tuple[bytes, bytes], bytes] = {}  # (sender, circuit) to receiver
         # (sender, circuit) -> the quota owner of the node that opened this relayed circuit.
@@ -223,17 +200,13 @@ class Relay:
 
         If `via` cannot reach that node, the stream ends.
         """
-        circuit = self._entropy(CIRCUIT_BYTES)
+        circuit = self.entropy(CIRCUIT_BYTES)
         stream = self._ends[via, circuit] = RelayStream(self, via, circuit)
         self.send_frame(via, Frame(RelayKind.OPEN, circuit, to))
         return stream
 
     def take(self, sender: bytes, body: bytes) -> None:
-        """Process a relay message of a peer.
-
-        Raises:
-            MalformedRecord: the message is malformed.
-        """
+        """Process a relay message of a peer. Raises MalformedRecord."""
         frame = Frame.loads(body)
         place = sender, frame.circuit
         if frame.kind is RelayKind.OPEN:
@@ -266,11 +239,11 @@ class Relay:
             return  # a refusal could not be sent either, or this ID's CLOSE is still queued
         if to == self.me:
             stream = self._ends[place] = RelayStream(self, sender, frame.circuit)
-            self._accept(stream)
+            self.accept(stream)
         elif self.passes_on and to != sender and self._is_free(sender, to, frame.circuit):
             self._passages[place] = to
             self._passages[to, frame.circuit] = sender
-            self._opened[place] = self._sponsor_of(sender)
+            self._opened[place] = self.sponsor_of(sender)
             self.send_frame(to, frame)
         else:
             self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
@@ -281,10 +254,10 @@ class Relay:
         `to` must be directly connected, the ID unused, and the connection limits not exceeded.
         """
         place = (to, circuit)
-        sponsor = self._sponsor_of(sender)
+        sponsor = self.sponsor_of(sender)
         is_known = place in self._passages or place in self._ends
         return (
-            self._is_neighbour(to)
+            self.is_neighbour(to)
             and not is_known
             and circuit not in self._waiting.get(to, {})
             and not self._has_too_many_unopened(to)
@@ -297,7 +270,7 @@ class Relay:
 
         If so, the connection is counted against the quota of the node `sponsor`.
         """
-        now_s = self._clock_s()
+        now_s = self.clock_s()
         openings = self._openings.setdefault(
             (sponsor, to), TokenBucket(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now_s)
         )
@@ -316,7 +289,7 @@ class Relay:
     def send_frame(self, peer: bytes, frame: Frame) -> None:
         """Send a message, or queue it while its link is full; drop it if there is no link."""
         if peer not in self._waiting:
-            if self._send(peer, RELAY, frame.dumps()) or not self._is_neighbour(peer):
+            if self.send(peer, RELAY, frame.dumps()) or not self.is_neighbour(peer):
                 return
             self._waiting[peer] = {}
         self._waiting[peer].setdefault(frame.circuit, _Waiting()).add(frame)
@@ -336,7 +309,7 @@ class Relay:
         while waiting:
             circuit, backlog = next(iter(waiting.items()))
             frame = backlog.next(circuit)
-            if frame and not self._send(peer, RELAY, frame.dumps()):
+            if frame and not self.send(peer, RELAY, frame.dumps()):
                 return
             del waiting[circuit]
             if frame:
@@ -345,7 +318,7 @@ class Relay:
                     self._wide.pop((peer, circuit), None)
                 waiting[circuit] = backlog  # moves this circuit behind the others
         del self._waiting[peer]
-        self._wake()
+        self._room.notify()
 
     def lost(self, peer: bytes) -> None:
         """End every relayed connection that depended on `peer`, which has disconnected."""
@@ -356,7 +329,7 @@ class Relay:
         for _, circuit in [place for place in self._passages if place[0] == peer]:
             other = self._end_passage(peer, circuit)
             self.send_frame(other, Frame(RelayKind.CLOSE, circuit))
-        self._wake()
+        self._room.notify()
 
     def _make_room(self, receiver: bytes, circuit: bytes) -> None:
         """Close relayed connections until their buffered data fits the memory limits.
@@ -368,7 +341,7 @@ class Relay:
         if len(self._wide[receiver, circuit].data) > WIDE_BYTES_MAX:
             self._break(receiver, circuit)
         while sum(map(self._pooled, self._wide)) > POOL_BYTES_MAX:
-            sponsors = {place: self._sponsor_of(place[0]) for place in self._wide}
+            sponsors = {place: self.sponsor_of(place[0]) for place in self._wide}
             taken = Counter[bytes]()
             for place, sponsor in sponsors.items():
                 taken[sponsor] += self._pooled(place)
@@ -392,6 +365,3 @@ class Relay:
         for end in (peer, other):
             self._opened.pop((end, circuit), None)
         return other
-
-    def _wake(self) -> None:
-        self._room.notify()

@@ -34,7 +34,6 @@ class Stalls:
             self._counts[peer] = address, 1 + (count if last == address and age_s < STEADY_S else 0)
 
     def forget(self, peer: bytes) -> None:
-        """Reset the count of connections to `peer` that timed out with undelivered messages."""
         self._counts.pop(peer, None)
 
     def failure(self, peer: bytes, *, age_s: float) -> DialFailed | None:

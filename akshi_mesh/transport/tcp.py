@@ -61,12 +61,7 @@ class TcpTransport:
         *,
         task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
     ) -> NoReturn:
-        """Accept connections at `address`; if its port is 0, the system chooses one.
-
-        Raises:
-            AddressMissing: this machine has no such address.
-            AkshiError: the address cannot be used for another reason.
-        """
+        """Raises AddressMissing if this machine has no such address. Port 0 picks a free port."""
 
         async def serve(stream: trio.SocketStream) -> None:
             try:

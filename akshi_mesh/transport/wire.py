@@ -479,8 +479,8 @@ class ReceiveQueue:
         self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
         return before < WIDE_WINDOW_BYTES
 
-    def arrived(self, message_type: int, body: bytes) -> int:
-        """Queue a received message, and return the index of the queue (lane) that holds it.
+    def arrived(self, message_type: int, body: bytes) -> None:
+        """Queue a received message in its lane.
 
         Raises:
             MalformedRecord: the peer sent more than its flow control window allows.
@@ -492,7 +492,6 @@ class ReceiveQueue:
                 "the peer has more data in flight than its flow-control credit allows"
             )
         self.queues[lane].append((message_type, body))
-        return lane
 
     def take(self, lane: int, budget: int) -> tuple[list[tuple[int, bytes]], int]:
         """Dequeue about `budget` bytes from queue `lane`; return the messages and their size."""

@@ -35,31 +35,17 @@ class _Service:
     check: Callable[[LinkStream], object]
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Multiplexer:
-    """Opens and accepts byte streams, which share the node's existing connections to peers.
+    """Opens and accepts byte streams, which share the node's existing connections to peers."""
 
-    Args:
-        send: queues a message for a peer, and returns False if its link is full.
-        reach: connects to a peer, or raises an AkshiError.
-        start: runs a function in the background.
-        sponsor_of: returns the key whose quota a peer counts against.
-        on_bug: reports an unexpected exception from a service.
-    """
+    send: Callable[[bytes, int, bytes], bool]  # queues a message; returns False if the link is full
+    reach: Callable[[bytes], Awaitable[None]]  # connects to a peer, or raises an AkshiError
+    start: Callable[[Callable[[], Awaitable[None]]], None]  # runs a function in the background
+    sponsor_of: Callable[[bytes], bytes]  # returns the key whose quota a peer counts against
+    on_bug: Callable[[bytes, Exception], None]  # reports an unexpected exception from a service
 
-    def __init__(
-        self,
-        *,
-        send: Callable[[bytes, int, bytes], bool],
-        reach: Callable[[bytes], Awaitable[None]],
-        start: Callable[[Callable[[], Awaitable[None]]], None],
-        sponsor_of: Callable[[bytes], bytes],
-        on_bug: Callable[[bytes, Exception], None],
-    ) -> None:
-        self._send = send
-        self._reach = reach
-        self._start = start
-        self._sponsor_of = sponsor_of
-        self._on_bug = on_bug
+    def __post_init__(self) -> None:
         self._services: dict[str, _Service] = {}
         self._links: dict[bytes, LinkStreams] = {}
         self._served: dict[LinkStream, _Service] = {}
@@ -127,7 +113,7 @@ class Multiplexer:
         with trio.move_on_after(timeout_s):
             while True:
                 try:
-                    await self._reach(peer)
+                    await self.reach(peer)
                 except AkshiError as failure:
                     reason = f"the node is offline or unreachable: {failure}"
                     raise StreamRefused(reason, hint=failure.hint) from failure
@@ -140,7 +126,7 @@ class Multiplexer:
     def _add(
         self, link: LinkStreams, stream_id: bytes, request: Mapping[str, Any], *, is_incoming: bool
     ) -> LinkStream:
-        slot = self._quota.admit(self._sponsor_of(link.peer), is_incoming=is_incoming)
+        slot = self._quota.admit(self.sponsor_of(link.peer), is_incoming=is_incoming)
         stream = link.streams[stream_id] = LinkStream(link, stream_id, request, self._quota, slot)
         return stream
 
@@ -148,7 +134,7 @@ class Multiplexer:
 
     def link_up(self, peer: bytes) -> None:
         self.link_down(peer, "a newer link replaced it")
-        self._links[peer] = LinkStreams(peer, partial(self._send, peer, STREAM))
+        self._links[peer] = LinkStreams(peer, partial(self.send, peer, STREAM))
 
     def note_hello(self, peer: bytes, *, is_supported: bool) -> None:
         """Record whether `peer` announced support for byte streams when it connected."""
@@ -192,7 +178,7 @@ class Multiplexer:
         self._check(stream, service)
         if stream.failure is None:
             self._served[stream] = service
-            self._start(partial(self._run_handler, stream, service))
+            self.start(partial(self._run_handler, stream, service))
         else:
             stream.close()
 
@@ -226,4 +212,4 @@ class Multiplexer:
             stream.reset(str(failure))
         else:
             stream.reset(BUG)
-            self._on_bug(stream.peer, failure)
+            self.on_bug(stream.peer, failure)

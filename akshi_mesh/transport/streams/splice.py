@@ -4,6 +4,7 @@ import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -41,16 +42,13 @@ def abort(connected: trio.socket.SocketType) -> None:
     connected.close()
 
 
+@dataclass(eq=False, repr=False)
 class _Splice:
-    def __init__(
-        self,
-        stream: trio.abc.HalfCloseableStream,
-        connected: trio.socket.SocketType,
-        screen: Screen,
-    ) -> None:
-        self._stream = stream
-        self._socket = connected
-        self._screen = screen
+    stream: trio.abc.HalfCloseableStream
+    connected: trio.socket.SocketType
+    screen: Screen
+
+    def __post_init__(self) -> None:
         self._scope = trio.CancelScope()
         self._has_socket_failed = False
         self._is_delivered = False  # the socket has taken all of the stream's data
@@ -60,18 +58,18 @@ class _Splice:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    if isinstance(self._stream, LinkStream):
-                        nursery.start_soon(self._stop_after, self._stream.failed)
+                    if isinstance(self.stream, LinkStream):
+                        nursery.start_soon(self._stop_after, self.stream.failed)
                     nursery.start_soon(self._copy_to_socket)
                     await self._copy_to_stream()
                     await self._delivery_ended.wait()
                     self._scope.cancel()
         finally:
             if self._is_delivered:
-                self._socket.close()
+                self.connected.close()
             else:
-                abort(self._socket)
-            await trio.aclose_forcefully(self._stream)
+                abort(self.connected)
+            await trio.aclose_forcefully(self.stream)
 
     async def _stop_after(self, failed: trio.Event) -> None:
         await failed.wait()
@@ -81,11 +79,11 @@ class _Splice:
 
     async def _copy_to_stream(self) -> None:
         try:
-            while data := await self._socket.recv(READ_BYTES):
-                await self._stream.send_all(self._screen(data))
+            while data := await self.connected.recv(READ_BYTES):
+                await self.stream.send_all(self.screen(data))
             # The kernel reports a reset only once. If a write got it, this EOF is not a real one.
             if not self._has_socket_failed:
-                await self._stream.send_eof()
+                await self.stream.send_eof()
         except (OSError, trio.ClosedResourceError):
             self._scope.cancel()
         except trio.BrokenResourceError:
@@ -93,11 +91,11 @@ class _Splice:
 
     async def _copy_to_socket(self) -> None:
         try:
-            while data := await self._stream.receive_some(READ_BYTES):
+            while data := await self.stream.receive_some(READ_BYTES):
                 unsent = memoryview(data)
                 while unsent:
-                    unsent = unsent[await self._socket.send(unsent) :]
-            self._socket.shutdown(socket.SHUT_WR)
+                    unsent = unsent[await self.connected.send(unsent) :]
+            self.connected.shutdown(socket.SHUT_WR)
             self._is_delivered = True
         except OSError:
             # Keep reading: a server may have responded before it stopped accepting the request.

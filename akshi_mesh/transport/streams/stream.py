@@ -73,14 +73,6 @@ class LinkStream(trio.abc.HalfCloseableStream):
 
     Reads and writes raise `StreamReset` after a failure, or its subclass `StreamRefused` if the
     service read nothing. Data that arrived before a remote failure is still returned first.
-
-    Attributes:
-        peer: the public key of the other node.
-        request: the name of the service, under "service", and its arguments.
-        failure: the reason why the stream ended early, or None.
-        is_refused: whether it failed before the service had read any data.
-        failed: an event that is set when the stream fails.
-        scope: cancelled when the stream fails. A service's handler runs in it.
     """
 
     def __init__(
@@ -92,12 +84,12 @@ class LinkStream(trio.abc.HalfCloseableStream):
         slot: StreamSlot,
     ) -> None:
         self.peer = link.peer
-        self.request = request
+        self.request = request  # the name of the service, under "service", and its arguments
         self.is_incoming = slot.is_incoming
-        self.failure: str | None = None
-        self.is_refused = False
+        self.failure: str | None = None  # the reason why the stream ended early
+        self.is_refused = False  # it failed before the service had read any data
         self.failed = trio.Event()
-        self.scope = trio.CancelScope()
+        self.scope = trio.CancelScope()  # runs the service's handler, and is cancelled on failure
         self._link = link
         self._id = stream_id
         self._quota = quota

@@ -141,7 +141,7 @@ async def test_a_refused_helper_is_replaced_when_the_token_changes(supervised, a
 async def test_a_refused_token_is_audited_once_per_helper(supervised, autojump_clock, tmp_path):
     vault = World(new_home(tmp_path))
     await vault.service.keep("relay", VALUE, endpoint=URL.origin, agent="broker")
-    supervised.relay._access = iroh_access(Mock(secrets=vault.broker, key=key_of(1)))
+    supervised.relay.access = iroh_access(Mock(secrets=vault.broker, key=key_of(1)))
     assert await supervised.report(IrohFrame.OFFLINE, OfflineCause.REFUSED, seconds=60) == 2
     vault.service.rotate("relay", OTHER)
     assert await supervised.report(IrohFrame.OFFLINE, OfflineCause.REFUSED, seconds=60) == 3
