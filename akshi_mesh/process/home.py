@@ -45,7 +45,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, Self
+from typing import TYPE_CHECKING, Literal, Self, cast
 
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -108,14 +108,7 @@ class LockHolder:
         if found is None:
             return None
         pid, started, namespace, boot, work, host = found.groups()
-        return cls(
-            int(pid),
-            int(started),
-            namespace,
-            boot,
-            "node" if work == "node" else "command",
-            host,
-        )
+        return cls(int(pid), int(started), namespace, boot, cast(Work, work), host)
 
     def __str__(self) -> str:
         return (
@@ -226,22 +219,59 @@ class HomeBusy(Unreachable):
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
-    """A node's home directory, which holds its keys, configuration and data.
+class _InHome:
+    """A read-only attribute of `Home`, whose value is the path `relative` inside that home."""
 
-    This class provides its paths and its lock. Constructing an instance performs no I/O.
-    """
+    relative: str
+
+    def __get__(self, home: "Home", _owner: type) -> Path:
+        return home.path / self.relative
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """A node's home directory: its paths and its lock. Constructing one performs no I/O."""
 
     path: Path
     runtime_dir: Path | None = None  # $XDG_RUNTIME_DIR
 
+    security = _InHome("security")
+    token_path = _InHome("security/api.token")
+    revocation_path = _InHome("security/revocation.cbor")
+    generations_path = _InHome("security/generations.cbor")
+
+    run_path = _InHome("run")
+    lock_path = _InHome("run/lock")
+    last_config_path = _InHome("run/config")  # names the configuration file of the last `run`
+    crash_path = _InHome("run/crash.json")
+
+    cache_path = _InHome("cache")
+    exported_path = _InHome("cache/audit-exported")  # the audit log's checkpoint at the last export
+    code_path = _InHome("kept-code")  # not `code`, because the owner may have such a directory
+    packages_path = _InHome("packages")
+    # Packages that this node deployed to other nodes. No agent's name starts with a dot.
+    sent_packages_path = _InHome("packages/.sent")
+    skills_path = _InHome("pinned-skills")
+    encoders_path = _InHome("encoders")  # embedding models, downloaded by `models vectors`
+
+    database_path = _InHome("node.db")
+    kept_path = _InHome("node.kept")
+    lost_path = _InHome("node.lost")
+    databases_path = _InHome("agents")
+    workspaces_path = _InHome("workspaces")
+    channels_path = _InHome("channels")  # the accounts of Delta Chat channels
+    copies_path = _InHome("copies")
+
+    config_path = _InHome("runtime.toml")
+    format_path = _InHome("format")
+    log_path = _InHome("node.log")  # only a detached node logs to a file
+    advisories_path = _InHome("advisories.json")
+    reserve_path = _InHome("reserve")
+    staged_path = _InHome("restoring")  # holds an unpacked backup, only during a restore
+
     @classmethod
     def find(cls, typed: Path | None, environ: Mapping[str, str]) -> Self:
-        """Locate the node's home directory.
-
-        The first of these is used: `typed` (the `--home` option), $AKSHI_HOME_DIR,
-        $XDG_DATA_HOME/akshi, or ~/.local/share/akshi.
-        """
+        """Return the home at `typed` (the `--home` option), or else the default for `environ`."""
         named = environ.get("AKSHI_HOME_DIR", "")
         data = environ.get("XDG_DATA_HOME", "")
         if typed is not None:
@@ -256,86 +286,6 @@ class Home:
         # Resolve symbolic links once, so that changing a link later does not move a running node.
         return cls(Path(os.path.realpath(path)), Path(runtime) if runtime.startswith("/") else None)
 
-    @property
-    def security(self) -> Path:
-        return self.path / "security"
-
-    @property
-    def token_path(self) -> Path:
-        return self.security / "api.token"
-
-    @property
-    def revocation_path(self) -> Path:
-        return self.security / "revocation.cbor"
-
-    @property
-    def generations_path(self) -> Path:
-        return self.security / "generations.cbor"
-
-    @property
-    def run_path(self) -> Path:
-        return self.path / "run"
-
-    @property
-    def lock_path(self) -> Path:
-        return self.run_path / "lock"
-
-    @property
-    def last_config_path(self) -> Path:
-        """The file that stores which configuration file the last `run` used."""
-        return self.run_path / "config"
-
-    @property
-    def crash_path(self) -> Path:
-        return self.run_path / "crash.json"
-
-    @property
-    def log_path(self) -> Path:
-        """The log file of a detached node."""
-        return self.path / "node.log"
-
-    @property
-    def advisories_path(self) -> Path:
-        return self.path / "advisories.json"
-
-    @property
-    def cache_path(self) -> Path:
-        return self.path / "cache"
-
-    @property
-    def skills_path(self) -> Path:
-        return self.path / "pinned-skills"
-
-    @property
-    def encoders_path(self) -> Path:
-        """The directory that `models vectors` downloads embedding models into."""
-        return self.path / "encoders"
-
-    @property
-    def exported_path(self) -> Path:
-        """The file that records the audit log's state (its checkpoint) at the last export."""
-        return self.cache_path / "audit-exported"
-
-    @property
-    def code_path(self) -> Path:
-        """The directory in which the node stores agents' code.
-
-        It is not named `code`, because the owner may already have such a directory in the home.
-        """
-        return self.path / "kept-code"
-
-    @property
-    def packages_path(self) -> Path:
-        return self.path / "packages"
-
-    @property
-    def sent_packages_path(self) -> Path:
-        """The directory of the agent packages that this node deployed to other nodes.
-
-        Its name cannot clash with that of an agent's directory.
-        """
-        return self.packages_path / ".sent"
-
     def package_path(self, source: str) -> str:
         """Return `source` relative to the packages directory, or unchanged if it is outside of it.
 
@@ -348,53 +298,6 @@ class Home:
     def package_source(self, path: str) -> str:
         """Resolve a path relative to the packages directory. An empty string stays empty."""
         return path and str(self.packages_path.resolve() / path)
-
-    @property
-    def database_path(self) -> Path:
-        return self.path / "node.db"
-
-    @property
-    def kept_path(self) -> Path:
-        return self.path / "node.kept"
-
-    @property
-    def lost_path(self) -> Path:
-        return self.path / "node.lost"
-
-    @property
-    def databases_path(self) -> Path:
-        return self.path / "agents"
-
-    @property
-    def workspaces_path(self) -> Path:
-        return self.path / "workspaces"
-
-    @property
-    def channels_path(self) -> Path:
-        """The directory with the accounts of Delta Chat channels."""
-        return self.path / "channels"
-
-    @property
-    def copies_path(self) -> Path:
-        """The directory with this node's newest sealed copy, and those of other devices."""
-        return self.path / "copies"
-
-    @property
-    def reserve_path(self) -> Path:
-        return self.path / "reserve"
-
-    @property
-    def staged_path(self) -> Path:
-        """The directory in which a backup is staged. It exists only during a restore."""
-        return self.path / "restoring"
-
-    @property
-    def config_path(self) -> Path:
-        return self.path / "runtime.toml"
-
-    @property
-    def format_path(self) -> Path:
-        return self.path / "format"
 
     @property
     def socket_path(self) -> Path:
@@ -457,8 +360,7 @@ class Home:
     def created(self) -> Iterator[list[Path]]:
         """Create the home and hold its lock. If the block raises, remove everything that is new.
 
-        Yields:
-            The list of new paths, to which the block appends the files that it creates.
+        Yields the list of new paths, to which the block appends the files that it creates.
         """
         made = self.make_lockable()
         with self.lock():  # a command that fails to lock must remove nothing
@@ -727,7 +629,6 @@ def shared_cache(environ: Mapping[str, str]) -> Path:
 
 
 def _expand_user(path: str) -> Path:
-    """Return `path` with its `~` replaced by the home directory of this user."""
     try:
         return Path(path).expanduser()
     except RuntimeError as unknown:  # no HOME and no user name, as in some containers
