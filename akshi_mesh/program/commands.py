@@ -161,7 +161,6 @@ def _ending_at_closed_pipe() -> Iterator[None]:
 
 @cache
 def _commands_of(feature: str) -> click.Group:
-    """Return the group with the commands of `feature`."""
     commands = group(summary(feature))
     load(feature, "commands").register(commands)
     return commands
@@ -229,17 +228,13 @@ app = RootGroup(
 app.headings = HEADINGS
 
 
-def _add_group(name: str, help_text: str, module: Any) -> None:
-    commands = group(help_text)
-    module.register(commands)
-    app.add_command(commands, name)
-
-
 init.register(app)
 run.register(app)
 load("node", "commands").register(app)
 uninstall.register(app)
-_add_group("config", "Check and explain the configuration.", config_check)
+_config = group("Check and explain the configuration.")
+config_check.register(_config)
+app.add_command(_config, "config")
 
 
 def completion(

@@ -36,14 +36,10 @@ except KeyboardInterrupt:  # avoid a traceback for Ctrl-C during imports
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code. Errors are printed rather than raised."""
     typed = list(sys.argv[1:] if arguments is None else arguments)
-    return run_below_init(partial(_run, typed))
+    return run_below_init(partial(_run_command, typed))
 
 
-def _run(typed: list[str]) -> int:
-    with output.standard_streams():
-        return _run_command(typed)
-
-
+@output.standard_streams()
 def _run_command(typed: list[str]) -> int:
     output.remember_node(home=None, config=None)
     # Untrusted text may contain characters that this terminal cannot encode.

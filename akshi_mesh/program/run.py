@@ -101,12 +101,10 @@ def run(
             creation.init(session)
     MAY_COME_LATE.set(await_address or "NOTIFY_SOCKET" in os.environ)
     options = StartOptions.of(session, listen=listen, peers=tuple(peer or ()), keep=keep, init=init)
-    run_node_here(session, options, hold=hold, detach=detach)
+    _run_or_link(session, options, hold=hold, detach=detach)
 
 
-def run_node_here(
-    session: Session, options: StartOptions, *, hold: bool = False, detach: bool = False
-) -> None:
+def _run_or_link(session: Session, options: StartOptions, *, hold: bool, detach: bool) -> None:
     """Run the session's node. If it is already running, ask it to connect to the given peers."""
     config = options.config()
     peers = options.peers
@@ -143,7 +141,7 @@ def _run_locked(
 
     # structlog would load rich for coloured tracebacks, and httpcore h2 for HTTP/2.
     with lean_imports("rich", "h2"):
-        from akshi_mesh.node import run_node
+        from akshi_mesh.node import Start, run_node
         from akshi_mesh.process.logs import configure_logs
 
         # Imports leave almost no garbage, and scanning their objects takes a tenth of the startup.
@@ -177,9 +175,9 @@ def _run_locked(
         configure_logs(config.telemetry, log.stream if log else None)
         if log is not None and crashes:
             log.take_over()  # there is no terminal, and a restart only flushes the standard streams
-        run_node(
-            config,
-            session.home,
+        start = Start(
+            config=config,
+            home=session.home,
             read_config=options.config,
             token=session.home.api_token(),
             passphrase=ask,
@@ -188,6 +186,7 @@ def _run_locked(
             hold=hold,
             precompile=precompile,
         )
+        run_node(start)
 
 
 def _notify_systemd() -> None:

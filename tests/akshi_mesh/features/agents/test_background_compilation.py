@@ -35,9 +35,9 @@ def test_run_init_compiles_at_a_terminal():
 
 def test_noninteractive_init_does_not_precompile(monkeypatch):
     started = []
-    monkeypatch.setattr("akshi_mesh.node.run_node", lambda *_, **options: started.append(options))
+    monkeypatch.setattr("akshi_mesh.node.run_node", started.append)
     monkeypatch.setattr("akshi_mesh.cli.output.detach", lambda: None)
     monkeypatch.setattr("akshi_mesh.process.logs.configure_logs", lambda *_: None)
     with world.directory() as directory:
         world.typed(directory / "home", "run", "--init")
-    assert [options["precompile"] for options in started] == [False]
+    assert [start.precompile for start in started] == [False]
