@@ -10,9 +10,10 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -97,6 +98,10 @@ class Challenge:
         return coin.network if coin else ""
 
 
+# Parses one payment request of a response into its options. Raises MalformedInput.
+_ParseOffer = Callable[[], list[Challenge]]
+
+
 class PaymentsPort(Protocol):
     """The wallet operations that the HTTP client needs."""
 
@@ -114,11 +119,6 @@ class PaymentsPort(Protocol):
         """
 
 
-def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challenge | None:
-    """Return the best supported payment option in an HTTP 402 response, or None. Never raises."""
-    return next(iter(read_all(status, headers, body)), None)
-
-
 def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> list[Challenge]:
     """Return the supported payment options in an HTTP 402 response. Never raises.
 
@@ -133,20 +133,22 @@ def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> li
     return []
 
 
-def _offers(headers: Iterable[tuple[str, str]], body: bytes) -> Iterator["_RawChallenge"]:
+def _offers(headers: Iterable[tuple[str, str]], body: bytes) -> Iterator[_ParseOffer]:
     yield from islice(_offers_in_headers(headers), OFFERS_MAX)
-    yield _RawChallenge(
-        X402, {"text": body[: guest_json.PARTS_BYTES_MAX].decode("utf-8", "replace")}
-    )
+    yield partial(_x402, X402, body[: guest_json.PARTS_BYTES_MAX].decode("utf-8", "replace"))
 
 
-def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator["_RawChallenge"]:
+def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator[_ParseOffer]:
     for name, value in headers:
         if name.lower() == "payment-required":
-            yield _RawChallenge(X402_2, {"text": _decoded(value)})
+            yield partial(_x402, X402_2, _decoded(value))
         if name.lower() == "www-authenticate" and len(value) <= 2 * OPAQUE_CHARS_MAX:
             for start in _START.finditer(value):
-                yield _RawChallenge(start[1].lower(), _parameters(value, start.end()))
+                yield partial(_authenticate, start[1].lower(), _parameters(value, start.end()))
+
+
+def _authenticate(scheme: str, given: Mapping[str, str]) -> list[Challenge]:
+    return [_payment(given) if scheme == PAYMENT else _l402(scheme, given)]
 
 
 def _parameters(value: str, at: int) -> dict[str, str]:
@@ -164,21 +166,6 @@ def _parameters(value: str, at: int) -> dict[str, str]:
         found[name] = re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
         at = match.end()
     return {name: text for name, text in found.items() if name not in twice}
-
-
-@dataclass(frozen=True, slots=True)
-class _RawChallenge:
-    """The scheme and unvalidated parameters of one payment request in an HTTP 402 response."""
-
-    scheme: str
-    given: Mapping[str, str]
-
-    def __call__(self) -> list[Challenge]:
-        if self.scheme in {L402, "lsat"}:
-            return [_l402(self.scheme, self.given)]
-        if self.scheme == PAYMENT:
-            return [_payment(self.given)]
-        return _x402(self.scheme, self.given["text"])
 
 
 def _l402(scheme: str, given: Mapping[str, str]) -> Challenge:

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.http.challenge import OPAQUE_CHARS_MAX, Challenge, proof_header, read, read_all
+from akshi_mesh.http.challenge import OPAQUE_CHARS_MAX, Challenge, proof_header, read_all
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import MICRO_MAX, Money
 
@@ -21,6 +21,11 @@ OFFER = {
     "asset": "0x833589fCD6eDb6E08f4c7C32D4f71b54bdA02913",
 }
 REQUEST = {"amount": "150", "currency": "usd", "recipient": "acct_7"}
+
+
+def read(status, headers, body):
+    """Return the best payment option of a response, or None."""
+    return next(iter(read_all(status, headers, body)), None)
 
 
 def b64(value: object) -> str:
