@@ -51,7 +51,6 @@ class Maintenance:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Run periodic maintenance until cancelled."""
         task_status.started()
         while True:
             try:
@@ -125,11 +124,9 @@ class Maintenance:
 
 
 class ClockSteps:
-    """Detects and reports jumps of the wall clock. Start it with ``nursery.start(steps.run)``.
+    """Detects jumps of the wall clock, reports each one, and calls `on_step`.
 
-    Args:
-        stored_ms: The latest wall-clock time that the node saved before this start.
-        on_step: Called after each jump.
+    `stored_ms` is the latest wall-clock time that the node saved before this start.
     """
 
     def __init__(self, *, stored_ms: int, on_step: Callable[[], None]) -> None:

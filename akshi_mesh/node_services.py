@@ -60,21 +60,12 @@ _WIRED_BY_HAND = frozenset(
 
 
 class NodeServices(NodeContext):
-    """The services of a running node.
+    """The services of a running node. The caller holds the home's lock, and has created `TABLES`.
 
-    Args:
-        home: the home directory of the node; the caller holds its lock.
-        config: the configuration.
-        database: the node's database, open for writing, with all `TABLES`.
-        read_config: rereads the configuration file and returns the result. This is a blocking call.
-        key: the node's signing key.
-        known: the decrypted secrets.
-        host: the isolation features of this machine.
-        refusal: the reason why no agent may start here, or None.
-        zygote: the process that starts workers.
-        start_zygote: starts `zygote` if it is not already running.
-        stopping: arms the shutdown watchdog, which ends the process after the given number of
-            seconds even if the event loop hangs.
+    `read_config` rereads the configuration file, and blocks. `refusal` is the reason why no agent
+    may start here, if any. `start_zygote` starts `zygote` unless it is running. `stopping` arms the
+    shutdown watchdog, which ends the process after the given number of seconds even if the event
+    loop hangs.
     """
 
     trust: trust.TrustService

@@ -27,6 +27,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import NoReturn, Protocol, TypeVar, cast
 
@@ -82,14 +83,12 @@ class TaskRunner(Protocol):
 class LinkObserver(Protocol):
     """A service that is notified when a peer connects, disconnects or can accept more data."""
 
-    def link_up(self, peer: bytes) -> None:
-        """Handle a new link to `peer`."""
+    def link_up(self, peer: bytes) -> None: ...
 
     def link_room(self, peer: bytes) -> None:
         """Resume sending to `peer`, whose send buffer has space again."""
 
-    def link_down(self, peer: bytes) -> None:
-        """Handle the end of the link to `peer`."""
+    def link_down(self, peer: bytes) -> None: ...
 
 
 # Receives the peer and its envelope, and returns a rejection reason or None. Raises IdentityError
@@ -148,10 +147,7 @@ class MessageRouter:
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
     async def commit(self, change: Callable[[], ResultT]) -> ResultT:
-        """Run the database update `change`, possibly sharing a transaction with other updates.
-
-        Return its result once it is committed. See `CommitWindow.commit`.
-        """
+        """Run the database update `change`, and return its result. See `CommitWindow.commit`."""
         return await self.window.commit(change)
 
     def handle(self, *kinds: Kind, by: EnvelopeHandler) -> None:
@@ -458,16 +454,14 @@ class SharedCommit(Protocol):
     async def __call__(self, make: Callable[[], ResultT], /) -> ResultT: ...
 
 
+@dataclass(slots=True, eq=False)
 class Change:
     """A database change in a group commit, with its eventual result or exception."""
 
-    __slots__ = ("failure", "make", "result", "used_s")
-
-    def __init__(self, make: Callable[[], object]) -> None:
-        self.make = make
-        self.result: object = None
-        self.failure: Exception | None = None
-        self.used_s = 0.0  # time spent in `make`
+    make: Callable[[], object]
+    result: object = None
+    failure: Exception | None = None
+    used_s: float = 0.0  # time spent in `make`
 
 
 def commit_together(
@@ -517,10 +511,7 @@ def _go_on_waiting(_raise_cancel: object) -> trio.lowlevel.Abort:
 class CommitWindow:
     """Batches database changes into group commits. Start it with ``nursery.start(window.run)``.
 
-    Args:
-        engine: Commits the changes and then performs their effects.
-        is_busy: Returns whether several tasks are in progress. If not, there is nothing to batch,
-            and a change is committed immediately.
+    Unless `is_busy()` reports several tasks in progress, a change is committed immediately.
     """
 
     def __init__(self, engine: SyncEngine, *, is_busy: Callable[[], bool]) -> None:

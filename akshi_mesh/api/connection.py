@@ -80,10 +80,7 @@ class NodeConnection:
                 return event.status
 
     async def read(self) -> bytes:
-        """Return the next chunk of the response body, or b"" at its end.
-
-        Raises OSError or MalformedHttp.
-        """
+        """Return the next chunk of the body, or b"" at its end. Raises OSError or MalformedHttp."""
         assert self._head is not None, "no response is being read"
         event = await self._event()
         if isinstance(event, bytes):
@@ -136,7 +133,8 @@ class Place(Protocol):
     def connect(self) -> socket.socket:
         """Return a new connection. This blocks."""
 
-    def failures(self, timeout_s: float) -> AbstractContextManager[None]: ...
+    def failures(self, timeout_s: float) -> AbstractContextManager[None]:
+        """Convert connection errors raised in the block to NoNode."""
 
 
 class LocalNode:
@@ -167,7 +165,6 @@ class LocalNode:
 
     @contextmanager
     def failures(self, timeout_s: float) -> Iterator[None]:
-        """Convert connection errors raised in the block to NoNode."""
         try:
             yield
         except TimeoutError as failure:
@@ -228,7 +225,6 @@ class RemoteNode:
 
     @contextmanager
     def failures(self, timeout_s: float) -> Iterator[None]:
-        """Convert connection errors raised in the block to NoNode."""
         try:
             yield
         except TimeoutError as failure:

@@ -38,7 +38,6 @@ _WANTED: Final[Mapping[Any, str]] = {
 
 
 def encode(value: object) -> str:
-    """Return `value` as JSON."""
     return _ENCODER.encode(value)
 
 

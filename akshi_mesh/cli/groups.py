@@ -23,13 +23,9 @@ _SAME_JOB: Final = (
 
 
 class HeadedCommand(click.Command):
-    """A command whose help lists its everyday options first, and the global ones last.
+    """A command whose help lists its everyday options first, and the global ones last."""
 
-    Attributes:
-        headings: Maps each help heading to a space-separated string of its option names.
-    """
-
-    headings: Mapping[str, str] = MappingProxyType({})
+    headings: Mapping[str, str] = MappingProxyType({})  # the space-separated options under each
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         rest = [

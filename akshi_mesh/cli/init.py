@@ -130,7 +130,6 @@ def ensure_node(session: Session, *, network: str = "", shows_did: bool = True) 
 
 
 def has_node(home: Home) -> bool:
-    """Return whether `home` contains a node key."""
     from identity.files import NODE_KEY
 
     return (home.security / NODE_KEY).exists()

@@ -16,9 +16,6 @@ class MarkdownPrinter:
 
     Finished blocks are printed once, and the unfinished one is redrawn in place. Call `end_line`
     before printing anything else, or the next redraw would overwrite it.
-
-    Attributes:
-        shown: The source text received so far.
     """
 
     def __init__(self, stream: TextIO) -> None:
@@ -44,7 +41,6 @@ class MarkdownPrinter:
         self._draw(finished, self._rows(self._chunker.tail)[-self._live_rows_max() :])
 
     def end_line(self) -> None:
-        """Finish the current block, so that other output starts on a new line."""
         chunks = [*self._chunker.feed(self._held), self._chunker.flush()]
         self._held = ""
         self._draw([row for chunk in chunks for row in self._rows(chunk)], [])

@@ -56,13 +56,7 @@ def _can_redraw() -> bool:
 
 
 class PreviewPrinter:
-    """Prints untrusted text as it streams in, with control characters escaped.
-
-    If `has_marks` is true, each row starts with a quote marker.
-
-    Attributes:
-        shown: The unescaped text received so far.
-    """
+    """Prints streamed text with control characters escaped, and quote markers if `has_marks`."""
 
     def __init__(self, stream: TextIO, *, has_marks: bool) -> None:
         self.shown = ""
@@ -81,7 +75,6 @@ class PreviewPrinter:
         self._stream.flush()
 
     def end_line(self) -> None:
-        """Finish the current row, so that other output starts on a new line."""
         if self._row is not None:
             self._row = None
             print(file=self._stream, flush=True)

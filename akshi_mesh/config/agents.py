@@ -172,7 +172,6 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
 
 
 def why_reserved(name: str) -> str | None:
-    """Return why this agent name is reserved, or None if it is not."""
     if name.lower().startswith(CLIENT):
         return f"names that start with {CLIENT} are reserved for API clients"
     return None
@@ -533,10 +532,7 @@ class ApprovalTable:
 def _read_approval(
     section: Section, granted: frozenset[Capability], *, voters: int
 ) -> Mapping[Capability, ApprovalRule]:
-    """Parse [agents.approval] into an approval rule for each granted capability.
-
-    The result is empty if the agent has no such section.
-    """
+    """Return the approval rule of each granted capability, or {} without [agents.approval]."""
     table = section.table("approval")
     timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
     rules: dict[Capability, ApprovalRule] = {}
@@ -574,10 +570,7 @@ _NO_MONEY: Final = Money.parse("0USD")  # placeholder for an amount reported as 
 
 
 def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy | None:
-    """Parse an agent's budget from [agents.spend], or return None if that table is missing.
-
-    If the table is invalid, report the error and return None.
-    """
+    """Parse an agent's budget from [agents.spend]. Return None if that is missing or invalid."""
     spend = section.table("spend")
     if "spend" not in section:
         if Capability.SPEND in granted:

@@ -17,12 +17,8 @@ def add_builtin(
 ) -> None:
     """Add a built-in agent with only the capabilities that it needs. The caller saves `edit`.
 
-    Args:
-        edit: The pending changes to runtime.toml.
-        builtin: A key of `BUILTINS`.
-        name: The new agent's name.
-        folders: Directories that the agent may read, absolute or relative to runtime.toml.
-        budget: The daily spending limit, such as 2.00USD.
+    `builtin` is a key of `BUILTINS`. The agent may read `folders`, which are absolute or relative
+    to runtime.toml. `budget` is its daily spending limit, such as 2.00USD.
 
     Raises:
         UsageError: The name is taken, a directory is missing, or the result would be invalid.

@@ -50,11 +50,7 @@ class ConfigEdit:
         self._text = text.replace("\r\n", "\n")
 
     def agent(self, name: str) -> KeyPath:
-        """Return the key path of the agent `name`, such as ``("agents", 2)``.
-
-        Raises:
-            UsageError: The file has no such agent.
-        """
+        """Return the key path of the agent `name`, such as ``("agents", 2)``. Raises UsageError."""
         agents = self.values.get("agents")
         for number, agent in enumerate(agents if isinstance(agents, list) else ()):
             if isinstance(agent, dict) and agent.get("name") == name:
@@ -73,21 +69,18 @@ class ConfigEdit:
         return copy.deepcopy(found)
 
     def set(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
-        """Set `key_path` to a value.
-
-        A mapping becomes a section, or an inline table if `inline`.
-        """
+        """Set `key_path` to a value. A mapping becomes a section, unless `inline` is true."""
         self._change(key_path, _plain(value), inline=inline)
 
-    def append(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
+    def append(self, key_path: KeyPath, value: object) -> None:
         """Append `value` to the array at `key_path`, creating the array if needed.
 
-        Unless `inline` is true, a mapping is written as its own section, such as [[agents]].
+        A mapping is written as its own section, such as [[agents]].
         """
         if (array := self.get(key_path)) is None:
-            self.set(key_path, [value], inline=inline)
+            self.set(key_path, [value])
         else:
-            self.set((*key_path, len(array)), value, inline=inline)
+            self.set((*key_path, len(array)), value)
 
     def remove(self, key_path: KeyPath) -> None:
         """Remove the key, section or element at `key_path`, if it is there."""
@@ -105,11 +98,7 @@ class ConfigEdit:
         return self.values != self._values_read
 
     def check(self) -> Config:
-        """Validate and return the edited configuration.
-
-        Raises:
-            ConfigError: it is not valid.
-        """
+        """Validate and return the edited configuration. Raises ConfigError."""
         files = DiskFiles(self.path.parent)
         return read_config(self.text, file=self.path.name, files=files, source=str(self.path))
 

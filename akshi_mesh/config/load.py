@@ -30,13 +30,10 @@ FILE_NAME = "runtime.toml"
 
 
 def read_config(text: str, *, file: str, files: ConfigFiles, source: str | None = None) -> Config:
-    """Parse and validate `text`, and return the configuration.
+    """Parse and validate `text`, which is TOML of at most CONFIG_CHARS_MAX characters.
 
-    Args:
-        text: TOML, at most CONFIG_CHARS_MAX characters.
-        file: the file name for messages.
-        files: resolves and checks the paths in the text.
-        source: the path of the file, stored in the result.
+    `file` is the file's name for messages, and `source` its path. `files` resolves and checks the
+    paths in the text.
 
     Raises:
         ConfigError: the text has problems; the error lists all of them with their lines.
@@ -88,10 +85,7 @@ def _check_minimum(root: Section, config: Config) -> None:
 
 
 def _read_sections(root: Section) -> dict[type, object]:
-    """Parse the top-level sections that belong to features, such as [dashboard].
-
-    Each parsed section is a dataclass instance, and is keyed by its class in the result.
-    """
+    """Parse the sections that belong to features, such as [dashboard], keyed by dataclass."""
     found = {}
     for feature in each("config"):
         for name, shape in feature.SECTIONS.items():

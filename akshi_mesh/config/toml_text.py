@@ -10,7 +10,7 @@ import string
 import tomllib
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -28,6 +28,7 @@ _OTHER_MARKS = {
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
+_TOO_DEEP = "the file's values are nested too deeply"
 _END_OF_FILE = "\x1a"  # some DOS programs write it at the end
 # Typographic characters that word processors put in place of the TOML ones.
 _LOOK_ALIKE_CHARACTERS = {
@@ -37,7 +38,6 @@ _LOOK_ALIKE_CHARACTERS = {
     "＝": "=",
 }
 _NOT_AFTER_NUMBER = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
-Match = Callable[[str, int], re.Match[str] | None]  # a compiled pattern's `match` method
 _SYNTAX_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 _BLANK = re.compile(r"(?:[ \t\r\n]|#[^\n]*\n)*(?:#[^\n]*)?")
 _SPACE = re.compile(r"[ \t]*")
@@ -74,14 +74,13 @@ class Problem:
 class ConfigError(UsageError):
     """The configuration is invalid. `problems` lists every error in line order."""
 
-    def __init__(self, problems: Sequence[Problem], *, hint: str = "") -> None:
+    def __init__(self, problems: Sequence[Problem]) -> None:
         assert problems, "a ConfigError needs at least one problem"
-        super().__init__("; ".join(map(str, problems)), hint=hint)
+        super().__init__("; ".join(map(str, problems)))
         self.problems = tuple(problems)
 
     @property
     def line(self) -> int | None:
-        """Return the line of the first problem."""
         return self.problems[0].line
 
 
@@ -127,25 +126,17 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
     try:
         return values, key_lines(text)
     except RecursionError as failure:
-        raise ConfigError(
-            [Problem(file, 1, "the file's values are nested too deeply")]
-        ) from failure
+        raise ConfigError([Problem(file, 1, _TOO_DEEP)]) from failure
 
 
 def toml_values(text: str, *, file: str) -> dict[str, Any]:
-    """Parse TOML `text` into a dict. `file` is the file name to use in error messages.
-
-    Raises:
-        ConfigError: `text` is not valid TOML.
-    """
+    """Parse TOML `text`, or raise a ConfigError whose message names `file`."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as failure:
         raise ConfigError([_syntax_problem(failure, text, file)]) from failure
     except RecursionError as failure:
-        raise ConfigError(
-            [Problem(file, 1, "the file's values are nested too deeply")]
-        ) from failure
+        raise ConfigError([Problem(file, 1, _TOO_DEEP)]) from failure
     except ValueError as failure:  # a number with more digits than Python accepts
         raise ConfigError([Problem(file, 1, str(failure).split(";")[0].lower())]) from failure
 
@@ -212,8 +203,7 @@ def key_lines(text: str) -> dict[KeyPath, int]:
     >>> key_lines('[[agents]]\nname = "a"\n')
     {('agents',): 1, ('agents', 0): 1, ('agents', 0, 'name'): 2}
 
-    Args:
-        text: TOML that `tomllib.loads` accepts; for other text the result is undefined.
+    The result is undefined unless `tomllib.loads` accepts `text`.
     """
     return _Scan(text).run()
 
@@ -230,13 +220,13 @@ class _Scan:
 
     def run(self) -> dict[KeyPath, int]:
         table: KeyPath = ()
-        self._skip(_BLANK.match)
+        self._take(_BLANK)
         while self._at < len(self._text):
             if self._text[self._at] == "[":
                 table = self._header()
             else:
                 self._pair(table)
-            self._skip(_BLANK.match)
+            self._take(_BLANK)
         return self._found
 
     def _header(self) -> KeyPath:
@@ -276,20 +266,20 @@ class _Scan:
             path = (*path, part)
             self._note(path, opening)
         self._at += 1  # the "="
-        self._skip(_SPACE.match)
+        self._take(_SPACE)
         self._value(path)
 
     def _key(self) -> list[str]:
         """Consume a TOML key such as ``a.b`` and any trailing whitespace, and return its parts."""
         parts: list[str] = []
         while True:
-            self._skip(_SPACE.match)
+            self._take(_SPACE)
             if self._text[self._at] in "\"'":
-                quoted = self._take(_STRING.match)
+                quoted = self._take(_STRING)
                 parts.append(str(tomllib.loads(f"key = {quoted}")["key"]))
             else:
-                parts.append(self._take(_BARE_KEY.match))
-            self._skip(_SPACE.match)
+                parts.append(self._take(_BARE_KEY))
+            self._take(_SPACE)
             if self._text[self._at] != ".":
                 return parts
             self._at += 1
@@ -297,51 +287,46 @@ class _Scan:
     def _value(self, path: KeyPath) -> None:
         first = self._text[self._at]
         if first in "\"'":
-            self._take(_STRING.match)
+            self._take(_STRING)
         elif first == "[":
             self._array(path)
         elif first == "{":
             self._inline_table(path)
         else:
-            self._take(_BARE_VALUE.match)
+            self._take(_BARE_VALUE)
 
     def _array(self, path: KeyPath) -> None:
         self._at += 1
         number = 0
         while True:
-            self._skip(_BLANK.match)
+            self._take(_BLANK)
             if self._text[self._at] == "]":
                 self._at += 1
                 return
             self._note((*path, number), self._at)
             self._value((*path, number))
             number += 1
-            self._skip(_BLANK.match)
+            self._take(_BLANK)
             if self._text[self._at] == ",":
                 self._at += 1
 
     def _inline_table(self, path: KeyPath) -> None:
         self._at += 1
         while True:
-            self._skip(_BLANK.match)
+            self._take(_BLANK)
             if self._text[self._at] == "}":
                 self._at += 1
                 return
             self._pair(path)
-            self._skip(_BLANK.match)
+            self._take(_BLANK)
             if self._text[self._at] == ",":
                 self._at += 1
 
     def _note(self, path: KeyPath, at: int) -> None:
         self._found.setdefault(path, bisect_right(self._starts, at))
 
-    def _skip(self, read: Match) -> None:
-        match = read(self._text, self._at)
-        assert match is not None, "the pattern matches the empty text"
-        self._at = match.end()
-
-    def _take(self, read: Match) -> str:
-        match = read(self._text, self._at)
+    def _take(self, pattern: re.Pattern[str]) -> str:
+        match = pattern.match(self._text, self._at)
         assert match is not None, "tomllib accepted this text"
         self._at = match.end()
         return match.group()

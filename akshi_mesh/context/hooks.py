@@ -138,20 +138,13 @@ class RemovedDevice(NamedTuple):
 
 
 class StoredGroup(NamedTuple):
-    """The device group that a home has stored.
+    """The device group that a home has stored."""
 
-    Attributes:
-        id: The public key of its recovery code, or None if the node is not a member.
-        members: The keys of the members, including this node.
-        removed: The keys that can never be members again.
-        names: The names of the current and former members.
-    """
-
-    id: bytes | None
-    members: Sequence[bytes]
+    id: bytes | None  # the public key of its recovery code, or None if the node is not a member
+    members: Sequence[bytes]  # including this node
     full_devices: Sequence[bytes]
-    removed: frozenset[bytes]
-    names: Mapping[bytes, str]
+    removed: frozenset[bytes]  # the keys that can never be members again
+    names: Mapping[bytes, str]  # of current and former members
 
     def name_of(self, key: bytes) -> str:
         from identity.keys import Did

@@ -36,24 +36,17 @@ class NewPost:
 
 @dataclass(frozen=True, slots=True)
 class StoredPost:
-    """A post, as this node stores it.
+    """A post, as this node stores it."""
 
-    Attributes:
-        number: The order of arrival on this node. Numbers are never reused.
-        peer: The key of the agent's node.
-        context_id: The ID with which this node continues the conversation.
-        is_private: Whether `text` may contain private data.
-    """
-
-    number: int
+    number: int  # the order of arrival on this node; never reused
     id: bytes
-    peer: bytes
+    peer: bytes  # the key of the agent's node
     agent: str
-    context_id: str
+    context_id: str  # the ID with which this node continues the conversation
     text: str
     reason: Reason
     at_ms: int
-    is_private: bool
+    is_private: bool  # whether `text` may contain private data
     is_read: bool
     is_silent: bool = False
 

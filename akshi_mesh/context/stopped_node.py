@@ -31,11 +31,7 @@ ResultT = TypeVar("ResultT")
 class StoppedNode:
     """Gives features access to a stopped node's state, loading each part on first use.
 
-    Args:
-        home: the home directory of the node.
-        read_config: returns the configuration; called only if a service needs it.
-        database: the node's database, open for reading; or for writing, if the caller holds the
-            home's lock.
+    `database` may only be open for writing if the caller holds the home's lock.
     """
 
     def __init__(self, home: Home, read_config: "Callable[[], Config]", database: Database) -> None:
@@ -56,10 +52,7 @@ class StoppedNode:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Run `operation` with the owner's permissions.
-
-        It must be one that supports a stopped node.
-        """
+        """Run `operation`, which must support a stopped node, with the owner's permissions."""
         assert operation.offline, f"{operation.name} needs a running node"
         service = self.service(operation.feature)
         result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))

@@ -29,10 +29,7 @@ def listening(
     A loopback listener binds both 127.0.0.1 and ::1. Otherwise another user could bind the other
     address and intercept clients that connect to `localhost`.
 
-    Args:
-        config: The address to listen on.
-        section: The name of the runtime.toml section, for error messages.
-        ports: How many consecutive ports to try.
+    `ports` is how many consecutive ports to try. `section` names the configuration in errors.
 
     Raises:
         Unavailable: No port is free, or the configured address could not be bound.
@@ -67,11 +64,7 @@ def listening(
 
 
 def tls_of(config: ListenerConfig, section: str) -> ServerCertificate | None:
-    """Load the listener's TLS certificate, or return None if it has none.
-
-    Raises:
-        Unavailable: The certificate is unusable.
-    """
+    """Load the listener's TLS certificate, if it has one. Raises Unavailable if it is unusable."""
     return None if config.tls_cert is None else ServerCertificate(config, section)
 
 

@@ -88,10 +88,7 @@ class _NoTunnel(RequestFailed):
 
 @dataclass(frozen=True, slots=True)
 class StreamedBody:
-    """A request body that is sent in chunks.
-
-    Calling `chunks` returns a fresh iterator over them.
-    """
+    """A request body that is sent in chunks. Each call of `chunks` returns a fresh iterator."""
 
     size_bytes: int
     chunks: Callable[[], Iterable[bytes]]
@@ -129,10 +126,7 @@ class HttpClient:
     """An HTTP client with a connection pool for each origin. Close it when done.
 
     Each agent has its own client, because a server could correlate requests on one connection.
-
-    Args:
-        tls: Returns the TLS context that verifies servers.
-        lookup: Resolves a hostname. Defaults to the system resolver.
+    `tls` and `lookup` default to the node's TLS context and the system resolver.
     """
 
     def __init__(
@@ -152,10 +146,8 @@ class HttpClient:
     ) -> AsyncIterator["HttpConnection"]:
         """Borrow a connection to the origin of `url` for one request.
 
-        Args:
-            url: The target. Its addresses are checked when a connection is opened.
-            is_private: Whether non-public addresses are allowed.
-            timeout_s: The connect timeout.
+        Opening a connection takes at most `timeout_s`. It checks that the host's addresses are
+        public, unless `is_private` is true.
 
         Raises:
             RequestFailed: No connection could be made, and nothing was sent.
@@ -320,16 +312,9 @@ class HttpConnection:
     ) -> "HttpResponse":
         """Send a request, and return the response as soon as its headers have arrived.
 
-        Args:
-            method: The HTTP method.
-            url: A URL at this connection's origin.
-            headers: The request headers. Framing headers are added automatically.
-            body: The request body.
-            context: Can abort the request, and records whether it was sent.
-            bytes_max: The size limit for the response body.
-            inflates: Whether a compressed response is accepted.
-            requests_gzip: Whether to ask for a compressed response. This implies `inflates`.
-            timeout_s: The timeout for each read and write.
+        `url` must be at this connection's origin. Framing headers are added automatically.
+        `bytes_max` limits the response body, and `timeout_s` each read and write. `inflates`
+        accepts a compressed response, and `requests_gzip` also asks for one.
 
         Raises:
             RequestFailed: `context` records whether the request may have been sent.

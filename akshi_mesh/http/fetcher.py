@@ -113,12 +113,8 @@ class _Timeout:
 class Fetcher:
     """The `HttpPort` that sends agents' requests. Its `run` method closes idle connections.
 
-    Args:
-        secrets: The secrets to inject, and to scan requests and responses for.
-        payments: Handles payment challenges and proofs, or None if payments are disabled.
-        tls: Returns the TLS context that verifies servers. Defaults to the node's.
-        lookup: Resolves a hostname. The default is the system resolver with separate threads per
-            agent, so that one agent's hanging lookups do not delay another agent.
+    Without `payments`, payments are disabled. Without `lookup`, each agent has its own resolver
+    threads, so that one agent's hanging lookups do not delay another agent.
     """
 
     def __init__(

@@ -90,7 +90,6 @@ class MessageReader:
         return bool(self._events or self._unparsed)
 
     def feed(self, data: bytes) -> None:
-        """Add bytes that have arrived."""
         self._unparsed += data
 
     def next(self) -> Head | bytes | End | None:

@@ -78,15 +78,11 @@ async def answer_requests(
     connections_max: int,
     share: LoopShare | None = None,
 ) -> NoReturn:
-    """Serve `app` on `listener` until cancelled.
+    """Serve `app` on the non-blocking socket `listener` until cancelled.
 
-    Args:
-        app: The ASGI application.
-        listener: A non-blocking listening socket.
-        tls: Returns the TLS context for a new connection. If given, clients must use TLS.
-        connections_max: At this limit, a new client evicts the connection that has been idle the
-            longest, or waits if none is idle.
-        share: The event loop budget for all clients together. Unlimited by default.
+    If `tls` is given, clients must use TLS, and it returns the context for each new connection. At
+    `connections_max`, a new client evicts the connection that has been idle the longest, or waits
+    if none is idle. `share` limits the event loop time of all clients together.
     """
     slots = _ConnectionSlots(connections_max)
     connection: Callable[[socket.socket], _Connection] = _Connection
@@ -331,9 +327,8 @@ class _Connection:
     def __init__(self, connected: socket.socket) -> None:
         self.is_over = False  # True once the client sends nothing more
         self.is_in_body = False  # True while the end of a request has not been read
-        self.falls_silent: Callable[[], None] = (
-            _ignore_silence  # called whenever the server waits for the client
-        )
+        # Called whenever the server waits for the client.
+        self.falls_silent: Callable[[], None] = _ignore_silence
         self._socket = connected
         self._reader = MessageReader(requests=True)
         self._writer = _ResponseWriter(None)
@@ -545,14 +540,8 @@ class _TlsConnection(_Connection):
 class LateStream(Response):
     """A streaming response that delays its HTTP status until the first chunk or keepalive.
 
-    Args:
-        work: A coroutine function that writes the body. It is cancelled if the client disconnects.
-        media_type: The Content-Type of the body.
-        quiet: The bytes to send as a keepalive. Empty bytes disable keepalives.
-
-    Attributes:
-        late_headers: Returns extra headers when the stream starts.
-        holds_status: If true, no keepalive is sent before the first chunk.
+    `work` writes the body, and is cancelled if the client disconnects. `quiet` is sent as a
+    keepalive, unless it is empty.
     """
 
     def __init__(self, work: StreamWork[Response], media_type: str, *, quiet: bytes) -> None:
@@ -560,8 +549,8 @@ class LateStream(Response):
         del self.headers["content-length"]
         if quiet:
             self.headers["x-accel-buffering"] = "no"  # Stop nginx from buffering the keepalives.
-        self.late_headers: Callable[[], dict[str, str]] = dict
-        self.holds_status = False
+        self.late_headers: Callable[[], dict[str, str]] = dict  # added when the stream starts
+        self.holds_status = False  # if true, no keepalive is sent before the first chunk
         self._work = work
         self._quiet = quiet
 

@@ -60,17 +60,12 @@ class DiffFile:
 
 @dataclass(frozen=True, slots=True)
 class Diff:
-    """A parsed patch, truncated if `is_cut` is true.
-
-    Attributes:
-        files: The lines grouped by file, without headers that only repeat the file name.
-        later: The names of the first few files after the point of truncation.
-    """
+    """A parsed patch, truncated if `is_cut` is true."""
 
     lines: tuple[DiffLine, ...]
     is_cut: bool
-    files: tuple[DiffFile, ...] = ()
-    later: tuple[str, ...] = ()
+    files: tuple[DiffFile, ...] = ()  # the lines by file, without headers that only repeat its name
+    later: tuple[str, ...] = ()  # the names of the first few files after the point of truncation
 
     @property
     def warnings(self) -> list[str]:

@@ -106,10 +106,10 @@ async def set_in_node(
     def write() -> "ConfigEdit":
         with changing(path) as edit:
             for key, value in values.items():
-                if value is not None:
-                    edit.set((section, key), value)
-                elif edit.get((section, key)) is not None:
+                if value is None:
                     edit.remove((section, key))
+                else:
+                    edit.set((section, key), value)
         return edit
 
     with undone_on_failure(await trio.to_thread.run_sync(write)):

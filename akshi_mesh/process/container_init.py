@@ -20,19 +20,13 @@ _SIGNALLED = 128  # shells report death by signal N as exit code 128 + N
 
 
 def run_below_init(program: Callable[[], int]) -> int:
-    """Run `program`, in a child process if this process is pid 1.
+    """Run `program`, and return its exit code, or 128 + N if signal N killed it.
 
-    Returns:
-        The program's exit code, or 128 + N if it was killed by signal N.
+    If this process is pid 1, `program` runs in a child, and both processes return. Call this before
+    starting any thread.
     """
-    return program() if os.getpid() != 1 else fork_below_init(program)
-
-
-def fork_below_init(program: Callable[[], int]) -> int:
-    """Fork and run `program` in the child, while the parent forwards signals and reaps orphans.
-
-    Both processes return the program's exit code. Call this before starting any thread.
-    """
+    if os.getpid() != 1:
+        return program()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if SIGCHLD is ignored, exit codes are lost
     handled = set(signal.valid_signals()) - _NOT_FORWARDED
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {*handled, signal.SIGCHLD, signal.SIGTTOU})

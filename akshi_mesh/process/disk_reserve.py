@@ -30,7 +30,6 @@ class DiskReserve:
 
     @property
     def held_bytes(self) -> int:
-        """Return the number of reserved bytes."""
         try:
             return self._path.stat().st_size
         except FileNotFoundError:

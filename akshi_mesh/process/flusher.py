@@ -22,14 +22,10 @@ from sync.storage.database import Database
 
 
 class Flusher:
-    """Flushes database commits to disk. Start it with ``await nursery.start(flusher.run)``.
-
-    Attributes:
-        on_flushed: Called after each flush, before the waiters resume.
-    """
+    """Flushes database commits to disk. Start it with ``await nursery.start(flusher.run)``."""
 
     def __init__(self, database: Database) -> None:
-        self.on_flushed: Hook[[], None] = Hook(lambda: None)
+        self.on_flushed: Hook[[], None] = Hook(lambda: None)  # called before the waiters resume
         self._database = database
         self._is_running = False
         self._requested = Signal()

@@ -59,21 +59,13 @@ _USER: Final = re.compile(r"://[^/@]{0,2000}@")
 
 @dataclass(slots=True)
 class Indexes:
-    """The settings that let an agent use the owner's package indexes, such as a PyPI mirror.
+    """The settings that let an agent use the owner's package indexes, such as a PyPI mirror."""
 
-    Attributes:
-        rules: Entries for `[agents.endpoints] allowed`.
-        environment: Environment variables that point the jail's installers at the indexes.
-        notes: Messages for the owner about indexes that were skipped or could not be probed.
-        toolchains: Installed toolchains that need extra settings to work in the agent's sandbox.
-        toolchain_notes: Messages about toolchains that an agent cannot use.
-    """
-
-    rules: list[EndpointRule] = field(default_factory=list)
-    environment: dict[str, str] = field(default_factory=dict)
-    notes: list[str] = field(default_factory=list)
+    rules: list[EndpointRule] = field(default_factory=list)  # for `[agents.endpoints] allowed`
+    environment: dict[str, str] = field(default_factory=dict)  # points installers at the indexes
+    notes: list[str] = field(default_factory=list)  # about skipped or unreachable indexes
     toolchains: list[HostToolchain] = field(default_factory=list)
-    toolchain_notes: list[str] = field(default_factory=list)
+    toolchain_notes: list[str] = field(default_factory=list)  # about unusable toolchains
 
     @property
     def scopes(self) -> list[str]:
@@ -145,10 +137,7 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
 
 
 def _add_all(found: Indexes, installer: str, texts: Sequence[str]) -> list[Url]:
-    """Add rules to `found` that allow the package indexes at the URLs `texts`.
-
-    Return the parsed URLs of the indexes that an agent can use.
-    """
+    """Call `_add` for each of `texts`, and return the indexes that an agent can use."""
     urls = [_add(found, installer, text) for text in texts]
     return [url for url in urls if url is not None]
 

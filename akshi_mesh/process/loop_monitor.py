@@ -75,10 +75,8 @@ class HeldTurn:
 class LoopMonitor(trio.abc.Instrument):
     """A trio instrument that times event loop iterations. Create it on the loop's thread.
 
-    Args:
-        on_held: Called on the loop's thread after each iteration that took `held_s` or longer.
-        hangs: Called on another thread if an iteration is still running after HANGS_S.
-        held_s: The reporting threshold.
+    `on_held` is called on the loop's thread after each iteration that took `held_s` or longer.
+    `hangs` is called on another thread if an iteration is still running after HANGS_S.
     """
 
     def __init__(
@@ -116,7 +114,6 @@ class LoopMonitor(trio.abc.Instrument):
         self.before_io_wait(0.0)
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - interface
-        """Start timing an event loop iteration."""
         now_s = time.perf_counter()
         if self._work_s > _BASELINE_WORK_S or now_s - self._baseline_s > _BASELINE_AGE_S:
             self._baseline = (time.thread_time(), _ticked_s(), self._wait.total_s())

@@ -23,20 +23,14 @@ DELAY_S_MAX: Final = 60.0
 
 @dataclass(slots=True)
 class Restart:
-    """Tracks whether the node should restart once it has shut down.
+    """Tracks whether the node should restart once it has shut down."""
 
-    Attributes:
-        refusal: Returns the reason why a restart would fail, or None.
-        after_crash: Whether the node restarts itself after a crash.
-        crashes: The number of consecutive crashes so far, which determines the backoff.
-        is_cancelled: Whether `stop` or a signal has ruled out any restart.
-    """
-
+    # Returns the reason why a restart would fail, or None.
     refusal: Callable[[], str | None] = lambda: "it is embedded in another program"
     is_wanted: bool = False
-    after_crash: bool = False
-    crashes: int = 0
-    is_cancelled: bool = False
+    after_crash: bool = False  # whether the node restarts itself after a crash
+    crashes: int = 0  # consecutive crashes so far, which determine the backoff
+    is_cancelled: bool = False  # `stop` or a signal has ruled out any restart
     _has_crashed: bool = False
 
     def cancel(self) -> None:

@@ -24,17 +24,11 @@ _JDK_PARTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HostToolchain:
-    """A toolchain that only works in the workspace jail with additional settings.
+    """A toolchain that only works in the workspace jail with additional settings."""
 
-    Attributes:
-        program: its main executable, whose directory must be on the agent's PATH.
-        parts: the files and directories that it needs. Some may not exist.
-        environment: the environment variables that it needs, other than PATH.
-    """
-
-    program: Path
-    parts: tuple[Path, ...]
-    environment: dict[str, str] = field(default_factory=dict)
+    program: Path  # the main executable, whose directory must be on the agent's PATH
+    parts: tuple[Path, ...]  # the files and directories that it needs, which may not all exist
+    environment: dict[str, str] = field(default_factory=dict)  # its variables other than PATH
 
     @property
     def read(self) -> list[str]:

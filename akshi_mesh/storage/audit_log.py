@@ -127,15 +127,10 @@ class AuditLog:
     ) -> None:
         """Append a record of a change to trust, secrets, spending, approvals or agents.
 
-        Call this before making the change, in the same transaction if there is one.
-
-        Args:
-            event: The kind of change.
-            subject: What changed, such as a DID, an approval id or a secret's name.
-            code: The outcome, such as `added`. docs/spec/audit.md lists the codes for each event.
-            detail: A human-readable explanation, truncated to 256 characters.
-            agent: The name of the affected agent, if any.
-            facts: Extra key-value pairs. Never include a secret's value or a message body.
+        Call this before making the change, in the same transaction if there is one. `subject` is
+        what changed, such as a DID or a secret's name. `code` is the outcome, as listed in
+        docs/spec/audit.md. `detail` is truncated to 256 characters. Never put a secret's value or a
+        message body into `facts`.
 
         Raises:
             AuditUnavailable: The record could not be stored, so the change must not be made.
@@ -169,10 +164,10 @@ class AuditLog:
                 if records:
                     self._append(values, fsync=fsync)
             except StoreFull:
-                reserve, is_urgent = self.reserve, all(record.event in URGENT for record in records)
-                if reserve is None or not is_urgent or self.database.in_transaction:
+                is_urgent = all(record.event in URGENT for record in records)
+                if self.reserve is None or not is_urgent or self.database.in_transaction:
                     raise
-                with reserve.lent():
+                with self.reserve.lent():
                     self._append(values, fsync=fsync)
         except DatabaseDamaged:
             raise  # the store is damaged and must not be used any more

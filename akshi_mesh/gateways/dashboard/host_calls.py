@@ -59,27 +59,19 @@ def describe_call(function: str, *, has_happened: bool) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ShownCall:
-    """A host call, or a group of identical calls, prepared for display.
-
-    Attributes:
-        capability: The capability's display name; empty if the function needs none.
-        what: The call's target, or the reason it was refused.
-        kind: The style of the status badge, such as "fine" or "bad".
-        verdict: The text of the status badge, such as "refused".
-        by_person: Whether a user approved the call.
-    """
+    """A host call, or a group of identical calls, prepared for display."""
 
     at_ms: int
     task_id: str
     agent: str
     function: str
-    capability: str
-    what: str
-    kind: str
-    verdict: str
+    capability: str  # its display name; empty if the function needs none
+    what: str  # the call's target, or the reason it was refused
+    kind: str  # the style of the status badge, such as "fine" or "bad"
+    verdict: str  # the text of the status badge, such as "refused"
     mark: Mark
     count: int = 1
-    by_person: bool = False
+    by_person: bool = False  # a user approved the call
 
     @property
     def does(self) -> str:

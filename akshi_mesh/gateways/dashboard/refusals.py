@@ -37,28 +37,17 @@ _MONEY: Final = ("Daily amount", "2.00USD")
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A suggested rule that would allow a refused call.
-
-    Attributes:
-        who: The agent or sender that would get the permission.
-        does: What it would be allowed to do, such as "spend money".
-        place: The machine on which to apply the rule; empty for this one.
-        action: The URL of the form that applies the rule, or a plain link if there are no `fields`.
-        fields: The names and values that the form submits.
-        blank: The name, label and example of a field that the user must fill in.
-        is_held: Whether the rule has since been applied.
-        wider: A broader rule that covers everything the agent uses.
-    """
+    """A suggested rule that would allow a refused call."""
 
     command: str
-    who: str
-    does: str
-    action: str
-    fields: Sequence[tuple[str, str]] = ()
-    blank: tuple[str, str, str] | None = None
-    place: str = ""
-    is_held: bool = False
-    wider: "Offer | None" = None
+    who: str  # the agent or sender that would get the permission
+    does: str  # what it would be allowed to do, such as "spend money"
+    action: str  # the URL of the form that applies the rule, or a link if there are no `fields`
+    fields: Sequence[tuple[str, str]] = ()  # the names and values that the form submits
+    blank: tuple[str, str, str] | None = None  # the name, label and example of a field to fill in
+    place: str = ""  # the machine on which to apply the rule; empty for this one
+    is_held: bool = False  # the rule has since been applied
+    wider: "Offer | None" = None  # a broader rule that covers everything the agent uses
 
 
 async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:

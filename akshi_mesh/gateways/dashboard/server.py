@@ -127,14 +127,9 @@ async def serve_dashboard(
     pairings: Pairings | None = None,
     task_status: trio.TaskStatus["Dashboard"] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve the dashboard until cancelled.
+    """Serve the dashboard until cancelled. `task_status` receives it once it is listening.
 
-    Args:
-        config: The listen address, TLS certificate and rate limits.
-        api: The node's API, which the pages call to read and change its state.
-        cleaned: Redacts secrets from a string.
-        pairings: The browsers that stay logged in.
-        task_status: Receives the dashboard once it is listening.
+    `cleaned` redacts secrets from a string. `pairings` are the browsers that stay logged in.
 
     Raises:
         Unavailable: No port near the configured one is free, or the certificate is unusable.
@@ -218,10 +213,7 @@ class Dashboard:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one ASGI request.
-
-        It times out after REQUEST_S, or SLOW_S on routes marked slow.
-        """
+        """Handle one ASGI request, within REQUEST_S, or SLOW_S on routes marked slow."""
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers

@@ -80,18 +80,11 @@ class _LoginLink:
 
 @dataclass(slots=True)
 class BrowserSessions:
-    """All login links and sessions. Only the hashes of their secrets are stored.
+    """All login links and sessions. Only the hashes of their secrets are stored."""
 
-    Args:
-        draw: Returns a random token with the given number of bytes.
-        bucket: Creates a session's rate limiter, given the current time.
-        pairings: The paired browsers, or None if the dashboard has no stable URL.
-        url: The dashboard's URL.
-    """
-
-    draw: Callable[[int], str]
-    bucket: Callable[[float], TokenBucket]
-    pairings: Pairings | None = None
+    draw: Callable[[int], str]  # returns a random token with the given number of bytes
+    bucket: Callable[[float], TokenBucket]  # creates a session's rate limiter, given the time
+    pairings: Pairings | None = None  # None if the dashboard has no stable URL
     url: str = ""
     _paired: dict[bytes, BrowserSession] = field(default_factory=dict)
     _links: dict[bytes, _LoginLink] = field(default_factory=dict)

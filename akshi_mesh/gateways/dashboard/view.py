@@ -61,17 +61,12 @@ class Get:
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """A POST route that handles a form.
-
-    Attributes:
-        again: The handler that redisplays the form, with the user's input, after an error.
-        is_slow: Whether the request may take minutes, as an installation does.
-    """
+    """A POST route that handles a form."""
 
     path: str
     page: "PageFunction"
-    again: "PageFunction | None" = None
-    is_slow: bool = False
+    again: "PageFunction | None" = None  # redisplays the form, with its input, after an error
+    is_slow: bool = False  # the request may take minutes, as an installation does
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,22 +80,13 @@ class ShownPost:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One request from a logged-in browser.
+    """One request from a logged-in browser."""
 
-    Attributes:
-        path: The path parameters.
-        query: The query parameters.
-        form: The form fields; empty for a `Get`.
-        node: The node's status, which every page's layout displays.
-        knocks: Unknown nodes that tried to connect.
-        problem: The error that rejected the form, when the form is redisplayed.
-    """
-
-    path: Mapping[str, str]
+    path: Mapping[str, str]  # the path parameters
     query: Fields
-    form: Fields
+    form: Fields  # empty for a `Get`
     node: NodeStatus
-    knocks: Sequence[PendingPeer]
+    knocks: Sequence[PendingPeer]  # unknown nodes that tried to connect
     _: KW_ONLY
     body: Callable[[], AsyncGenerator[bytes, None]]  # streams an uploaded file
     here: str
@@ -114,7 +100,7 @@ class View:
     url: str = "/"  # the path and query that a form returns to
     device_name: str = ""
     posts: Sequence[ShownPost] = ()
-    problem: ControlError | None = None
+    problem: ControlError | None = None  # the error that rejected a form that is redisplayed
 
     def typed(self, name: str) -> str:
         """Return a form field with surrounding whitespace removed."""
@@ -156,11 +142,7 @@ class View:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call a node operation as the owner and return its result.
-
-        Raises:
-            ControlError: The operation failed. The user is shown the message and hint.
-        """
+        """Call a node operation as the owner. A ControlError is shown with its hint."""
         return await self.api.call(self.caller, operation, *args, **kwargs)
 
     def page(self, template: str, *, status: int = 200, **data: Any) -> Response:
@@ -277,7 +259,6 @@ def short_did(did: str) -> str:
 
 @cache
 def static_file(name: str) -> bytes:
-    """Read a file from `static/`."""
     return (HERE / "static" / name).read_bytes()
 
 

@@ -16,14 +16,10 @@ HEADER_CHARS_MAX: Final = 1_000  # a longer table header is not repeated in late
 
 
 class MarkdownChunker:
-    """Splits Markdown between top-level blocks and list items.
-
-    Attributes:
-        tail: The text that is not part of a finished chunk yet.
-    """
+    """Splits Markdown between top-level blocks and list items."""
 
     def __init__(self) -> None:
-        self.tail = ""
+        self.tail = ""  # the text that is not part of a finished chunk yet
         self._opening = ""  # the code fence or table header that the next text continues
 
     def feed(self, text: str) -> list[str]:

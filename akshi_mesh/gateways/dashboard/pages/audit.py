@@ -57,8 +57,7 @@ async def audit(view: View) -> Response:
     )
     is_full = len(lines) == PAGE
     rest = lines[0]["seq"] if is_full else before - SEARCHED
-    names = {peer["did"]: peer["name"] or peer["did"] for peer in view.node["peers"]}
-    names[view.node["did"]] = "you"
+    names = view.names
     return view.page(
         "audit.j2",
         rows=[_row(line, names) for line in reversed(lines)],
@@ -88,7 +87,6 @@ def _arguments(filters: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
-    """Format an audit record as a table row."""
     facts = line["facts"]
     event = line["event"]
     detail = money(line["detail"].removeprefix(line["function"]).strip())
@@ -128,7 +126,6 @@ def _without_hashes(text: str) -> str:
 
 
 async def verify(view: View) -> Response:
-    """Verify the entire audit log."""
     await view.call(operations.verify)
     return view.go("/audit")
 

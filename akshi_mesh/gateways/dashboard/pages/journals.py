@@ -51,16 +51,11 @@ async def journals(view: View) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """One page of journal entries.
-
-    Attributes:
-        notes: Explanations for missing entries.
-        older: The query parameters of the next page; their values are empty on the last page.
-    """
+    """One page of journal entries."""
 
     entries: list[EntryInfo]
-    notes: list[Note]
-    older: Mapping[str, str]
+    notes: list[Note]  # explanations for missing entries
+    older: Mapping[str, str]  # the next page's query parameters, with empty values on the last page
 
 
 async def _found(view: View, name: str, query: str, mode: str, author: str) -> Found:

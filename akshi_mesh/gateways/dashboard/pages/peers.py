@@ -50,18 +50,15 @@ class DrawnNode:
 def row(peer: PeerInfo) -> dict[str, Any]:
     """Return the template variables for a peer."""
     waiting = peer["tasks"]["queued"]
-    kind = "fine"
-    label = "linked"
+    kind = "warn"
     if peer.get("condition") == "blocked":
-        kind = "warn"
         label = "blocked"
     elif peer["state"] == "linked":
+        kind = "fine"
         label = f"linked by {peer['via']}" if peer["via"] else "linked"
     elif peer["state"] == "idle":
-        kind = "warn"
         label = "not connected"
     else:
-        kind = "warn"
         label = "down"
     next_s = peer["next_try_s"]
     turn = ""
@@ -74,7 +71,6 @@ def row(peer: PeerInfo) -> dict[str, Any]:
         "path": f"/peers/{peer['did']}",
         "kind": kind,
         "words": label,
-        "why": peer["why"],
         "hint": remedy_of(peer),
         "backlog": describe_backlog(peer),
         "unaccepted": peer.get("unaccepted", ()),
@@ -107,7 +103,7 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
     Return the peers' boxes, this node's y coordinate, and the diagram's height. Peers go in rows
     below and above this node, so that no connecting line passes behind another box.
     """
-    above = rows[3:] if len(rows) > 3 else []
+    above = rows[3:]
     below = rows[:3]
     own_y = 40 + (_ROW if above else 0)
     drawn = []
@@ -117,8 +113,7 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
             label = "" if trip is None else f"{trip:g} ms"
             if peer["waiting"] and peer["kind"] != "fine":
                 label = f"{peer['waiting']} queued"
-            name = peer["title"]
-            name = truncate(name, NAME_CHARS)
+            name = truncate(peer["title"], NAME_CHARS)
             kind = "" if peer["kind"] == "fine" else "down"
             words = "by relay" if peer["via"] else peer["words"]
             drawn.append(DrawnNode(name, peer["path"], x, y, kind, words, label))

@@ -123,7 +123,6 @@ def _step(highest: int) -> int:
 
 
 async def stop(view: View) -> Response:
-    """Stop all payments."""
     done = await view.call(operations.kill)
     cut = (
         f"Payments interrupted: {done.cut_off}." if done.cut_off else "No payment was interrupted."
@@ -132,7 +131,6 @@ async def stop(view: View) -> Response:
 
 
 async def resume(view: View) -> Response:
-    """Allow payments again."""
     await view.call(operations.resume)
     return view.go("/spending", flash="Agents may spend again, within their limits.")
 

@@ -196,15 +196,11 @@ def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
 
 
 async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
-    """Return the conversation that a task belongs to, with its dashboard URLs.
-
-    Return None if the task cannot be opened as a chat.
-    """
+    """Return a task's conversation with its URLs, or None if it cannot be opened as a chat."""
     found = await view.call(operations.conversation_of, task_id)
     if found is None:
         return None
-    did, _, agent = found["target"].partition("/")
-    target = f"{(view.names | {view.node['did']: 'self'}).get(did, did)}/{agent}"
+    target = view.address_of(found["target"])
     return {**found, "path": path_of(target), "page": path_of(target, found["context_id"])}
 
 
