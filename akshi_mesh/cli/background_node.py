@@ -1,4 +1,4 @@
-"""Start or stop the node in the background, for a command that goes on afterwards."""
+"""Start or stop the background node from a command that has more work to do afterward."""
 
 import signal
 import sys
@@ -30,9 +30,10 @@ def with_last_config(session: Session) -> Session:
 
 
 def start_node(session: Session, *, listen: str | None, is_quiet: bool) -> bool:
-    """Run `run --detach`, saving `listen` if given. Return whether the node is ready.
+    """Start the node with `run --detach`, and return whether it is ready.
 
-    The child process prints its own errors. `is_quiet` discards its standard output.
+    A `listen` address is also saved for later starts. The child process prints its own errors.
+    `is_quiet` discards its standard output.
     """
     import subprocess
 
@@ -42,19 +43,23 @@ def start_node(session: Session, *, listen: str | None, is_quiet: bool) -> bool:
     argv += ["--listen", listen, "--keep"] if listen else []
     # -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
     command = [sys.executable, "-P", "-m", "akshi_mesh", *argv]
-    printed = subprocess.DEVNULL if is_quiet else None
-    if sys.stderr.isatty():  # not a temporary line, because the child may ask for a passphrase
+    stdout = subprocess.DEVNULL if is_quiet else None
+    if sys.stderr.isatty():
+        # `output.progress` would redraw its line over a passphrase prompt from the child.
         output.note("starting the node …")
-    return subprocess.run(command, stdout=printed, check=False).returncode == 0
+    return subprocess.run(command, stdout=stdout, check=False).returncode == 0
 
 
 def stop_node(session: Session) -> None:
-    """Shut the node down in order, so that its tasks resume at the next start. Raises HomeBusy."""
+    """Shut the node down gracefully, so that its tasks resume at the next start.
+
+    Raises HomeBusy if it is still running after STOP_S.
+    """
     holder = session.home.lock_holder()
     if holder is None or not holder.send_signal(signal.SIGTERM):
         return
-    end_s = time.monotonic() + STOP_S
+    deadline_s = time.monotonic() + STOP_S
     while session.home.is_held():
-        if time.monotonic() > end_s:
+        if time.monotonic() > deadline_s:
             raise HomeBusy(session.home.path, holder)
         time.sleep(POLL_S)

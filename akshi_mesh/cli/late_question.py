@@ -1,4 +1,8 @@
-"""Ask a question that was added to the end of a dialog, without disturbing older scripts."""
+"""Ask a yes-or-no question that an earlier release's dialog did not have.
+
+A script or user who knows the older dialog types the next input, such as a first chat message,
+where this question now appears. That input must be neither lost nor taken for consent.
+"""
 
 import select
 import sys
@@ -9,7 +13,7 @@ import click
 
 @dataclass(frozen=True, slots=True)
 class LateAnswer:
-    """The answer to a late question. `other_text` is the typed line if it was not yes or no."""
+    """The answer. `other_text` is a typed line that was not yes or no, for the caller to use."""
 
     is_yes: bool
     other_text: str = ""

@@ -49,9 +49,8 @@ class NodeProcess:
     process: subprocess.Popen[bytes] | None = None
     status: NodeStatus | None = None
     stderr_lines: list[str] = field(default_factory=list)
-    # Log lines that report a blocked event loop.
-    held: list[str] = field(default_factory=list)
-    listener: threading.Thread | None = None
+    held: list[str] = field(default_factory=list)  # Log lines that report a blocked event loop.
+    listener: threading.Thread | None = None  # Reads the node's stderr.
     on_log: Callable[[str], None] | None = None  # Called in the listener thread for each line.
 
     @classmethod

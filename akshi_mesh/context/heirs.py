@@ -4,10 +4,12 @@ from akshi_mesh.context.node_context import NodeContext
 
 
 def heir_of(node: NodeContext, copied: bytes, key: bytes) -> bytes | None:
-    """Return the device that takes the place of `key` in a copy of the device `copied`.
+    """Return the key of the device that now owns the items that the node `key` stored.
 
-    Another of the owner's devices keeps its items, so that they still go if it is lost later.
-    Returns None for a lost device, and for any other node.
+    `copied` is the key of the device whose copy is being restored. This node inherits the items of
+    that device and of retired devices. Another current device keeps its items, so that they are
+    still deleted if it is lost later. Returns None if `key` is a lost device or not one of the
+    owner's devices, whose items must not be restored.
     """
     is_retired = node.hooks.is_retired_device(key) and key in node.trust.former_devices()
     if key in (copied, node.me) or is_retired:

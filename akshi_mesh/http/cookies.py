@@ -13,13 +13,16 @@ _PAIR: Final = re.compile(r"[\x21-\x3c\x3e-\x7e]+=[\x20-\x7e]*")
 
 
 class CookieJar:
-    """Returns each cookie only to the origin that set it, whatever its attributes say."""
+    """Returns each cookie only to the origin that set it.
+
+    A jar lasts for one request, so attributes such as Domain, Path and Expires are ignored.
+    """
 
     def __init__(self) -> None:
         self._pairs: dict[str, dict[str, str]] = {}  # by origin and name
 
     def keep(self, url: Url, headers: Headers) -> None:
-        """Store the valid cookies in a response from `url`, as far as the limits allow."""
+        """Store the cookies in a response from `url`, unless they are invalid or over a limit."""
         pairs = self._pairs.setdefault(url.origin, {})
         cookies = [value for name, value in headers if name.lower() == "set-cookie"]
         for cookie in cookies[:COOKIES_MAX]:

@@ -1,8 +1,8 @@
-r"""Escape text for an approval request, so that different texts look different.
+r"""Escape text for an approval request, so that different strings look different.
 
 Any difference that the owner cannot see can carry private data out in an approved call. `exact` is
-therefore stricter than `escape.py`, and is only for text that somebody must approve. What it cannot
-make visible is listed in docs/threat-model.md.
+therefore stricter than `escape.py`, and is only for text that the owner must approve. What it
+cannot make visible is listed in docs/threat-model.md.
 
 Pass each value through `exact` once. `revealed` is for the lines around the values, and leaves the
 result of `exact` as it is.
@@ -78,7 +78,7 @@ def revealed(text: str, *, lines: bool = False) -> str:
     text = _escape_characters(text, lines=lines)
     if not _SHAPING_CONTROL.search(text):
         return text
-    # Few texts get this far, and the Unicode tables take a while to load.
+    # Imported lazily, because little text gets this far and the Unicode tables are slow to load.
     from akshi_mesh.presentation.shaping import replace_unneeded
 
     return replace_unneeded(text, _SHAPING_CONTROL.pattern, numeric_escape)
@@ -112,13 +112,11 @@ def _escape_characters(text: str, *, lines: bool) -> str:
         spelling = character
         if allows_nukta_letters and _NUKTA_LETTER.match(character):
             spelling = unicodedata.normalize("NFC", character)
-        if (
-            _is_never_shown(character)
-            or (category.startswith("M") and not stack)
-            # A repeated mark may be drawn on top of itself.
-            or (is_overlay and (character in marks or len(marks) >= MARKS_MAX))
-            or not unicodedata.is_normalized("NFC", stack + spelling)
-        ):
+        has_no_base = category.startswith("M") and not stack
+        # A repeated mark may be drawn on top of itself, and too many would cover other lines.
+        may_be_hidden = is_overlay and (character in marks or len(marks) >= MARKS_MAX)
+        is_normalized = unicodedata.is_normalized("NFC", stack + spelling)
+        if _is_never_shown(character) or has_no_base or may_be_hidden or not is_normalized:
             shown.append(numeric_escape(character))
             stack = ""
             continue

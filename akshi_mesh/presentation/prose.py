@@ -24,7 +24,7 @@ def escape_prose(text: str, *, lines: bool = False) -> str:
     """Return `text` with dangerous characters escaped; `lines` keeps newlines and tabs."""
     if escape_text(text, lines=lines) == text:
         return text
-    pieces = _needed().split(text)
+    pieces = _needed().split(text)  # the matches are at odd indexes, and stay unescaped
     pieces[::2] = [escape_text(piece, lines=lines) for piece in pieces[::2]]
     return "".join(pieces)
 
@@ -35,19 +35,22 @@ def terminal_prose(line: str) -> str:
 
 
 def with_visible_direction(text: str) -> str:
-    """Return `text`, at the same length, with a first line that only letters make right-to-left.
+    """Stop invisible direction marks from making the first line of `text` right-to-left.
 
-    An invisible mark could otherwise move whatever precedes `text` to the other end of that line.
+    Such a mark could move whatever precedes `text` to the other end of that line. Unless the line
+    has right-to-left letters, its marks become left-to-right marks, so the length is unchanged.
     """
     first, newline, rest = text.partition("\n")
     letters = _DIRECTION_MARK.sub("", first)
-    if letters == first or not {"R", "AL"}.isdisjoint(map(unicodedata.bidirectional, letters)):
+    is_right_to_left = any(unicodedata.bidirectional(letter) in {"R", "AL"} for letter in letters)
+    if letters == first or is_right_to_left:
         return text
     return _DIRECTION_MARK.sub(_LEFT_TO_RIGHT, first) + newline + rest
 
 
 @cache
 def _needed() -> "regex.Pattern[str]":
+    """Match the characters that prose needs, although `escape_text` would escape them."""
     # The tables of `regex` are newer than Python's, and take a while to load.
     import regex
 

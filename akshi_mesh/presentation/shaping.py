@@ -2,7 +2,7 @@
 
 A joiner or selector is needed only where it changes what is drawn: it separates two Persian letters
 that would connect, selects the form of an Indic conjunct, or makes one emoji out of several. The
-rules narrow those of RFC 5892 and UTS #51 to what common fonts draw differently. Each rule matches
+rules follow RFC 5892 and UTS #51, but only where common fonts draw a difference. Each rule matches
 a few characters, so a search takes linear time.
 
 Unicode's grapheme clusters cannot replace these tables, because they accept a joiner between any

@@ -1,13 +1,14 @@
-"""Make deleted text leave the node's files.
+"""Erase deleted text from the node's files.
 
 Deleting a row is not enough. Features keep copies of it, and SQLite keeps the old page in its
 write-ahead log. So every deletion of an agent's or a user's text ends in a *round* of `Erasure`:
 
     a command, an expiry or a purge ──▶ the features delete their copies ──▶ the log is emptied
 
-To take part, a feature adds to `node.task_erased` if it stores text under a task, and to
-`Erasure.steps` if it derives text from something else. An operation that deletes text declares
-`erases=True`. tests/akshi_mesh/storage/test_erasure.py fails for a table that does not take part.
+A feature that stores text under a task adds a callback to `node.task_erased`. A feature that
+derives text from something else adds one to `Erasure.steps`. An operation that deletes text
+declares `erases=True`. tests/akshi_mesh/storage/test_erasure.py fails for a table that is not
+covered.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,7 +21,7 @@ from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 
 ROUND_S: Final = 3_600.0  # covers the deletions that request no round, such as old tasks
-PAUSE_S: Final = 5.0  # between rounds that nobody waits for, since peers and agents can cause them
+PAUSE_S: Final = 5.0  # between background rounds, because peers and agents can request them
 WAIT_S: Final = 5.0  # half of an operation's default timeout
 ATTEMPTS: Final = 20  # to empty the log, which fails while a search reads the database
 ATTEMPT_PAUSE_S: Final = 0.05
@@ -40,7 +41,7 @@ class Erasure:
         self.requested_rounds = 0
         self._database = database
         self._requested = Signal()
-        self._awaited = Signal()
+        self._awaited = Signal()  # a caller of `finish` is waiting, so skip the pause
         self._next_round = trio.Event()
 
     def finish_soon(self) -> None:
@@ -48,7 +49,7 @@ class Erasure:
         self._requested.notify()
 
     async def finish(self, wait_s: float = WAIT_S) -> None:
-        """Start a round now, and wait up to `wait_s` for it. A longer round continues by itself."""
+        """Start a round now, and wait up to `wait_s` for it. A timeout does not stop the round."""
         self._requested.notify()
         self._awaited.notify()
         with trio.move_on_after(wait_s):
@@ -80,4 +81,4 @@ class Erasure:
             if await trio.to_thread.run_sync(self._database.empty_log):
                 return
             await trio.sleep(ATTEMPT_PAUSE_S)
-        self.finish_soon()
+        self.finish_soon()  # a reader still holds the log, so try again in the next round

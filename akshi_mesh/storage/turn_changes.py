@@ -1,11 +1,14 @@
-"""The table `turn_changes`, which lists what each task of an agent with `ask_less` has changed.
+"""The table `turn_changes`, which records the changes that the owner can undo.
+
+An agent with `ask_less` may change notes and schedules without approval. Both kinds of change are
+recorded here, so that a turn (one task) has a single size limit and is undone as a whole.
 
     pending ──▶ made ──▶ undoing ──▶ undone
                  └──▶ refused ──┘
 
-Notes and schedules share it, so that a turn has one limit and one undo. Only a write to a folder is
-ever `pending`. A row holds its confirmation, so that the transaction which finds the change made
-can record it even if the task never runs again. Writes use the caller's transaction.
+A change to a note is `pending` until its file is written. A change is `refused` if an attempt to
+undo it has failed. Each row stores the change's confirmation, so that the owner gets it after a
+crash, even if the task never runs again. Writes use the caller's transaction.
 """
 
 import json
@@ -22,7 +25,8 @@ from sandbox.rules.labels import LabelRules
 from sandbox.rules.undoable import ShownSize
 from sync.storage.database import Database
 
-TURNS_MAX: Final = 100  # per agent, that can be undone
+TURNS_MAX: Final = 100  # how many of an agent's latest turns can be undone
+CHAT_LINE_CHARS: Final = 100  # Delta Chat counts a line again after this many characters
 TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS turn_changes (
@@ -57,7 +61,7 @@ State = Literal["made", "refused", "undoing", "undone"]
 class TurnChange(NamedTuple):
     state: State
     confirmation: UndoableChange
-    schedule: str | None
+    schedule: str | None  # the JSON for `ScheduleUndo`, or None for a change to a note
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,16 +77,17 @@ class TurnLog:
         return next((spec.labels for spec in self.agents() if spec.name == task.agent), None)
 
     def is_kept_for(self, task: TaskRun) -> bool:
+        """Return whether the task's agent has `ask_less`, so that its changes are recorded."""
         rules = self.rules_of(task)
         return rules is not None and rules.ask_less
 
     def may_show(self, task: TaskRun, change: UndoableChange, *, is_schedule: bool) -> bool:
-        """Return whether the owner is looking, and `change` is within the turn's limits."""
+        """Return whether the owner attends the task, and `change` fits the turn's limits."""
         if not undoable.applies(self.rules_of(task), is_attended=task.is_attended):
             return False
         ((lines, chars, schedules),) = self.database.rows(
             "SELECT total(lines), total(chars), count(schedule) FROM turn_changes"
-            " WHERE task_id = ? AND lines",
+            " WHERE task_id = ? AND lines > 0",
             (task.id,),
         )
         size = ShownSize(*_size_of(change), schedules=int(is_schedule))
@@ -96,9 +101,13 @@ class TurnLog:
         note_change: int | None = None,
         schedule: str | None = None,
     ) -> None:
-        """Record and confirm a change. One to a note waits for `settle`. Raises PortRefused."""
+        """Record a change, and confirm it to the owner. Raises PortRefused.
+
+        With `note_change`, the change stays pending, and is only confirmed by `settle`.
+        """
         self.database.execute(
-            "INSERT INTO turn_changes VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO turn_changes (agent, task_id, conversation, note_change, schedule,"
+            " confirmation, lines, chars, state) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 *(task.agent, task.id, self.conversation_of(task), note_change, schedule),
                 json.dumps(asdict(change)),
@@ -111,7 +120,7 @@ class TurnLog:
             self._confirm(task.id, change)
 
     def settle(self, note_change: int, *, is_made: bool) -> bool:
-        """Record the outcome of a write to a folder. Return whether that has confirmed it."""
+        """Record whether a note's file was written. Return whether a confirmation was sent."""
         if not is_made:
             self.database.execute("DELETE FROM turn_changes WHERE note_change = ?", (note_change,))
             return False
@@ -151,7 +160,7 @@ class TurnLog:
         return [task_id for (task_id,) in self.database.rows(sql)]
 
     def of_task(self, agent: str, task_id: bytes) -> list[TurnChange]:
-        """Return the changes that a task has made, oldest first."""
+        """Return a task's changes, except pending ones, oldest first."""
         rows = self.database.rows(
             "SELECT state, confirmation, schedule FROM turn_changes"
             " WHERE agent = ? AND task_id = ? AND state != 'pending' ORDER BY id",
@@ -175,7 +184,7 @@ def _size_of(change: UndoableChange) -> tuple[int, int]:
     if not change.whole:
         return 0, 0
     lines = [change.sentence, *(f"│ {line}" for line in exact_change(change.whole))]
-    # Delta Chat counts a line again for every 100 characters, and needs link syntax escaped.
+    # Measure the text as Delta Chat gets it, with link syntax escaped.
     text = "\n".join([*lines, ""]).replace("](", "]\\x28").replace("<", "\\x3c")
-    rows = sum(1 + len(line) // 100 for line in text.splitlines())
+    rows = sum(1 + len(line) // CHAT_LINE_CHARS for line in text.splitlines())
     return rows, len(text.encode("utf-16-le")) // 2

@@ -15,23 +15,19 @@ from akshi_mesh.transport.link import Link
 
 @dataclass(frozen=True, slots=True)
 class HelloVerdict:
-    """Why a HELLO is refused, or an empty string, and what a refused peer is told."""
+    """The result of checking a peer's HELLO."""
 
-    why_not: str
-    last_messages: Messages = ()
+    why_not: str  # empty if the peer is accepted
+    last_messages: Messages = ()  # sent to a refused peer before the link closes
 
 
 @dataclass(frozen=True, slots=True)
 class HelloScreen:
-    """The check of one peer's connections.
+    """The check that each new connection from or to one peer must pass."""
 
-    Attributes:
-        hello: returns this node's HELLO. It is sent first, since the peer may be waiting too.
-        judge: takes the peer's HELLO.
-    """
-
+    # Returns this node's HELLO. It is sent first, because the peer may be screening this node too.
     hello: Callable[[], bytes]
-    judge: Callable[[bytes], HelloVerdict]
+    judge: Callable[[bytes], HelloVerdict]  # checks the peer's HELLO
 
 
 async def screen_link(link: Link, screen: HelloScreen, objection: Callable[[], str]) -> str | None:
@@ -41,7 +37,7 @@ async def screen_link(link: Link, screen: HelloScreen, objection: Callable[[], s
     """
     hello = await link.exchange_hellos(screen.hello())
     if hello is None:
-        return await link.run()
+        return await link.run()  # the link has ended, so this only closes it and returns why
     verdict = screen.judge(hello)
     why = verdict.why_not or objection()
     if not why:
@@ -50,6 +46,7 @@ async def screen_link(link: Link, screen: HelloScreen, objection: Callable[[], s
         link.send(*message, has_more=True)
     if not verdict.last_messages:
         link.close(why)
+    # Running the link sends the last messages, or the reason for closing it.
     with trio.move_on_after(FAREWELL_S):
         await link.run()
     return why

@@ -7,7 +7,7 @@ from akshi_mesh.gateways.dashboard.view import ShownPost, View
 from sandbox.formats.plain_text import truncate
 
 SHOWN_MAX: Final = 5
-LISTED_MAX: Final = 50  # `unread` lists this many, oldest first
+LISTED_MAX: Final = 50  # the most posts that `operations.unread` returns, starting with the oldest
 TEXT_CHARS_MAX: Final = 600  # about half of a phone's screen
 
 
@@ -15,9 +15,10 @@ async def unread_posts(view: View) -> list[ShownPost]:
     """Return the newest unread posts: reminders first, and then newest first."""
     if not view.node.get("unread_posts"):
         return []
+    # Search the latest posts first, so that a long unread backlog does not hide a new reminder.
     after = max(0, await view.call(operations.last_post) - LISTED_MAX)
     posts = await view.call(operations.unread, after=after) or await view.call(operations.unread)
-    posts = sorted(posts, key=lambda post: post.get("reason") == "reminder")
+    posts = sorted(posts, key=lambda post: post.get("reason") == "reminder")  # reminders go last
     return [
         ShownPost(post, view.address_of(post["target"]), truncate(post["text"], TEXT_CHARS_MAX))
         for post in reversed(posts[-SHOWN_MAX:])

@@ -13,7 +13,7 @@ from sandbox.rules.time_zone import LOCAL, zone_named
 def owner_zone(node: NodeStatus) -> tzinfo | None:
     """Return the time zone that the node's agents agree on, or None for the machine's.
 
-    A server's clock is often in UTC, whereas its assistant is set to where the owner lives.
+    A server's clock is often in UTC, whereas its assistant's time zone is the owner's.
     """
     names = {agent.get("timezone") or LOCAL for agent in node["agents"]} - {LOCAL}
     return _zone(names.pop()) if len(names) == 1 else None

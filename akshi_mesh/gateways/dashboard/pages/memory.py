@@ -1,4 +1,4 @@
-"""The facts that this node's assistants remember."""
+"""The page that lists the facts that assistants remember, with forms to delete and mark them."""
 
 from functools import partial
 from typing import Literal
@@ -17,9 +17,9 @@ async def memory(view: View) -> Response:
 
 
 async def _shown_fact(view: View) -> int:
-    """Return the ID of the fact that a form was shown for."""
+    """Return the ID of the fact that the form refers to. Raises NotFound if it was deleted."""
     facts = await view.call(operations.list_, agent=view.path["name"])
-    # SQLite reuses the ID of a deleted row, so the time tells an old page's fact from a new one.
+    # SQLite reuses the IDs of deleted rows. The timestamp keeps a stale form off a newer fact.
     shown = (view.path["id"], view.typed("at"))
     fact = next((fact for fact in facts if (str(fact.id), str(fact.at_ms)) == shown), None)
     if fact is None:
