@@ -19,7 +19,7 @@ from identity.files import NODE_KEY
 # What a node creates in its home, besides `security` and the databases in `agents`.
 _HOME_PATTERNS: Final = (
     *("cache", "encoders", "fleet", "kept-code", "packages", "restoring", "run", "workspaces"),
-    "pinned-skills",
+    *("channels", "copies", "pinned-skills"),
     *("node.db*", "node.kept", "node.lost", "node.log*"),
     *("advisories.json", "format", "reserve", "runtime.toml"),
 )

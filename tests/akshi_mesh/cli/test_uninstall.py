@@ -79,6 +79,13 @@ def test_uninstall_keeps_files_added_to_installed_programs_until_delete_data(hom
     assert not any(path.exists() for path in added)
 
 
+def test_delete_data_removes_sealed_copies_and_messenger_accounts(home):
+    create(home.copies_path / "held/a")
+    create(home.channels_path / "phone/accounts/1/dc.db")
+    assert main(["uninstall", "--yes", "--delete-data"]) == 0
+    assert not home.path.exists()
+
+
 def test_confirmed_deletion_leaves_nothing_and_can_be_repeated(tmp_path, monkeypatch):
     type_at_terminal(monkeypatch, "delete")
     assert main(["uninstall", "--delete-data"]) == 0
