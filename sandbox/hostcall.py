@@ -17,7 +17,7 @@ type byte and a body. Frames carry no permissions: the node knows which agent ow
 """
 
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Final, Protocol, Self
@@ -443,17 +443,8 @@ class Parser:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> None:
-        """Buffer received bytes. Consume everything that `frames` yields before feeding more."""
+        """Buffer received bytes. Call `next` until it returns None before feeding more."""
         self._buffer += data
-
-    def frames(self) -> Iterator[Frame]:
-        """Yield the complete frames so far.
-
-        Raises:
-            ProtocolBroken: the stream is invalid, and later frames cannot be found.
-        """
-        while (frame := self.next()) is not None:
-            yield frame
 
     def next(self) -> Frame | None:
         """Return the next frame, or None if more bytes are needed. Raises `ProtocolBroken`."""

@@ -146,14 +146,8 @@ class AgentAudit:
         self._ports = agent_context.host_context.ports
         self._stop = stop
 
-    def stopped(self, why: str) -> None:
-        self._ports.log.note("agent.stopped", agent=self._name, why=why)
-
     def worker_lost(self, why: str) -> None:
         self._ports.log.note("agent.worker_lost", agent=self._name, why=why)
-
-    def draining(self, what: str) -> None:
-        self._ports.log.note("agent.draining", agent=self._name, waits_for=what)
 
     def admitted(self, contents: str) -> None:
         """Record in the audit log that the agent's code may run, and with which capabilities.
@@ -211,6 +205,7 @@ class Agent:
         self._lacks_code = False  # paused only because its files are unapproved or unusable
         self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self._agent_context = agent_context
+        self._ports = agent_context.host_context.ports
         self._runtime = runtime
         self.usage: Usage = agent_context.usage
         self._records = records = AgentAudit(agent_context, self.stop)
@@ -265,7 +260,7 @@ class Agent:
             return
         try:
             cid = await self._runtime.cid(self.spec)
-            problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
+            problem = self._ports.modules.changed(self.spec, cid)
         except (InvalidAgent, OSError, AuditUnavailable):
             return  # `_serve` will hit the same error and report it
         if problem is not None:
@@ -377,7 +372,7 @@ class Agent:
         """
         workers = self._slots.total
         overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
-        if self._agent_context.host_context.ports.memory.has_crash_suspects:
+        if self._ports.memory.has_crash_suspects:
             # No prefetching, so that a node crash can be attributed to one task.
             return overlapping + workers
         ahead = max(1, min(AHEAD_MAX, int(AHEAD_S / max(self._expected_s, AHEAD_S / AHEAD_MAX))))
@@ -399,7 +394,7 @@ class Agent:
             self._worker_leases[task_id].cancel()
         elif wait := self._waits.get(task_id):
             wait.cancel()
-        self._notify_changed()
+        self._changed.notify()
         return True
 
     # Commands from the owner and the supervisor.
@@ -407,7 +402,7 @@ class Agent:
     def stop(self, why: str, *, node_stops: bool = False) -> None:
         """Stop the agent and kill its workers, without waiting."""
         if not (node_stops or self._stopped_why):
-            self._records.stopped(why)
+            self._ports.log.note("agent.stopped", agent=self.spec.name, why=why)
         self._stopped_why = self._stopped_why or why
         self._lacks_code = False
         self._retry_at_s = math.inf
@@ -475,7 +470,7 @@ class Agent:
         self._retry_at_s = math.inf
         self._lacks_code = False
         self._pool.forget_failures()
-        self._notify_changed()
+        self._changed.notify()
 
     def change(self, spec: AgentSpec) -> None:
         """Apply a new configuration.
@@ -502,11 +497,11 @@ class Agent:
 
         The restart is skipped if the agent is stopped in the meantime.
         """
-        acts = self._agent_context.host_context.ports.acts
+        acts = self._ports.acts
         was_paused = self._is_paused
         with acts.draining(self.spec.name):
             if what := acts.describe(self.spec.name):
-                self._records.draining(what)
+                self._ports.log.note("agent.draining", agent=self.spec.name, waits_for=what)
             with trio.move_on_after(drain.DRAIN_S):
                 await acts.wait_arrived(self.spec.name)
             if was_paused or not self._is_paused:
@@ -559,12 +554,12 @@ class Agent:
             raise ModuleRefused(self.spec.name, why=f"its file has CID {cid}, not {approved}")
         if approved is not None and not self.spec.is_pinned:
             return
-        problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
+        problem = self._ports.modules.changed(self.spec, cid)
         if problem is not None:
             raise ModuleRefused(self.spec.name, why=problem.why, hint=problem.hint)
 
     def _approve(self, cid: str, approved: str | None) -> None:
-        modules = self._agent_context.host_context.ports.modules
+        modules = self._ports.modules
         if approved is not None and not self.spec.is_pinned:
             modules.approve(self.spec.name, cid)
         else:
@@ -589,9 +584,6 @@ class Agent:
             session.end(ending)
         self._pool.kill_idle_workers()
         self._pool.end_pause()
-        self._notify_changed()
-
-    def _notify_changed(self) -> None:
         self._changed.notify()
 
     @property
@@ -650,7 +642,7 @@ class Agent:
             began_s = trio.current_time()
             try:
                 if not is_begun:
-                    self._agent_context.host_context.ports.memory.began(task.id)
+                    self._ports.memory.began(task.id)
                     is_begun = True
                 self.sessions[task.id] = session
                 self._worker_leases[task.id] = worker_lease
@@ -693,7 +685,7 @@ class Agent:
         Return the workspace directory, or "" if there is none. If the task is cancelled while it
         waits, return the directory without holding the lock.
         """
-        port = self._agent_context.host_context.ports.workspaces
+        port = self._ports.workspaces
         if not self.spec.workspace or port is None:
             return ""
         try:
@@ -860,7 +852,7 @@ class Agent:
         """
         is_approved = False
         try:
-            problem = self._agent_context.host_context.ports.modules.problem(self.spec, image.cid)
+            problem = self._ports.modules.problem(self.spec, image.cid)
             if problem is None:
                 is_approved = True
                 self._records.admitted(image.contents)
@@ -883,7 +875,7 @@ class Agent:
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
         self._agent_context.module_cid = image.cid
         self._pool.take_image(image)
-        self._notify_changed()
+        self._changed.notify()
 
     async def _prepare(self) -> Image:
         while True:

@@ -125,11 +125,6 @@ class Attempt:
     def is_cancelled(self) -> bool:
         return self.context.is_cancelled
 
-    @property
-    def sent(self) -> dict[str, str]:
-        """The subtasks that this task has sent, as a map from id to target."""
-        return self.context.sent
-
     def cancel(self, *, grace_s: float) -> None:
         """Ask the guest to stop: `task.is-cancelled` turns true, and waiting host calls return.
 
@@ -355,9 +350,7 @@ class Attempt:
             return await self._play(request)
         # A URL's query string may contain sensitive data.
         target = request.call.target.partition("?")[0]
-        name = request.function.name
-        kind = SpanKind.CLIENT
-        with self._ports.tracer.span(name, kind, target=target) as span:
+        with self._ports.tracer.span(request.function.name, SpanKind.CLIENT, target=target) as span:
             answer = await self._play(request)
             if span is not None and isinstance(answer, Fault):
                 span.error = answer.code.value

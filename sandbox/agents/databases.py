@@ -34,7 +34,8 @@ killed.
 import os
 import shutil
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from contextlib import ExitStack
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -344,37 +345,28 @@ class _Session:
     lost: str | None = None
 
 
+@dataclass(eq=False, repr=False)
 class Databases:
     """Manages all agent databases. Implements `DatabasePort`, plus commit and rollback of tasks.
 
-    `tasks` holds the ids of the running tasks that use a database.
+    Attributes:
+        directory: Created when the first database is.
+        spec_of: Looks up an agent, whose database size limit overrides the one in `limits`.
+        refusal: Why this host cannot run jailed processes. If set, no database is opened.
+        on_error: Receives the agent and the reason when a database is corrupt or missing.
+        tasks: The ids of the running tasks that use a database.
     """
 
-    def __init__(
-        self,
-        directory: Path,
-        zygote: Zygote,
-        *,
-        limits: SqlLimits | None = None,
-        spec_of: Callable[[str], AgentSpec | None] = lambda _: None,
-        durability: str = "normal",
-        refusal: str | None = None,
-        on_error: Callable[[str, str], None] | None = None,
-    ) -> None:
-        """Set up the manager. `directory` is created when the first database is.
+    directory: Path
+    zygote: Zygote
+    _: KW_ONLY
+    limits: SqlLimits = field(default_factory=SqlLimits)
+    spec_of: Callable[[str], AgentSpec | None] = lambda _: None
+    durability: str = "normal"
+    refusal: str | None = None
+    on_error: Callable[[str, str], None] | None = None
 
-        `spec_of` looks up an agent, whose database size limit overrides the one in `limits`.
-        `on_error` receives the agent and the reason when a database is corrupt or missing.
-        `refusal` says why this host cannot run jailed processes; if it is set, no database is
-        opened.
-        """
-        self._directory = directory
-        self._zygote = zygote
-        self._limits = limits or SqlLimits()
-        self._spec_of = spec_of
-        self._durability = durability
-        self._refusal = refusal
-        self._on_error = on_error
+    def __post_init__(self) -> None:
         self._databases: dict[str, _Database] = {}
         self._sessions: dict[bytes, _Session] = {}
         self.tasks = self._sessions.keys()
@@ -492,7 +484,7 @@ class Databases:
 
     def agents(self) -> list[str]:
         """Return the agents that have a database here, even if they are not configured."""
-        return agents_with_database(self._directory)
+        return agents_with_database(self.directory)
 
     def errors(self) -> dict[str, str]:
         """Return the current problem of each agent's database."""
@@ -543,11 +535,11 @@ class Databases:
         return session
 
     def _limits_of(self, agent: str) -> SqlLimits:
-        spec = self._spec_of(agent)
+        spec = self.spec_of(agent)
         if spec is None:
-            return self._limits
+            return self.limits
         # Built-in agents store copies of files, which must be wiped when access to them is revoked.
-        return self._limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
+        return self.limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
 
     def _follow_limits(self, database: _Database) -> None:
         """Kill a database process whose resource limits are outdated, so that it gets the new ones.
@@ -661,8 +653,8 @@ class Databases:
         if why != database.error:
             database.error = why
             log.error("database.unreadable", agent=database.agent, why=why, hint="akshi-node fsck")
-            if self._on_error is not None:
-                self._on_error(database.agent, why)
+            if self.on_error is not None:
+                self.on_error(database.agent, why)
 
     async def _remember(self, database: _Database) -> None:
         """Create the marker file `NAME.kept` before the database's first commit.
@@ -677,12 +669,12 @@ class Databases:
             database.is_kept = True
 
     def _path(self, agent: str) -> Path:
-        return self._directory / f"{agent}.db"
+        return self.directory / f"{agent}.db"
 
     async def _start(self, database: _Database) -> DatabaseProcess:
         """Start the process of a database. Raises DatabaseClosed."""
-        if self._refusal is not None:
-            raise _closed(self._refusal)
+        if self.refusal is not None:
+            raise _closed(self.refusal)
         limits = database.limits = self._limits_of(database.agent)
         path = self._path(database.agent)
         if is_lost(path):
@@ -693,36 +685,30 @@ class Databases:
             await trio.to_thread.run_sync(back_up_before_migration, path)
         except OSError as failure:
             raise _closed(f"could not back it up before migration: {failure.strerror}") from failure
-        descriptors = self._open(path)
-        try:
-            memory_bytes = limits.memory_bytes + OVERHEAD_BYTES
-            worker = await self._zygote.fork(
-                Purpose.DATABASE, descriptors, memory_bytes=memory_bytes
-            )
-        except (StartFailed, ZygoteLost) as failure:
-            raise _closed(failure.why) from failure
-        finally:
-            for descriptor in descriptors:
-                os.close(descriptor)
+        memory_bytes = limits.memory_bytes + OVERHEAD_BYTES
+        with ExitStack() as opened:
+            descriptors = self._open(path, opened)
+            try:
+                worker = await self.zygote.fork(
+                    Purpose.DATABASE, descriptors, memory_bytes=memory_bytes
+                )
+            except (StartFailed, ZygoteLost) as failure:
+                raise _closed(failure.why) from failure
         process = DatabaseProcess(worker)
-        process.send_one_way(Verb.OPEN, *limits, self._durability, database.forgets, IDLE_S)
+        process.send_one_way(Verb.OPEN, *limits, self.durability, database.forgets, IDLE_S)
         database.forgets = False
         return process
 
-    def _open(self, path: Path) -> list[int]:
-        """Open or create the database and its WAL; return the descriptors.
-
-        Raises DatabaseClosed.
-        """
+    def _open(self, path: Path, opened: ExitStack) -> list[int]:
+        """Open or create the database and its WAL until `opened` exits. Raises DatabaseClosed."""
         descriptors: list[int] = []
         try:
-            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             for name in (str(path), f"{path}-wal"):
                 flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
                 descriptors.append(os.open(name, flags, 0o600))
+                opened.callback(os.close, descriptors[-1])
         except OSError as failure:
-            for descriptor in descriptors:
-                os.close(descriptor)
             raise _closed(str(failure.strerror).lower()) from failure
         return descriptors
 

@@ -73,11 +73,9 @@ class LabelTracker:
         self._process: ProcessLabel | None = None
         self._workspace: OpenWorkspace | None = None
         self._sender = ""
-        self._typed = ""
+        self.typed = ""  # the text that the user typed into this task
         self._scheduled_urls = ""
-        self._exempted_calls: dict[
-            str, int
-        ] = {}  # user-typed value -> number of the first call using it
+        self._exempted_calls: dict[str, int] = {}  # the first call that used each typed value
         self._lasting: set[str] = set()  # the stores that contributed to the label
         try:
             self._begin()
@@ -111,11 +109,6 @@ class LabelTracker:
     @property
     def state(self) -> TaskLabel:
         return TaskLabel(self.label, self._provenance)
-
-    @property
-    def typed(self) -> str:
-        """The text that the user typed into this task."""
-        return self._typed
 
     @property
     def lasting_stores(self) -> tuple[str, ...]:
@@ -184,11 +177,11 @@ class LabelTracker:
         call would exceed either limit, return "" so that it is not exempt.
         """
         word = exit.sole_value
-        typed = self._typed
+        typed = self.typed
         if word and not exit.is_tool:  # a schedule's URLs exempt only a GET
             typed += self._scheduled_urls
         if not destinations.is_typed(word, typed):
-            return self._typed
+            return self.typed
         if len(self._exempted_calls) < LOOKS_MAX:
             self._exempted_calls.setdefault(word, number)
         return typed if self._exempted_calls.get(word) == number else ""
@@ -196,7 +189,7 @@ class LabelTracker:
     def objects_to(self, exit: Egress) -> bool:
         """Return whether the label would make a new call to `exit` need approval."""
         is_spent = exit.sole_value in self._exempted_calls or len(self._exempted_calls) >= LOOKS_MAX
-        typed = "" if is_spent else self._typed
+        typed = "" if is_spent else self.typed
         return objection(self._rules, self.label, exit, typed) is not None
 
     def note_question(self, call: HostCall, exit: Egress) -> None:
@@ -270,8 +263,8 @@ class LabelTracker:
         if self._sender.startswith("agent:"):
             return self._port.of_message(self._task, self._rules, reply=reply)
         label = self._rules.vouched(Label.from_outside(self._sender)) if self._sender else CLEAN
-        if label == CLEAN and len(self._typed) < TYPED_CHARS_MAX:
-            self._typed += typed_in(message["parts"])
+        if label == CLEAN and len(self.typed) < TYPED_CHARS_MAX:
+            self.typed += typed_in(message["parts"])
         for part in filter(is_attached, message["parts"]):
             label |= self._of_attached(part)
         return label

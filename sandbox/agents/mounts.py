@@ -30,6 +30,15 @@ ENTRIES_SCANNED_MAX = 100_000  # names in one directory: about 100 ms in a threa
 
 _IN_CHUNKS = "use read_piece, or akshi.filesystem.open in Python"
 _KINDS = {stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
+_FAULTS: dict[int | None, tuple[FaultCode, str]] = {
+    errno.ENOENT: (FaultCode.INVALID, "does not exist"),
+    errno.ENOTDIR: (FaultCode.INVALID, "does not exist"),
+    errno.ELOOP: (FaultCode.NOT_ALLOWED, "is or passes through a symbolic link"),
+    errno.EXDEV: (FaultCode.NOT_ALLOWED, "leads outside the allowed directory or to another mount"),
+    errno.EACCES: (FaultCode.NOT_ALLOWED, fault_reasons.PERMISSION_DENIED),
+    errno.EPERM: (FaultCode.NOT_ALLOWED, fault_reasons.PERMISSION_DENIED),
+    errno.ENOSYS: (FaultCode.UNAVAILABLE, "needs openat2 (Linux 5.6)"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,23 +213,6 @@ def _os_errors_as_faults(path: GuestPath) -> Iterator[None]:
     try:
         yield
     except OSError as failure:
-        match failure.errno:
-            case errno.ENOENT | errno.ENOTDIR:
-                why = "does not exist"
-                code = FaultCode.INVALID
-            case errno.ELOOP:
-                why = "is or passes through a symbolic link"
-                code = FaultCode.NOT_ALLOWED
-            case errno.EXDEV:
-                why = "leads outside the allowed directory or to another mount"
-                code = FaultCode.NOT_ALLOWED
-            case errno.EACCES | errno.EPERM:
-                why = fault_reasons.PERMISSION_DENIED
-                code = FaultCode.NOT_ALLOWED
-            case errno.ENOSYS:
-                why = "needs openat2 (Linux 5.6)"
-                code = FaultCode.UNAVAILABLE
-            case _:
-                why = f"cannot be read: {failure.strerror}"
-                code = FaultCode.UNAVAILABLE
+        other = (FaultCode.UNAVAILABLE, f"cannot be read: {failure.strerror}")
+        code, why = _FAULTS.get(failure.errno, other)
         raise ActFailed(code, f"{path} {why}") from failure

@@ -7,7 +7,7 @@ agent eventually *rests*: it has no processes until its next task.
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 
 import trio
 
@@ -15,11 +15,12 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import AgentUnavailable, InvalidAgent, JailMissing
 from sandbox.kernel import libc
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import (
     Image,
     ImageWithProcess,
-    PinnableWorker,
+    ProgramWorker,
     Runtime,
     StartFailed,
     Worker,
@@ -36,62 +37,34 @@ WORKER_TASKS_MAX = 20_000
 
 @dataclass(slots=True)
 class Lease:
-    """A worker process that one task has borrowed from the pool.
-
-    Attributes:
-        whose: Identifies the task's requester, whose later tasks may reuse the worker.
-        image: The agent code that the worker runs.
-        served: The number of tasks that the worker ran before.
-    """
+    """A worker process that one task has borrowed from the pool."""
 
     worker: Worker
-    whose: str
+    whose: str  # identifies the task's requester, whose later tasks may reuse the worker
     image: Image
-    served: int = 0
+    served: int = 0  # the number of tasks that the worker ran before
 
 
-@dataclass(slots=True)
-class _Warm:
-    """An idle worker that only tasks from the same caller (`whose`) may reuse."""
-
-    worker: Worker
-    whose: str
-    served: int
-
-
+@dataclass(eq=False, repr=False)
 class WorkerPool:
-    """Starts, reuses and replaces the worker processes that run one agent's tasks.
+    """Starts, reuses and replaces the worker processes that run one agent's tasks."""
 
-    Args:
-        spec: The agent's configuration.
-        runtime: Starts the workers.
-        stop: Called with a reason to stop the agent.
-        violated: Called if a worker violates its sandbox while starting.
-        lost: Called with the reason if a worker fails.
-    """
+    spec: AgentSpec
+    runtime: Runtime
+    _: KW_ONLY
+    stop: Callable[[str], None]  # stops the agent, with a reason
+    violated: Callable[[str, str], None]  # called if a worker violates its sandbox while starting
+    lost: Callable[[str], None]  # called with the reason if a worker fails
 
-    def __init__(
-        self,
-        spec: AgentSpec,
-        runtime: Runtime,
-        *,
-        stop: Callable[[str], None],
-        violated: Callable[[str, str], None],
-        lost: Callable[[str], None],
-    ) -> None:
-        self.limits = limits_of(spec)
+    def __post_init__(self) -> None:
+        self.limits = limits_of(self.spec)
         self.restarts = 0
         self.error = ""
         self.is_resting = False
         self._used_s = 0.0
         self._used = Signal()
-        self._spec = spec
-        self._runtime = runtime
-        self._stop = stop
-        self._violated = violated
-        self._lost = lost
-        self._image: Image | None = None
-        self._warm: deque[_Warm] = deque()
+        self.image: Image | None = None  # the prepared code, from which new workers are started
+        self._warm: deque[Lease] = deque()  # idle workers that have served a requester
         self._fresh: deque[Worker] = deque()
         self._leased: list[Worker] = []
         self._spawning = trio.Lock()
@@ -99,11 +72,6 @@ class WorkerPool:
         self._not_before_s = float("-inf")
         self._failures: deque[float] = deque()
         self._pause_ended = Signal()  # cuts a backoff delay short
-
-    @property
-    def image(self) -> Image | None:
-        """The agent's prepared code, from which new worker processes are started."""
-        return self._image
 
     @property
     def is_pausing(self) -> bool:
@@ -124,8 +92,8 @@ class WorkerPool:
 
         Existing workers get no more tasks.
         """
-        before = self._image
-        self._image = image
+        before = self.image
+        self.image = image
         self.kill_idle_workers()
         self._note_use()
         if before is not None and before is not image:
@@ -135,7 +103,7 @@ class WorkerPool:
     def change(self, spec: AgentSpec) -> None:
         """Apply the limits in `spec` to workers started from now on."""
         self.limits = limits_of(spec)
-        self._spec = spec
+        self.spec = spec
 
     def forget_failures(self) -> None:
         """Reset the worker failure count and the restart backoff."""
@@ -163,7 +131,7 @@ class WorkerPool:
 
         Native agents keep state between tasks, so they have their own, longer idle timeout.
         """
-        while not self._spec.command:
+        while not self.spec.command:
             await trio.sleep_until(self._used_s + IDLE_S)
             async with self._spawning:
                 if not self._leased and trio.current_time() >= self._used_s + IDLE_S:
@@ -174,7 +142,7 @@ class WorkerPool:
     def _rest(self) -> None:
         self.is_resting = True
         self.kill_idle_workers()
-        image: object = self._image
+        image: object = self.image
         if isinstance(image, ImageWithProcess):
             image.end_process()
         libc.trim_heap()  # glibc would keep the memory that the agent's tasks used in the node
@@ -193,13 +161,13 @@ class WorkerPool:
             AgentUnavailable: the agent has stopped.
         """
         for warm in self._warm:
-            if warm.whose == whose or self._spec.share_originators:
+            if warm.whose == whose or self.spec.share_originators:
                 self._warm.remove(warm)
                 return self._leased_out(warm.worker, whose, warm.served)
         # A new originator takes the fresh worker, so start another one in the meantime.
         async with self._spawning:
             worker = self._fresh.popleft() if self._fresh else await self._spawn()
-        if self._warm and not self._spec.share_originators:
+        if self._warm and not self.spec.share_originators:
             self._want_fresh.notify()
         return self._leased_out(worker, whose)
 
@@ -209,15 +177,15 @@ class WorkerPool:
         Raises:
             InvalidAgent, StartFailed, JailMissing: See `Runtime.start`.
         """
-        worker = await self._runtime.start(image, self.limits)
+        worker = await self.runtime.start(image, self.limits)
         self._leased.append(worker)
         return Lease(worker, whose, image)
 
     def _leased_out(self, worker: Worker, whose: str, served: int = 0) -> Lease:
-        assert self._image is not None, "workers are started from an image"
+        assert self.image is not None, "workers are started from an image"
         self._note_use()
         self._leased.append(worker)
-        return Lease(worker, whose, self._image, served)
+        return Lease(worker, whose, self.image, served)
 
     def give_back(self, lease: Lease, *, is_reusable: bool) -> None:
         """Return a worker process to the pool.
@@ -227,13 +195,13 @@ class WorkerPool:
         """
         self._note_use()
         self._leased.remove(lease.worker)
-        served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
-        if not is_reusable or lease.image is not self._image or served >= WORKER_TASKS_MAX:
+        served = 0 if self.spec.command else lease.served + 1  # a native server keeps its state
+        if not is_reusable or lease.image is not self.image or served >= WORKER_TASKS_MAX:
             _dismiss(lease.worker)
             self._want_fresh.notify()
             return
-        self._warm.append(_Warm(lease.worker, lease.whose, served))
-        warm_max = self._spec.workers + IDLE_EXTRA
+        self._warm.append(replace(lease, served=served))
+        warm_max = self.spec.workers + IDLE_EXTRA
         if len(self._warm) > warm_max:
             evictable = [warm for warm in self._warm if not _is_pinned(warm.worker)]
             for warm in evictable[:-warm_max]:
@@ -246,9 +214,9 @@ class WorkerPool:
         self.is_resting = False
         self.end_pause()
         self._want_fresh.notify()
-        if self._image is not None:
-            self._image.close()
-            self._image = None
+        if self.image is not None:
+            self.image.close()
+            self.image = None
 
     def end_pause(self) -> None:
         """Interrupt the current backoff delay, because the agent is stopping or restarting."""
@@ -271,18 +239,17 @@ class WorkerPool:
         while self._failures[0] < now_s - RESTART_WINDOW_S:
             self._failures.popleft()
         self.error = why
-        self._lost(why)
-        if len(self._failures) > self._spec.max_restarts:
-            self._stop(f"gave up after {len(self._failures)} failures; last error: {why}")
+        self.lost(why)
+        if len(self._failures) > self.spec.max_restarts:
+            self.stop(f"gave up after {len(self._failures)} failures; last error: {why}")
             return
         self.restarts += 1
-        doublings = len(self._failures) - 1
-        pause_s = min(self._spec.restart_backoff_s * 2.0**doublings, BACKOFF_S_MAX)
-        self._not_before_s = now_s + pause_s
+        backoff = Backoff(self.spec.restart_backoff_s, BACKOFF_S_MAX, jitter=0)
+        self._not_before_s = now_s + backoff.pause_s(len(self._failures))
 
     async def pause(self) -> None:
         """Wait until the backoff delay has passed or the agent stops."""
-        if self._not_before_s > trio.current_time():
+        if self.is_pausing:
             with trio.move_on_at(self._not_before_s):
                 await self._pause_ended.watch().wait()
 
@@ -290,27 +257,27 @@ class WorkerPool:
         """Start a fresh worker, backing off after failures."""
         while True:
             await self.pause()
-            image = self._image
+            image = self.image
             if image is None:
-                raise AgentUnavailable(self._spec.name, why="")
+                raise AgentUnavailable(self.spec.name, why="")
             try:
-                worker = await self._runtime.start(image, self.limits)
+                worker = await self.runtime.start(image, self.limits)
             except StartFailed as failure:
                 if failure.how is not None and failure.how.violation:
-                    self._violated(str(failure), failure.why)
+                    self.violated(str(failure), failure.why)
                 elif failure.how is None or not failure.how.was_lost:
                     self.count_failure(str(failure))
             except (InvalidAgent, JailMissing) as refused:
-                self._stop(str(refused))
+                self.stop(str(refused))
             else:
-                if image is self._image:
+                if image is self.image:
                     return worker
                 _dismiss(worker)  # its image was replaced in the meantime
 
 
 def _is_pinned(worker: object) -> bool:
     # `isinstance` is slow for a protocol, so first rule out workers without the attribute.
-    return hasattr(worker, "is_pinned") and isinstance(worker, PinnableWorker) and worker.is_pinned
+    return hasattr(worker, "is_pinned") and isinstance(worker, ProgramWorker) and worker.is_pinned
 
 
 def _dismiss(worker: Worker) -> None:

@@ -4,7 +4,6 @@ The guest's calls have no side effects and are not audited. The task runs in a f
 the agent's current fuel and time limits.
 """
 
-import contextlib
 import math
 from dataclasses import dataclass
 
@@ -102,12 +101,13 @@ async def rerun(
     session = WorkerSession(worker, again)
     outcome: Outcome | WorkerBroken | None = None
     differs = ""
-    with again.timer, contextlib.ExitStack() as stack:
-        stack.callback(worker.kill)
+    with again.timer:
         try:
             outcome = await session.outcome(limits)
         except AgentFault as diverged:  # from `Rerun`: the session handles all subclasses itself
             differs = str(diverged)
+        finally:
+            worker.kill()
     if not differs:
         differs = _difference(outcome, again.answered, trace)
     return Replayed(differs, again.answered)

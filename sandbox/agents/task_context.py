@@ -23,10 +23,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from secrets import token_hex
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -61,6 +61,9 @@ from sandbox.rules.permissions import Permissions
 from sandbox.rules.progress import ProgressTracker
 from sandbox.runtimes.base import ProcessLabel
 
+if TYPE_CHECKING:
+    from sandbox.agents.worker_lease import WorkerLease
+
 # The share of the loop's time that the calls of one agent may use. An agent that floods the node
 # with calls gets less than half a core.
 LOOP_SHARE = 0.4
@@ -94,18 +97,6 @@ class Watched(Protocol):
 
     def abandon(self) -> None:
         """Cancel the task's pending host call. Called on the event loop, after `expire`."""
-
-
-class TaskLease(Protocol):
-    """A task's hold on its concurrency slot and worker process. Implemented by `WorkerLease`."""
-
-    async def take_turn(self) -> None: ...
-
-    def waits(self) -> None: ...
-
-    def notify(self) -> None: ...
-
-    def stop_waiting(self) -> None: ...
 
 
 class Deadlines:
@@ -163,9 +154,8 @@ class Deadlines:
         with self._changed:
             while not over.is_set():
                 now_s = time.monotonic() + ahead_s
-                for session in [
-                    session for session in self._watched if session.deadline_s <= now_s
-                ]:
+                due = [session for session in self._watched if session.deadline_s <= now_s]
+                for session in due:
                     self._watched.discard(session)
                     session.expire()
                     token.run_sync_soon(session.abandon)
@@ -206,44 +196,23 @@ class Usage:
         self.fuel_last = fuel
 
 
+@dataclass(eq=False, repr=False)
 class HostContext:
-    """The node-wide state and services that host calls use.
+    """The node-wide state and services that host calls use."""
 
-    Args:
-        ports: The interfaces to the rest of the node.
-        me: This node's DID.
-        resolve: Returns the DID for a peer's local name, using the current trust store.
-        wall_ms: The wall clock.
-        random_bytes: The node's source of randomness.
-        did_of: Looks up a local agent's DID by name.
-        settled_ms: Like `wall_ms` (the default), but reflects a sudden clock change only after a
-            delay.
-        risks: The risk levels that determine which calls need approval.
-        hidden: Directories that no agent may see, such as the node's home.
-    """
+    ports: Ports
+    _: KW_ONLY
+    me: str  # this node's DID
+    resolve: Resolve  # returns the DID for a peer's local name, using the current trust store
+    wall_ms: Callable[[], int]
+    random_bytes: Callable[[int], bytes]
+    did_of: Callable[[str], str]  # looks up a local agent's DID by name
+    settled_ms: Callable[[], int] | None = None  # like `wall_ms`, but follows a jump after a delay
+    risks: RiskTable = RISKS
+    hidden: Sequence[str] = ()  # directories that no agent may see, such as the node's home
 
-    def __init__(
-        self,
-        ports: Ports,
-        *,
-        me: str,
-        resolve: Resolve,
-        wall_ms: Callable[[], int],
-        random_bytes: Callable[[int], bytes],
-        did_of: Callable[[str], str],
-        settled_ms: Callable[[], int] | None = None,
-        risks: RiskTable = RISKS,
-        hidden: Sequence[str] = (),
-    ) -> None:
-        self.ports = ports
-        self.me = me
-        self.resolve = resolve
-        self.wall_ms = wall_ms
-        self.random_bytes = random_bytes
-        self.did_of = did_of
-        self.settled_ms = settled_ms or wall_ms
-        self.risks = risks
-        self.hidden = tuple(str(Path(path).resolve()) for path in hidden)
+    def __post_init__(self) -> None:
+        self.hidden = tuple(str(Path(path).resolve()) for path in self.hidden)
         self.stopped: str | None = None
         self.deadlines = Deadlines()
         self.processes = 0  # worker processes currently leased to tasks
@@ -370,7 +339,7 @@ class TaskContext:
         self.answers = AnswerMemory(self.ports.memory, task.id)
         self.calls: dict[int, OpenHostCall] = {}
         self.ended: list[int] = []
-        self.worker_lease: TaskLease | None = None
+        self.worker_lease: WorkerLease | None = None
         self.is_abandoned = self.has_turn = False
         self._node = agent_context.host_context
         self._scopes: set[trio.CancelScope] = set()  # one per waiting call
@@ -615,7 +584,8 @@ class TaskContext:
     def left_s(self) -> float:
         """Return the time that remains until the task expires."""
         # Use the earlier of the two clocks, so that a clock jump does not expire a running task.
-        now_ms = min(self._node.wall_ms(), self._node.settled_ms())
+        settled_ms = self._node.settled_ms or self._node.wall_ms
+        now_ms = min(self._node.wall_ms(), settled_ms())
         return (self.task.expires_ms - now_ms) / 1_000
 
     def extend_deadline(self) -> None:

@@ -29,6 +29,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, InitVar, dataclass
 from pathlib import Path
 from typing import Final
 
@@ -134,43 +135,28 @@ class Slots:
             self._holders[task_id].set()
 
 
+@dataclass(eq=False, repr=False)
 class WorkerLease:
-    """A `Worker` for one attempt, whose underlying process can be released and replaced.
+    """A `Worker` for one attempt, whose underlying process can be released and replaced."""
 
-    Args:
-        attempt: Handles the host calls.
-        lease: The initial process.
-        pool: Takes back released processes.
-        slots, turn: `slots` limits how many of the agent's tasks run at once; this task already
-            holds one. `turn` is the lock on the agent's database and journal.
-        lease_again: Returns a new process with the task's code, or None on failure.
-        on_overlap: Called when the task releases its slot, so that another task can start.
-    """
+    attempt: Attempt
+    lease: InitVar[Lease]  # the initial process
+    pool: WorkerPool
+    _: KW_ONLY
+    slots: Slots  # limits how many of the agent's tasks run at once; this task already holds one
+    turn: Slots  # the lock on the agent's database and journal
+    lease_again: Callable[[], Awaitable[Lease | None]]  # returns a new process, or None on failure
+    on_overlap: Callable[[], None]  # called when the task releases its slot
 
-    def __init__(
-        self,
-        attempt: Attempt,
-        lease: Lease,
-        pool: WorkerPool,
-        *,
-        slots: Slots,
-        turn: Slots,
-        lease_again: Callable[[], Awaitable[Lease | None]],
-        on_overlap: Callable[[], None],
-    ) -> None:
+    def __post_init__(self, lease: Lease) -> None:
+        attempt = self.attempt
         self.session = WorkerSession(self, attempt)
         self.computed_s = 0.0  # time spent holding a slot, up to the latest wait
-        self._attempt = attempt
         self._id = attempt.task.id
         self._spec = attempt.agent_context.spec
         self._node = attempt.agent_context.host_context
         self._lease: Lease | None = lease
         self.process = lease.worker  # the most recent process
-        self._pool = pool
-        self._slots = slots
-        self._turn = turn
-        self._lease_again = lease_again
-        self._on_overlap = on_overlap
         self._frames = FrameLog(None if self._spec.command else attempt.stored_from)
         self._is_killed = False
         self._is_behind = False  # the process was released, and no new one has caught up yet
@@ -185,8 +171,8 @@ class WorkerLease:
             self._program.assign(self._assignment(lease.whose))
 
     def _assignment(self, whose: str) -> Assignment:
-        task = self._attempt.task
-        context = self._attempt.context
+        task = self.attempt.task
+        context = self.attempt.context
 
         def store_answers() -> None:
             with context.storing([]):
@@ -217,15 +203,15 @@ class WorkerLease:
     @property
     def blocks_others(self) -> bool:
         """Whether the agent's other tasks may have to wait for this task to finish."""
-        return self._turn.holds(self._id) or (self._spec.keeps_slots or self._is_native_alone)
+        return self.turn.holds(self._id) or (self._spec.keeps_slots or self._is_native_alone)
 
     @property
     def _is_native_alone(self) -> bool:
-        return bool(self._spec.command) and self._slots.holds(self._id)
+        return bool(self._spec.command) and self.slots.holds(self._id)
 
     def leave(self) -> None:
         """Return the worker process to the pool at the end of the task's attempt."""
-        if self._slots.holds(self._id):
+        if self.slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
         self._node.kept.discard(self._id)
         self._give_back(is_reusable=self.session.is_reusable and self.session.ending is None)
@@ -236,8 +222,8 @@ class WorkerLease:
         """Wait until no other task uses the agent's database or journal. Raises ActFailed."""
         if not self._spec.serializes_data_access:
             return
-        given = self._turn.ask(self._id)
-        context = self._attempt.context
+        given = self.turn.ask(self._id)
+        context = self.attempt.context
         if not given.is_set():
             with context.clock_paused():
                 with trio.move_on_after(TURN_TIMEOUT_S):
@@ -246,7 +232,7 @@ class WorkerLease:
                     self.waits()
                     await context.waited(given.wait())
         context.has_turn = True
-        self._turn.on_wanted = self._changed.notify
+        self.turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
         """Start releasing the task's worker and concurrency slot, because the task is now waiting.
@@ -255,9 +241,9 @@ class WorkerLease:
         requires that.
         """
         if self._spec.command:
-            self._attempt.checkpoint_if_long_wait()
+            self.attempt.checkpoint_if_long_wait()
             if self._program is not None and not self._spec.keeps_slots:
-                waiting = self._attempt.waiting()
+                waiting = self.attempt.waiting()
                 self._program.waits(is_long=waiting is not None and waiting.is_long)
         elif self._lingering is None and self.session.nursery is not None:
             self._lingering = trio.CancelScope()
@@ -303,8 +289,8 @@ class WorkerLease:
 
     def _sleeps_beyond(self, seconds: float) -> bool:
         """Return whether the guest is only waiting on timers that are more than `seconds` away."""
-        waiting = self._attempt.waiting()
-        calls = self._attempt.context.calls.values()
+        waiting = self.attempt.waiting()
+        calls = self.attempt.context.calls.values()
         if waiting is None or waiting.keys:
             return False
         return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
@@ -314,7 +300,7 @@ class WorkerLease:
 
         Return True if the task was parked, which means that it now exists only in the database.
         """
-        attempt = self._attempt
+        attempt = self.attempt
         is_kept = self._id in self._node.kept
         waiting = attempt.waiting()
         is_long = is_late or (waiting is not None and waiting.is_long)
@@ -333,7 +319,7 @@ class WorkerLease:
             return False
         may_leave = self._may_leave(waiting, is_late=is_late)
         is_in_the_way = self._spec.keeps_slots or (
-            self._turn.holds(self._id) and self._turn.is_wanted
+            self.turn.holds(self._id) and self.turn.is_wanted
         )
         if may_leave and (is_in_the_way or not is_kept) and attempt.park(waiting):
             self.session.park()
@@ -347,28 +333,28 @@ class WorkerLease:
         This ignores the cost of replaying the task afterward.
         """
         is_due = waiting.is_open_ended or (is_late and not self.blocks_others)
-        return is_due and not self._attempt.has_staged_sql
+        return is_due and not self.attempt.has_staged_sql
 
     @property
     def _may_suspend(self) -> bool:
-        return self._frames.can_repeat and not self._attempt.has_staged_sql
+        return self._frames.can_repeat and not self.attempt.has_staged_sql
 
     @property
     def _is_crowded(self) -> bool:
         return self._node.processes > PROCESSES_MAX
 
     def _free_slot(self) -> None:
-        if self._slots.holds(self._id):
+        if self.slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
-            self._slots.give_back(self._id)
-            self._on_overlap()
+            self.slots.give_back(self._id)
+            self.on_overlap()
 
     def _give_back(self, *, is_reusable: bool) -> None:
         if self._lease is not None:
             lease = self._lease
             self._lease = None
             self._node.processes -= 1
-            self._pool.give_back(lease, is_reusable=is_reusable)
+            self.pool.give_back(lease, is_reusable=is_reusable)
 
     def stop_waiting(self) -> None:
         """Cancel the pending release of the worker process, because the task's wait is over."""
@@ -382,10 +368,10 @@ class WorkerLease:
 
         Raises WorkerLost, Nondeterministic.
         """
-        context = self._attempt.context
+        context = self.attempt.context
         with context.clock_paused(), suppress(ActFailed):  # a cancelled guest needs no slot to exit
-            if not self._slots.holds(self._id):
-                given = self._slots.ask(self._id, is_urgent=True)
+            if not self.slots.holds(self._id):
+                given = self.slots.ask(self._id, is_urgent=True)
                 if not given.is_set():
                     await context.waited(given.wait())
                 self._since_s = trio.current_time()
@@ -393,12 +379,12 @@ class WorkerLease:
                 await context.waited(self._replace_process())
                 return
         if self._is_behind:
-            if self._attempt.is_cancelled:
+            if self.attempt.is_cancelled:
                 self.session.expire()
             raise WorkerLost(why="the task was interrupted while it was suspended")
 
     async def _replace_process(self) -> None:
-        lease = await self._lease_again()
+        lease = await self.lease_again()
         if lease is None:
             raise WorkerLost(why="could not start a process to resume the task")
         self._lease = lease
@@ -416,14 +402,14 @@ class WorkerLease:
         return self.process.pid
 
     async def send(self, frame: Frame) -> None:
-        if self._lease is None or not (self._spec.command or self._slots.holds(self._id)):
+        if self._lease is None or not (self._spec.command or self.slots.holds(self._id)):
             await self._resume()
         if self._is_killed and self._program is None:  # its pipelined calls must not be processed
             raise WorkerLost(why="the worker was killed")
         try:
             await self._frames.send(self.process, frame)
         except PortRefused as refused:
-            if not self._attempt.context.is_abandoned:
+            if not self.attempt.context.is_abandoned:
                 raise
             self.session.expire()
             raise WorkerLost(why=refused.fault.why) from refused

@@ -135,9 +135,11 @@ class TreeMemory:
         left = bytes_max - self._in_sockets()
         resident = {}
         for thread, status in tree:
-            left -= self._descriptors(thread) * _PIPE_BYTES + (_after(b"\nVmPTE:", status) << 10)
+            left -= self._descriptors(thread) * _PIPE_BYTES + (
+                number_after(b"\nVmPTE:", status) << 10
+            )
             left -= self._watches(thread, left // _PAGE_BYTES) * _PAGE_BYTES
-            resident[thread] = _after(b"\nVmRSS:", status) << 10
+            resident[thread] = number_after(b"\nVmRSS:", status) << 10
         if sum(resident.values()) <= left:
             return False
         # RSS overcounts shared pages. PSS is accurate but costs about 1 ms per 100 MiB.
@@ -163,21 +165,21 @@ class TreeMemory:
             bytes_max,
             unexplained=self._unexplained(machine),
             packets=packets,
-            available=_after(b"MemAvailable:", machine) << 10,
+            available=number_after(b"MemAvailable:", machine) << 10,
         )
 
     def _unexplained(self, machine: bytes) -> int:
-        explained = sum(_after(b"\n%s:" % name, machine) for name in _EXPLAINED.split())
+        explained = sum(number_after(b"\n%s:" % name, machine) for name in _EXPLAINED.split())
         # The per-CPU free lists are not included in MemFree.
         lists = self._read("zoneinfo").split(b" count:")[1:]
         free = sum(int(entry.split(maxsplit=1)[0]) for entry in lists) * _PAGE_BYTES
-        return ((_after(b"MemTotal:", machine) - explained) << 10) - free
+        return ((number_after(b"MemTotal:", machine) - explained) << 10) - free
 
     def _in_sockets(self) -> int:
         """Return an upper bound on socket memory in this namespace, including orphaned sockets."""
         counts = self._read("self/net/sockstat")
-        sockets = _after(b"sockets: used", counts)
-        tcp_of_host = _after(b" mem", counts) * _PAGE_BYTES
+        sockets = number_after(b"sockets: used", counts)
+        tcp_of_host = number_after(b" mem", counts) * _PAGE_BYTES
         return sockets * self._socket_bytes + min(sockets * self._tcp_bytes, tcp_of_host)
 
     def _tree(self, root: int) -> list[tuple[str, bytes]]:
@@ -220,11 +222,11 @@ class TreeMemory:
         return count
 
     def _resident(self, thread: str) -> int:
-        return _after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10
+        return number_after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10
 
     def _proportional(self, thread: str) -> int:
         """Return a process's proportional set size (PSS) in bytes, falling back to its RSS."""
-        shared = _after(b"\nPss:", self._read(f"{thread}/smaps_rollup")) << 10
+        shared = number_after(b"\nPss:", self._read(f"{thread}/smaps_rollup")) << 10
         return shared or self._resident(thread)
 
     def _setting(self, name: str) -> int:
@@ -257,7 +259,7 @@ def _ran_ns(pid: int) -> int | None:
         return None
 
 
-def _after(label: bytes, text: bytes) -> int:
+def number_after(label: bytes, text: bytes) -> int:
     """Return the number after the first `label` in `text`, or 0."""
     words = text.partition(label)[2].split(maxsplit=1)
     return int(words[0]) if words else 0

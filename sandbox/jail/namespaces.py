@@ -68,8 +68,7 @@ def enter(
     """
     os.umask(0o022)
     flags = _NEWNS | _NEWPID | _NEWIPC | _NEWUTS | _NEWCGROUP | (0 if policy.network else _NEWNET)
-    own = os.open("/proc/self", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with _own_directory() as own:
         if os.geteuid() == 0:
             has_users = _has_user_namespaces(of)
             owners = ownership.mappings(of, granted, policy)
@@ -88,8 +87,6 @@ def enter(
             _enter_users(of, own, flags)
             _make_root(of, granted, policy, {})
             prepare()
-    finally:
-        os.close(own)
     return True
 
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 
 from sandbox.kernel import landlock
 
-_LISTS: Final = ("argv", "run", "read", "write", "hidden", "trusted")
+_LISTS: Final = ("argv", "run", "read", "write", "hidden", "trusted", "channels", "ports")
 
 
 class JailPolicy(NamedTuple):
@@ -94,21 +94,15 @@ class JailPolicy(NamedTuple):
     def from_json(cls, data: bytes) -> Self:
         """Parse a policy without validating it, since it only ever comes from the node."""
         values = json.loads(data)
-        lists = {name: tuple(values[name]) for name in _LISTS}
-        values |= lists
+        for key in _LISTS:
+            values[key] = tuple(values[key])
         for key in ("env", "files"):
             values[key] = tuple((name, value) for name, value in values[key])
-        for key in ("channels", "ports"):
-            values[key] = tuple(values[key])
         return cls(**values)
 
 
 class CannotJail(Exception):
     """The launcher could not create the jail, and exits without starting the program."""
-
-    def __init__(self, why: str) -> None:
-        super().__init__(why)
-        self.why = why
 
 
 # Paths that every program on this system needs, if they exist.

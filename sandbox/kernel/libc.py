@@ -94,21 +94,17 @@ def _checked(result: int) -> int:
     return result
 
 
-def prctl(option: int, value: int, third: int = 0) -> None:
+def prctl(option: int, value: int) -> None:
     """Set an attribute of this process. Raises OSError."""
     _require_linux()
-    arguments = [ctypes.c_ulong(word) for word in (value, third, 0, 0)]
-    if _libc.prctl(ctypes.c_int(option), *arguments) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+    arguments = [ctypes.c_ulong(word) for word in (value, 0, 0, 0)]
+    _checked(_libc.prctl(ctypes.c_int(option), *arguments))
 
 
 def disconnect(descriptor: int) -> None:
     """Disconnect a socket so that it can be connected again. Raises OSError."""
     no_address = ctypes.create_string_buffer(_ADDRESS_BYTES)  # AF_UNSPEC
-    if _libc.connect(ctypes.c_int(descriptor), no_address, _ADDRESS_BYTES) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+    _checked(_libc.connect(ctypes.c_int(descriptor), no_address, _ADDRESS_BYTES))
 
 
 def trim_heap() -> None:

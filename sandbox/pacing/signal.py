@@ -19,11 +19,6 @@ class Signal:
     def __init__(self) -> None:
         self._event = trio.Event()
 
-    @property
-    def is_pending(self) -> bool:
-        """Whether a notification is pending, so that `wait` would not block."""
-        return self._event.is_set()
-
     def notify(self) -> None:
         """Wake all tasks in `wait`, or the next one that calls it."""
         self._event.set()

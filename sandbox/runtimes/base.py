@@ -35,15 +35,6 @@ class Image(Protocol):
 
 
 @runtime_checkable
-class PinnableWorker(Protocol):
-    """A worker that may have to stay alive between tasks, such as to serve a forwarded port."""
-
-    @property
-    def is_pinned(self) -> bool:
-        """Whether the pool must not evict this worker to make room for others."""
-
-
-@runtime_checkable
 class ImageWithProcess(Protocol):
     """Prepared agent code that keeps a template process running, so that workers start faster."""
 
@@ -163,6 +154,10 @@ class Assignment:
 @runtime_checkable
 class ProgramWorker(Protocol):
     """Extra `Worker` methods for native programs, whose process may serve several tasks."""
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether the pool must not evict this worker, for example while a port is forwarded."""
 
     def assign(self, assignment: Assignment) -> None:
         """Set the context for the task in the next `Run` frame."""

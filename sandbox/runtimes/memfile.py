@@ -4,7 +4,6 @@ import fcntl
 import os
 import sys
 import tempfile
-from types import TracebackType
 from typing import Self
 
 import trio
@@ -26,7 +25,9 @@ class Memfile:
             with tempfile.TemporaryFile() as unnamed:
                 self.descriptor = os.dup(unnamed.fileno())
         try:
-            _write_whole(self.descriptor, data)
+            left = memoryview(data)
+            while left:
+                left = left[os.write(self.descriptor, left) :]
             if sys.platform == "linux":
                 fcntl.fcntl(self.descriptor, libc.F_ADD_SEALS, libc.ALL_SEALS)
         except BaseException:
@@ -44,20 +45,9 @@ class Memfile:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        failure: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
         """Close this process's descriptor for the file. Child processes can still use theirs."""
         os.close(self.descriptor)
-
-
-def _write_whole(descriptor: int, data: bytes) -> None:
-    left = memoryview(data)
-    while left:
-        left = left[os.write(descriptor, left) :]

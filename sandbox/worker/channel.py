@@ -21,12 +21,7 @@ class Channel:
 
     def send(self, frame: Frame) -> None:
         """Write one whole frame. Raises NodeGone."""
-        left = memoryview(encode(frame))
-        while left:
-            try:
-                left = left[os.write(self._descriptor, left) :]
-            except (BrokenPipeError, ConnectionResetError) as gone:
-                raise NodeGone from gone
+        write_all(self._descriptor, encode(frame))
 
     def receive(self) -> Frame:
         """Return the next frame. Raises NodeGone, ProtocolBroken."""
@@ -39,3 +34,13 @@ class Channel:
                 raise NodeGone
             self._parser.feed(data)
         return frame
+
+
+def write_all(descriptor: int, data: bytes) -> None:
+    """Write all of `data` to a socket that is connected to the node. Raises NodeGone."""
+    left = memoryview(data)
+    while left:
+        try:
+            left = left[os.write(descriptor, left) :]
+        except (BrokenPipeError, ConnectionResetError) as gone:
+            raise NodeGone from gone

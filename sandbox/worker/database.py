@@ -13,6 +13,7 @@ import os
 import signal
 import socket
 import struct
+from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, NoReturn
 
 import apsw
@@ -22,6 +23,7 @@ from sandbox.errors import ActFailed, ChangesLost, DatabaseClosed, FaultCode
 from sandbox.kernel import libc
 from sandbox.rules.sql import LENGTH, STOP, SqlLimits, SqlOutcome, Statement, Verb
 from sandbox.worker import confine, passed_files, sql_vectors
+from sandbox.worker.channel import write_all
 from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, ChildParameters
 from sandbox.worker.confine import NodeGone
 from sandbox.worker.guest_sql import GuestSql, too_much
@@ -105,56 +107,38 @@ def _answer_all(
         signal.setitimer(signal.ITIMER_PROF, cpu_s)
         reply = sessions.answer(Verb(verb), arguments)
         signal.setitimer(signal.ITIMER_PROF, 0)
-        if reply is not None:
+        if verb != Verb.LET_GO:  # which takes no response
             data = cbor2.dumps(reply)
-            left = memoryview(LENGTH.pack(len(data)) + data)
-            while left:
-                left = left[_write(descriptor, left) :]
+            write_all(descriptor, LENGTH.pack(len(data)) + data)
 
 
-def _write(descriptor: int, data: memoryview) -> int:
-    try:
-        return os.write(descriptor, data)
-    except (BrokenPipeError, ConnectionResetError) as gone:
-        raise NodeGone from gone
-
-
+@dataclass(slots=True)
 class _TaskConnection:
-    """One task's connection to the database."""
-
-    def __init__(self, sql: GuestSql) -> None:
-        self.sql = sql
-        # The data version at the task's first read, used to detect a conflict on its first write.
-        self.seen: int | None = None
+    sql: GuestSql
+    # The data version at the task's first read, used to detect a conflict on its first write.
+    seen: int | None = None
 
 
+@dataclass(eq=False, repr=False)
 class Sessions:
-    """Manages one SQLite connection for each task that is using an agent's database."""
+    """Manages one SQLite connection for each task that is using an agent's database.
 
-    def __init__(
-        self,
-        limits: SqlLimits,
-        durability: str = "normal",
-        *,
-        forgets: bool = False,
-        path: str = passed_files.DATABASE,
-        log: int = -1,
-    ) -> None:
-        """Set up per-task connections to the database at `path`. `log` is its WAL's descriptor.
+    Each commit also stores the task's result in the database, for crash recovery. If `forgets` is
+    true, results left by earlier processes are deleted once the first task has ended.
+    """
 
-        Each commit also stores the task's result in the database, for crash recovery. If `forgets`
-        is true, results left by earlier processes are deleted once the first task has ended.
-        """
-        self._log = log
-        self._limits = limits
-        self._durability = durability
-        self._path = path
+    limits: SqlLimits
+    durability: str
+    _: KW_ONLY
+    forgets: bool
+    log: int  # the WAL's descriptor
+
+    def __post_init__(self) -> None:
         self._sessions: dict[bytes, _TaskConnection] = {}
         # A connection pool, because opening a connection takes longer than most tasks.
         self._idle: list[GuestSql] = []
         self._running: GuestSql | None = None
         self._settled: set[bytes] = set()  # tasks whose commit records can be deleted
-        self._forgets = forgets
 
     @property
     def are_over(self) -> bool:
@@ -165,12 +149,8 @@ class Sessions:
         if self._running is not None:
             self._running.stop(why)
 
-    def answer(self, verb: Verb, arguments: list[Any]) -> list[object] | None:
-        """Handle a request, and return its response, or None if it takes no response."""
-        reply = self._reply(verb, arguments)
-        return None if verb is Verb.LET_GO else reply
-
-    def _reply(self, verb: Verb, arguments: list[Any]) -> list[object]:
+    def answer(self, verb: Verb, arguments: list[Any]) -> list[object]:
+        """Handle a request, and return its response."""
         try:
             return [SqlOutcome.DONE, "", self._do(verb, arguments)]
         except DatabaseClosed as closed:
@@ -179,11 +159,8 @@ class Sessions:
             return [SqlOutcome.LOST, str(lost.code), lost.reason]
         except ActFailed as failure:
             is_lost = self._running is not None and self._running.is_lost
-            return [
-                SqlOutcome.LOST if is_lost else SqlOutcome.FAILED,
-                str(failure.code),
-                failure.why,
-            ]
+            outcome = SqlOutcome.LOST if is_lost else SqlOutcome.FAILED
+            return [outcome, str(failure.code), failure.why]
         finally:
             self._running = None
 
@@ -209,7 +186,7 @@ class Sessions:
                 return self._outside().check()
             case Verb.MISSES, []:
                 self._flush()  # an earlier process may have ended between its commit and its flush
-                return self._outside().misses_changes(self._log)
+                return self._outside().misses_changes(self.log)
             case _:
                 raise AssertionError(
                     f"unexpected database request {verb!r} with {len(arguments)} arguments"
@@ -218,8 +195,7 @@ class Sessions:
 
     def _flush(self) -> None:
         """Fsync the WAL. A failure ends the process, leaving recovery to what is on disk."""
-        if self._log >= 0:
-            os.fsync(self._log)
+        os.fsync(self.log)
 
     def _query(self, task_id: bytes, statement: Statement) -> str:
         session = self._session(task_id)
@@ -254,12 +230,12 @@ class Sessions:
         if self._idle:
             return self._idle.pop()
         try:
-            sql = GuestSql(self._path, limits=self._limits, durability=self._durability)
+            sql = GuestSql(passed_files.DATABASE, limits=self.limits, durability=self.durability)
         except ActFailed as failure:
             raise DatabaseClosed(failure.why) from failure
-        if self._forgets:
+        if self.forgets:
             self._settled |= sql.ended().keys()  # they are deleted when the first task has ended
-            self._forgets = False
+            self.forgets = False
         return sql
 
     def _outside(self) -> GuestSql:

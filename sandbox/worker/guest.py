@@ -6,6 +6,7 @@ after the guest has stopped.
 """
 
 import re
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import wasmtime
@@ -183,6 +184,7 @@ class _GuestRun:
         return self._granted_fuel - self.store.get_fuel()
 
 
+@dataclass(eq=False, repr=False)
 class Guest:
     """A loaded WebAssembly component that runs an agent's tasks, one at a time.
 
@@ -190,20 +192,12 @@ class Guest:
     `modules`, the agent's code, and the agent then fetches its task with a host call.
     """
 
-    def __init__(
-        self,
-        engine: WasmEngine,
-        loaded: component.Component,
-        channel: Channel,
-        *,
-        modules: str = "",
-        text_bytes_max: int | None = TEXT_BYTES_MAX,
-    ) -> None:
-        self._engine = engine
-        self._modules = modules
-        self._text_bytes_max = text_bytes_max
-        self._loaded = loaded
-        self._channel = channel
+    engine: WasmEngine
+    loaded: component.Component
+    channel: Channel
+    _: KW_ONLY
+    modules: str = ""
+    text_bytes_max: int | None = TEXT_BYTES_MAX
 
     def run(self, request: Run) -> GuestReturned | Faulted:
         """Run one task in a fresh store, so that no state carries over to the next.
@@ -212,7 +206,7 @@ class Guest:
             NodeGone, ProtocolBroken, ...: A host call failed. The worker must exit.
         """
         calls = GuestCalls(
-            self._channel, request.task, allows_large_uploads=request.allows_large_uploads
+            self.channel, request.task, allows_large_uploads=request.allows_large_uploads
         )
         return self.run_with(calls, request.limits, request.task)
 
@@ -220,9 +214,9 @@ class Guest:
         self, calls: GuestCalls, limits: AttemptLimits, task: str = ""
     ) -> GuestReturned | Faulted:
         """Like `run`, but with `calls` handling the guest's host calls."""
-        attempt = _GuestRun(self._engine, calls, limits)
+        attempt = _GuestRun(self.engine, calls, limits)
         try:
-            result = self._engine.run(attempt, self._loaded, self._modules or task)
+            result = self.engine.run(attempt, self.loaded, self.modules or task)
         except (WasmtimeError, MemoryError) as error:
             if attempt.failure is not None:
                 raise attempt.failure from error
@@ -237,7 +231,7 @@ class Guest:
         if attempt.ended is None:
             attempt.ended = GuestReturned(*result, attempt.fuel_used)
         text = attempt.ended.text
-        bytes_max = self._text_bytes_max
+        bytes_max = self.text_bytes_max
         if bytes_max is not None and (len(text) > bytes_max or len(text.encode()) > bytes_max):
             return Faulted(FaultKind.TOO_LONG, "the agent's result exceeds 1 MiB")
         return attempt.ended

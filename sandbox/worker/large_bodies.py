@@ -9,6 +9,8 @@ import base64
 import json
 import re
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 from sandbox.errors import Fault, FaultCode, MalformedInput, PortRefused
@@ -31,10 +33,11 @@ _ACCEPT: Final = "accept_stored_body"
 _STORED_RESPONSE: Final = '{"stored_body":'  # the node writes this key first
 
 
+@dataclass(eq=False, repr=False)
 class BodyChunker:
     """Transfers a WebAssembly agent's large HTTP bodies to and from the node in chunks.
 
-    It wraps the host call handler `answer`, so the agent still sees a single call. A response is
+    It wraps the handler `call_host`, so the agent still sees a single call. A response is
     refused if it would not fit in `memory_bytes`, the agent's memory limit.
 
     Attributes:
@@ -42,17 +45,13 @@ class BodyChunker:
         download_fuel: The extra fuel for processing the latest result, if it is a large response.
     """
 
-    def __init__(
-        self,
-        answer: Callable[[str, tuple[Argument, ...]], str | Fault],
-        memory_bytes: int,
-        allows_large_uploads: Callable[[], bool] = lambda: True,
-    ) -> None:
+    call_host: Callable[[str, tuple[Argument, ...]], str | Fault]
+    memory_bytes: int
+    allows_large_uploads: Callable[[], bool] = lambda: True
+
+    def __post_init__(self) -> None:
         self.decoding_fuel = 0
         self.download_fuel = 0
-        self._answer = answer
-        self._memory_bytes = memory_bytes
-        self._allows_large_uploads = allows_large_uploads
         self._to_inline: set[int] = set()  # background requests whose guest expects a whole body
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
@@ -74,7 +73,7 @@ class BodyChunker:
         return self._forward(function, arguments)
 
     def _forward(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
-        result = self._answer(function, arguments)
+        result = self.call_host(function, arguments)
         may_be_response = function in (_FETCH, "task.take")
         if may_be_response and isinstance(result, str) and (found := _STORED_SIZE.match(result)):
             self.download_fuel = DOWNLOAD_FUEL_PER_BYTE * max(0, int(found[1]) - FREE_BYTES)
@@ -108,7 +107,7 @@ class BodyChunker:
         request = _parsed(text) if may_be_large or _ACCEPT in text else None
         if not isinstance(request, dict):
             return text, False
-        if _ACCEPT not in request and not self._allows_large_uploads():
+        if _ACCEPT not in request and not self.allows_large_uploads():
             return text, False  # exactly what the release that started the task sent
         accepts_stored = request.pop(_ACCEPT, False) is True
         body = _body_of(request)
@@ -142,7 +141,7 @@ class BodyChunker:
         response = json.loads(text)
         stored = StoredBody.parse(response.pop("stored_body"))
         needed_mb = (GUEST_COPIES * stored.size_bytes >> 20) + 2
-        if needed_mb > self._memory_bytes >> 20:
+        if needed_mb > self.memory_bytes >> 20:
             why = f"the response has {stored.size_bytes} bytes: raise memory_mb to {needed_mb}"
             raise PortRefused(FaultCode.UNKNOWN, why)
         response |= _body_field(self._load(stored))
@@ -153,7 +152,7 @@ class BodyChunker:
         body = bytearray()
         for offset in range(0, stored.size_bytes, READ_BYTES):
             request = json.dumps({"url": f"{stored_body.READ_URL}{stored}/{offset}"})
-            chunk = self._answer(_FETCH, (request,))
+            chunk = self.call_host(_FETCH, (request,))
             if isinstance(chunk, Fault):  # any other code would imply that nothing was sent
                 raise PortRefused(FaultCode.UNKNOWN, chunk.why)
             body += base64.b64decode(json.loads(chunk)["body_base64"])
@@ -185,9 +184,7 @@ def _body_field(body: bytearray) -> dict[str, str]:
 
     Data with NUL bytes counts as binary, because JSON needs six characters to escape each one.
     """
-    try:
+    with suppress(UnicodeDecodeError):
         if 0 not in body:
             return {"body": body.decode()}
-    except UnicodeDecodeError:
-        pass
     return {"body_base64": base64.b64encode(body).decode()}

@@ -15,7 +15,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -51,21 +51,17 @@ class _Child(NamedTuple):
     group: int | None  # for a template and its forks: the pid of the template
 
 
+@dataclass(eq=False, repr=False)
 class ZygoteProcess:
     """The fork server: forks worker processes for the node, and reports their exit statuses."""
 
-    def __init__(
-        self,
-        control: socket.socket,
-        *,
-        load: child.Load,
-        compile_: child.Compile,
-        python: PythonRuntime,
-    ) -> None:
-        self._control = control
-        self._load = load
-        self._compile = compile_
-        self._python = python
+    control: socket.socket
+    _: KW_ONLY
+    load: child.Load
+    compile_: child.Compile
+    python: PythonRuntime
+
+    def __post_init__(self) -> None:
         self._pid = os.getpid()
         self._lock: seccomp.Table | None = None
         self._children: dict[int, _Child] = {}  # by pid
@@ -85,8 +81,8 @@ class ZygoteProcess:
         gc.collect()
         gc.freeze()
         self._report(ChildEvent.STARTED, 0, abilities)
-        self._watch(self._control.fileno(), self._take_request)
-        while self._control.fileno() in self._handlers:
+        self._watch(self.control.fileno(), self._take_request)
+        while self.control.fileno() in self._handlers:
             ready = [(fd, self._handlers[fd]) for fd, _ in self._poll.poll()]
             for descriptor, handle in ready:
                 if self._handlers.get(descriptor) is handle:  # a handler may have closed it
@@ -104,10 +100,10 @@ class ZygoteProcess:
 
     def _take_request(self) -> None:
         data, descriptors, _, _ = socket.recv_fds(
-            self._control, REQUEST_BYTES, _DESCRIPTORS_PER_REQUEST
+            self.control, REQUEST_BYTES, _DESCRIPTORS_PER_REQUEST
         )
         if not data:
-            self._unwatch(self._control.fileno())
+            self._unwatch(self.control.fileno())
             return
         request = SpawnRequest.unpack(data)
         try:
@@ -124,11 +120,11 @@ class ZygoteProcess:
         if request.purpose in _IN_PYTHON:
             code, *payloads = payloads
             try:
-                self._python.use(code, request.growth_bytes)
+                self.python.use(code, request.growth_bytes)
             except (OSError, WasmtimeError, ContractBroken):
                 self._report(ChildEvent.REFUSED, request.number, errno.ENOEXEC)
                 return
-            inherited = self._python.descriptors
+            inherited = self.python.descriptors
         assert _threads() == 1, "forking is only safe with a single thread"
         theirs, ours = socket.socketpair()
         requests, for_template = socket.socketpair()  # only a template keeps its end
@@ -167,25 +163,25 @@ class ZygoteProcess:
             # Only this child has such an engine.
             features = settings.features_of(request.features)
             engine = WasmEngine(features=features, growth_bytes=request.growth_bytes)
-            self._load = engine.load
-            self._compile = engine.compile
+            self.load = engine.load
+            self.compile_ = engine.compile
         match request.purpose:
             case Purpose.WORK:
-                child.work(parameters, self._load)
+                child.work(parameters, self.load)
             case Purpose.PYTHON_WORK:
-                child.work(parameters, self._python.load)
+                child.work(parameters, self.python.load)
             case Purpose.PYTHON_TEMPLATE:
                 kept = replace(parameters, inherited=parameters.inherited | {requests.fileno()})
-                template.serve(kept, self._python.load, requests)
+                template.serve(kept, self.python.load, requests)
             case Purpose.DATABASE:
                 database.serve(parameters)
             case Purpose.PYTHON_COMPILE:
-                child.compile_component(parameters, self._python.compile)
+                child.compile_component(parameters, self.python.compile)
             case Purpose.PYTHON_RUNTIME:
-                compile_ = self._python.compiler(compiler_threads())
+                compile_ = self.python.compiler(compiler_threads())
                 child.compile_component(parameters, compile_, jail_for_compiling)
             case _:
-                child.compile_component(parameters, self._compile)
+                child.compile_component(parameters, self.compile_)
 
     def _adopt(
         self, pid: int, new: _Child, channel: socket.socket, watch: processes.ChildWatch
@@ -259,9 +255,9 @@ class ZygoteProcess:
     def _report(self, event: ChildEvent, number: int, value: int, *descriptors: int) -> None:
         data = ChildReport(event, number, value).pack()
         if descriptors:
-            socket.send_fds(self._control, [data], list(descriptors))
+            socket.send_fds(self.control, [data], list(descriptors))
         else:
-            self._control.sendall(data)
+            self.control.sendall(data)
 
 
 def _end_group(group: int, *, last: int) -> int:

@@ -96,27 +96,23 @@ class Wire:
         return self.dialler.site.index in self.numbers
 
 
+@dataclass(eq=False, repr=False)
 class Network:
     """A simulated network that delays, drops and duplicates messages according to `conditions`.
 
     It uses the callback `on` to run each event in a simulated node process.
     """
 
-    def __init__(
-        self,
-        agenda: "Agenda",
-        dice: random.Random,
-        on: Callable[["Process", str, Callable[[], None]], None],
-        find: Callable[["Process", bytes], "Site"],
-    ) -> None:
+    agenda: "Agenda"
+    dice: random.Random
+    on: Callable[["Process", str, Callable[[], None]], None]
+    find: Callable[["Process", bytes], "Site"]
+
+    def __post_init__(self) -> None:
         self.conditions: LinkConditions = CALM
         self.map = Map()
         self.carried = 0
         self.lost = 0
-        self._agenda = agenda
-        self._dice = dice
-        self._on = on
-        self._find = find
         self.wires: list[Wire] = []
 
     # --- dialling -------------------------------------------------------------------------------
@@ -127,7 +123,7 @@ class Network:
         def answer() -> None:
             if not process.reconnect_policy.is_dialling(peer):
                 return
-            other = self._find(process, peer).process
+            other = self.find(process, peer).process
             if other is None or not self._can_meet(process, other):
                 process.tell_reconnect_policy(DialEnded(peer))
                 return
@@ -166,21 +162,21 @@ class Network:
 
     def carry(self, process: "Process", wire: Wire, message_type: int, body: bytes) -> bool:
         """Send a message; return False if the queue is full, which is temporary."""
-        if self._dice.random() < FULL and self.conditions is not CALM:
+        if self.dice.random() < FULL and self.conditions is not CALM:
             peer = wire.far(process).site.me
             self._later(process, "has room again", lambda: process.mesh.link_room(peer))
             return False
         self.carried += 1
-        delays = self.conditions.deliveries(self._dice)
+        delays = self.conditions.deliveries(self.dice)
         self.lost += not delays
         target = wire.far(process)
         for delay_s in delays:
-            self._agenda.after(delay_s, lambda: self._arrive(wire, target, message_type, body))
-        if self.conditions is not CALM and self._dice.random() < STALE_COPIES:
-            pause_s = self._dice.uniform(0.0, STALE_S_MAX)
+            self.agenda.after(delay_s, lambda: self._arrive(wire, target, message_type, body))
+        if self.conditions is not CALM and self.dice.random() < STALE_COPIES:
+            pause_s = self.dice.uniform(0.0, STALE_S_MAX)
             sender = process.site
             receiver = target.site
-            self._agenda.after(
+            self.agenda.after(
                 pause_s, lambda: self._arrive_late(sender, receiver, message_type, body)
             )
         return True
@@ -197,7 +193,7 @@ class Network:
             if wire.number(target) is not None:
                 target.take(sender.site.me, message_type, body)
 
-        self._on(target, f"<- {sender.site.name} {describe(message_type, body)}", take)
+        self.on(target, f"<- {sender.site.name} {describe(message_type, body)}", take)
 
     def _arrive_late(
         self, sender: "Site", receiver: "Site", message_type: int, body: bytes
@@ -206,7 +202,7 @@ class Network:
         target = receiver.process
         if target is not None and sender.me in target.current:
             description = f"<- {sender.name} {describe(message_type, body)}, an old copy"
-            self._on(target, description, lambda: target.take(sender.me, message_type, body))
+            self.on(target, description, lambda: target.take(sender.me, message_type, body))
 
     # --- closing --------------------------------------------------------------------------------
 
@@ -225,12 +221,12 @@ class Network:
         other = wire.far(process)
         heard = self.map.reachable(process.site.index, other.site.index)
         within_s = self.conditions.delay_max_s if heard else SILENT_S
-        self._agenda.after(self._dice.uniform(0.0, within_s), lambda: self._end(wire, other))
+        self.agenda.after(self.dice.uniform(0.0, within_s), lambda: self._end(wire, other))
 
     def _end(self, wire: Wire, process: "Process") -> None:
         number = wire.number(process)
         if number is not None:
-            self._on(
+            self.on(
                 process,
                 f"lost a link to {wire.far(process).site.name}",
                 lambda: process.lost(number),
@@ -244,14 +240,14 @@ class Network:
                 self.wires.remove(wire)
                 continue
             other = wire.far(process)
-            pause_s = self._dice.uniform(0.0, SILENT_S if silently else 0.5)
-            self._agenda.after(pause_s, partial(self._end, wire, other))
+            pause_s = self.dice.uniform(0.0, SILENT_S if silently else 0.5)
+            self.agenda.after(pause_s, partial(self._end, wire, other))
         process.live.clear()
 
     def drop(self, wire: Wire) -> None:
         """Break the connection; each side notices after its own delay."""
         for process in (wire.dialler, wire.other):
-            self._agenda.after(self._dice.uniform(0.0, 5.0), partial(self._end, wire, process))
+            self.agenda.after(self.dice.uniform(0.0, 5.0), partial(self._end, wire, process))
 
     def partitioned(self) -> None:
         """Schedule a timeout for each link that crosses a partition, unless it heals in time."""
@@ -259,8 +255,8 @@ class Network:
             initiator = wire.dialler.site.index
             responder = wire.other.site.index
             if not self.map.reachable(initiator, responder):
-                pause_s = self._dice.uniform(SILENT_S * 2 / 3, SILENT_S)
-                self._agenda.after(pause_s, partial(self._end_if_silent, wire))
+                pause_s = self.dice.uniform(SILENT_S * 2 / 3, SILENT_S)
+                self.agenda.after(pause_s, partial(self._end_if_silent, wire))
 
     def _end_if_silent(self, wire: Wire) -> None:
         if not self.map.reachable(wire.dialler.site.index, wire.other.site.index):
@@ -268,8 +264,8 @@ class Network:
                 self._end(wire, process)
 
     def _later(self, process: "Process", what: str, action: Callable[[], None]) -> None:
-        pause_s = self._dice.uniform(self.conditions.delay_min_s, self.conditions.delay_max_s)
-        self._agenda.after(pause_s, lambda: self._on(process, what, action))
+        pause_s = self.dice.uniform(self.conditions.delay_min_s, self.conditions.delay_max_s)
+        self.agenda.after(pause_s, lambda: self.on(process, what, action))
 
 
 def describe(message_type: int, body: bytes) -> str:

@@ -353,16 +353,12 @@ class Agenda:
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._order = count()
 
-    def __len__(self) -> int:
-        return len(self._heap)
-
     @property
     def next_s(self) -> float:
         return self._heap[0][0] if self._heap else float("inf")
 
-    def moment(self, skew_ms: int = 0) -> Moment:
-        """Return the time as seen by a node whose wall clock is `skew_ms` ahead."""
-        return Moment(mono_s=self.now_s, wall_ms=EPOCH_MS + int(self.now_s * 1000) + skew_ms)
+    def moment(self) -> Moment:
+        return Moment(mono_s=self.now_s, wall_ms=EPOCH_MS + int(self.now_s * 1000))
 
     def at(self, when_s: float, action: Callable[[], None]) -> None:
         """Schedule `action`; a time in the past means as soon as possible."""

@@ -76,7 +76,7 @@ def test_frames_are_read_from_a_stream_split_anywhere(sent: list[Frame], sizes: 
     received = []
     for part in cut(b"".join(map(encode, sent)), sizes):
         parser.feed(part)
-        received += parser.frames()
+        received += iter(parser.next, None)
     assert received == sent
 
 
@@ -96,7 +96,7 @@ def test_parser_yields_only_accepted_frames_for_arbitrary_bytes(
     parser = Parser(accepted)
     parser.feed(data)
     try:
-        for frame in parser.frames():
+        for frame in iter(parser.next, None):
             assert encode(frame)[4] in accepted
     except ProtocolBroken:
         pass

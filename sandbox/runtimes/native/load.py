@@ -4,6 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from sandbox.jail.memory import number_after
 from sandbox.runtimes.native.image import THREADS_MAX
 
 FULL: Final = 0.8  # fraction of a limit; waiting tasks need the rest when they resume
@@ -27,12 +28,7 @@ def is_crowded(launcher: int, connections: int, memory_bytes: int) -> bool:
             found += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split())
             status = Path(f"/proc/{pid}/status").read_bytes()
             if pid != launcher:
-                used += _number(status, b"VmRSS") << 10
-            data = max(data, _number(status, b"VmData") << 10)  # includes thread stacks
-            threads += _number(status, b"Threads")
+                used += number_after(b"\nVmRSS:", status) << 10
+            data = max(data, number_after(b"\nVmData:", status) << 10)  # includes thread stacks
+            threads += number_after(b"\nThreads:", status)
     return max(used, data) > FULL * memory_bytes or threads > FULL * THREADS_MAX
-
-
-def _number(status: bytes, name: bytes) -> int:
-    words = status.partition(b"\n%s:" % name)[2].split(maxsplit=1)
-    return int(words[0]) if words else 0

@@ -14,7 +14,7 @@ import shlex
 import socket
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Final
 
@@ -97,37 +97,25 @@ class Microvm:
         )
 
 
+@dataclass(eq=False, repr=False)
 class MicrovmHost:
-    """Detects whether this host can run microVMs, and with which accelerator.
+    """Detects whether this host can run microVMs, and with which accelerator."""
 
-    Args:
-        cache: The cache directory shared by all of this user's nodes.
-        allow_emulation: Whether a guest may run without KVM.
-        qemu: The path of the QEMU binary.
-        python: The interpreter for both ends of the relay.
-        command: The command that starts the jail launcher.
-    """
+    cache: Path  # the cache directory shared by all of this user's nodes
+    _: KW_ONLY
+    allow_emulation: bool = False  # whether a guest may run without KVM
+    qemu: str = QEMU
+    python: str = sys.executable  # the interpreter for both ends of the relay
+    command: Sequence[str] = COMMAND  # starts the jail launcher
 
-    def __init__(
-        self,
-        cache: Path,
-        *,
-        allow_emulation: bool = False,
-        qemu: str = QEMU,
-        python: str = sys.executable,
-        command: Sequence[str] = COMMAND,
-    ) -> None:
-        self.image = cache / "microvm"
-        self._allow_emulation = allow_emulation
-        self._qemu = qemu
-        self._python = python
-        self._command = command
+    def __post_init__(self) -> None:
+        self.image = self.cache / "microvm"
         self._key = ""
         self._tried: dict[str, str] = {}  # by accelerator: the failure, or "" if a guest ran
         self._probing = trio.Lock()
 
     def machine(self, accelerator: Accelerator) -> Microvm:
-        return Microvm(MachinePlan(self._qemu, str(self.image), accelerator), self._python)
+        return Microvm(MachinePlan(self.qemu, str(self.image), accelerator), self.python)
 
     def known(self) -> MicrovmSupport:
         """Return whether microVMs work on this host, using only cached results of test boots."""
@@ -138,9 +126,9 @@ class MicrovmHost:
         tcg = self._tried.get("tcg")
         if kvm == "":
             return MicrovmSupport("kvm", "QEMU with KVM")
-        if kvm is None or (tcg is None and self._allow_emulation):
+        if kvm is None or (tcg is None and self.allow_emulation):
             return MicrovmSupport(None, "not tried yet with this kernel and QEMU", BUILD)
-        if not self._allow_emulation:
+        if not self.allow_emulation:
             remedy = f"write allow_emulation = true under [sandbox]; or {_GET_KVM}"
             return MicrovmSupport(None, f"no KVM ({kvm}), and emulation is not allowed", remedy)
         if tcg:
@@ -158,7 +146,7 @@ class MicrovmHost:
                 if "kvm" not in tried:
                     tried["kvm"] = _kvm_refusal() or await self._boot("kvm")
                 # Emulation is the last resort, so always retry it after a failure.
-                if tried["kvm"] and self._allow_emulation and tried.get("tcg") != "":
+                if tried["kvm"] and self.allow_emulation and tried.get("tcg") != "":
                     tried["tcg"] = await self._boot("tcg")
                 if tried != before:
                     self._store(tried)
@@ -167,7 +155,7 @@ class MicrovmHost:
     def _missing(self) -> MicrovmSupport | None:
         if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
             return MicrovmSupport(None, "no image for this system", "use Linux on x86-64")
-        if not os.access(self._qemu, os.X_OK):
+        if not os.access(self.qemu, os.X_OK):
             return MicrovmSupport(None, "no QEMU", f"apt install qemu-system-x86, then: {BUILD}")
         if manifest_of(self.image) is None:
             return MicrovmSupport(None, f"no image in {self.image}", BUILD)
@@ -178,7 +166,7 @@ class MicrovmHost:
 
         Results are discarded if the kernel, QEMU, the image or access to KVM has changed since.
         """
-        qemu = Path(self._qemu).stat()
+        qemu = Path(self.qemu).stat()
         inputs = (os.uname(), qemu.st_size, qemu.st_mtime, manifest_of(self.image), _kvm_refusal())
         key = hashlib.sha256(repr(inputs).encode()).hexdigest()
         if key != self._key:
@@ -201,7 +189,7 @@ class MicrovmHost:
         policy = self.machine(accelerator).around(program)
         with ours, theirs, trio.move_on_after(PROBE_S_MAX[accelerator]):
             try:
-                async with running(policy, "full", command=self._command) as guest:
+                async with running(policy, "full", command=self.command) as guest:
                     stderr = b"".join([piece async for piece in guest.stderr])
                     code = await guest.wait()
             except ProgramNotStarted as failure:

@@ -25,7 +25,7 @@ import signal
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -97,49 +97,31 @@ class Jailer:
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
 
 
+@dataclass(eq=False, repr=False)
 class ProgramProcess:
-    """A jailed process of a native agent. Construct it, `add` a task, then `run` it.
+    """A jailed process of a native agent. Construct it, `add` a task, then `run` it."""
 
-    Args:
-        image: The program.
-        memory_bytes: The memory limit for its whole process tree.
-        jailer: The settings for starting it.
-        whose: An isolation key. Only tasks with the same key may reuse the process.
-        on_room: Called when a task finishes.
-        workspace: The conversation's directory, for a coding agent.
+    image: NativeImage
+    memory_bytes: int  # the limit for its whole process tree
+    jailer: Jailer
+    _: KW_ONLY
+    whose: str  # an isolation key; only tasks with the same key may reuse the process
+    on_room: Callable[[], None]  # called when a task finishes
+    workspace: Path | None = None  # the conversation's directory, for a coding agent
 
-    Attributes:
-        workers: The number of workers that are keeping this process for later tasks.
-    """
-
-    def __init__(
-        self,
-        image: NativeImage,
-        memory_bytes: int,
-        jailer: Jailer,
-        *,
-        whose: str,
-        on_room: Callable[[], None],
-        workspace: Path | None = None,
-    ) -> None:
-        self.image = image
-        self.workspace = workspace
-        self.workers = 0
+    def __post_init__(self) -> None:
+        self.workers = 0  # how many workers are keeping this process for later tasks
         self.is_killed = False
         self.how = Exit(signal=signal.SIGKILL)
         self.ended = trio.Event()
-        self._memory_bytes = memory_bytes
-        self._jailer = jailer
-        self._whose = whose
         self._label = ProcessLabel()
-        self._on_room = on_room
         self._program: Program | None = None
         self._nursery: trio.Nursery | None = None
         self._table = TaskTable(self._finish)
         self._finder = TaskFinder(self._table)
-        self._log = ProgramLog(jailer.lines, image.agent)
+        self._log = ProgramLog(self.jailer.lines, self.image.agent)
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
-        self._network = ProgramNetwork(image.authority, self._respond, self._share)
+        self._network = ProgramNetwork(self.image.authority, self._respond, self._share)
         self._idle = trio.CancelScope()  # has a deadline between two tasks
         self._sockets: JailSockets | None = None
         self._keep_alives = 0
@@ -167,7 +149,7 @@ class ProgramProcess:
     def takes(self, image: NativeImage, task: ProgramTask) -> bool:
         """Return whether this process can accept `task` now."""
         # Each prepared image has its own CA, so this also rejects tasks for a reloaded agent.
-        if image.authority is not self.image.authority or task.assignment.whose != self._whose:
+        if image.authority is not self.image.authority or task.assignment.whose != self.whose:
             return False
         is_ending = self.is_killed or self._has_exited or self._idle.cancel_called
         if is_ending or self._finder.is_worn or not self._table.stays.is_set():
@@ -200,9 +182,7 @@ class ProgramProcess:
         if image.machine is not None:
             return len(running) < TASKS_IN_MICROVM_MAX
         connections = self._network.connections + (len(running) if image.a2a_port else 0)
-        return len(running) < TASKS_MAX and not is_crowded(
-            self.pid, connections, self._memory_bytes
-        )
+        return len(running) < TASKS_MAX and not is_crowded(self.pid, connections, self.memory_bytes)
 
     def add(self, task: ProgramTask) -> None:
         self._idle.deadline = math.inf
@@ -317,13 +297,13 @@ class ProgramProcess:
                 make_policy = partial(
                     image.policy,
                     loopback=theirs.fileno(),
-                    memory_bytes=self._memory_bytes,
-                    hidden=self._jailer.hidden,
+                    memory_bytes=self.memory_bytes,
+                    hidden=self.jailer.hidden,
                     directory=self.workspace,
                     is_read_only=self._is_read_only,
                 )
                 policy = await trio.to_thread.run_sync(make_policy)  # follows untrusted symlinks
-                async with running(policy, "full", command=self._jailer.command) as program:
+                async with running(policy, "full", command=self.jailer.command) as program:
                     self._program = program
                     if self.is_killed:
                         return None
@@ -347,7 +327,7 @@ class ProgramProcess:
             self.how = Exit(signal=signal.SIGSYS)
             self.is_killed = True
             return None
-        outcome = output.outcome(code, memory_mb=self._memory_bytes >> 20)
+        outcome = output.outcome(code, memory_mb=self.memory_bytes >> 20)
         # SIGKILL is probably the host's OOM killer, and so not the agent's fault. In a microVM, it
         # means that the agent exhausted its own memory.
         was_killed = code == SIGNALLED + signal.SIGKILL and image.machine is None
@@ -357,7 +337,7 @@ class ProgramProcess:
         """Forward each task to the program's A2A server."""
         image = self.image
         new_socket = partial(self._network.new_socket, sockets)
-        link = A2ALink(new_socket, image.a2a_port, partial(self._jailer.on_card, image.agent))
+        link = A2ALink(new_socket, image.a2a_port, partial(self.jailer.on_card, image.agent))
         client = A2AClient(link, self._share, timeout_s=TIMEOUT_S if image.capabilities else 0.0)
 
         async def ask(task: ProgramTask) -> None:
@@ -369,7 +349,7 @@ class ProgramProcess:
                 while True:
                     task = await self._table.next()
                     assert isinstance(task, ProgramTask), "cancellations were not requested"
-                    task.on_resume = self._table.notify
+                    task.on_resume = self._table.changed.notify
                     nursery.start_soon(ask, task)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
@@ -408,7 +388,7 @@ class ProgramProcess:
         self._start_idle_timer()
         self._count_tasks()
         self.kill_if_all_aborted()
-        self._on_room()
+        self.on_room()
 
     def _count_tasks(self) -> None:
         running = self._table.tasks

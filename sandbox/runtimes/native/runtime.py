@@ -1,7 +1,7 @@
 """The runtime for tiers 2 and 3, which runs unmodified native programs in a jail."""
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NoReturn
 
@@ -25,37 +25,26 @@ from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
 from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class NativeRuntime:
     """The `Runtime` for agents with a `command`. Start it with ``nursery.start(native.run)``.
 
-    Args:
-        lines: Receives the programs' log lines.
-        hidden: Directories that no program may see, such as the node's home.
-        routes: Returns the names of the node's model routes.
-        find_jail: Probes this host's jail support.
-        command: The command that starts the launcher.
-        microvms: Provides microVMs for tier 3 agents.
+    See `Jailer` for `lines`, `hidden`, `command` and `on_card`.
     """
 
-    def __init__(
-        self,
-        *,
-        lines: AgentLines,
-        hidden: Sequence[str] = (),
-        routes: Callable[[], Collection[str]] = tuple,
-        traits: FindTraits | None = None,
-        find_jail: Callable[[], NativeJail] = probe,
-        command: Sequence[str] = COMMAND,
-        microvms: MicrovmHost | None = None,
-        on_card: Callable[[str, Profile], None] = lambda _agent, _card: None,
-    ) -> None:
-        self._jailer = Jailer(tuple(command), tuple(hidden), lines, on_card)
-        self._routes = routes
-        self._traits = traits
-        self._processes: ProcessTable | None = None
-        self._find_jail = find_jail
+    lines: AgentLines
+    hidden: Sequence[str] = ()
+    routes: Callable[[], Collection[str]] = tuple  # returns the names of the node's model routes
+    traits: FindTraits | None = None
+    find_jail: Callable[[], NativeJail] = probe
+    command: Sequence[str] = COMMAND
+    microvms: MicrovmHost | None = None  # for tier 3 agents
+    on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
+
+    def __post_init__(self) -> None:
+        jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
+        self._processes = ProcessTable(jailer)
         self._has_workspace_jail = False
-        self._microvms = microvms
         self._jail: NativeJail | None = None
         self._cids: dict[tuple[Path, tuple[str, ...]], tuple[bytes, str]] = {}
 
@@ -63,8 +52,7 @@ class NativeRuntime:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Run the programs until cancelled; then kill all of them."""
-        async with trio.open_nursery() as nursery:
-            self._processes = ProcessTable(self._jailer, nursery)
+        async with trio.open_nursery() as self._processes.nursery:
             task_status.started()
             await trio.sleep_forever()
         raise AssertionError("unreachable: the runtime sleeps until it is cancelled")
@@ -84,7 +72,7 @@ class NativeRuntime:
             tier=agent.tier,
             argv=(program, *agent.command[1:]),
             authority=Authority(agent.name),
-            endpoints=Endpoints(agent, self._routes, self._traits),
+            endpoints=Endpoints(agent, self.routes, self.traits),
             a2a_port=agent.a2a_port,
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,
@@ -119,7 +107,7 @@ class NativeRuntime:
         assert isinstance(image, NativeImage)
         await trio.lowlevel.checkpoint()  # the caller tries again until it is cancelled
         if self._jail is None or self._jail.level != "full":  # a failure may be transient
-            self._jail = await trio.to_thread.run_sync(self._find_jail)
+            self._jail = await trio.to_thread.run_sync(self.find_jail)
         if not self._jail.is_known:
             raise StartFailed(why=self._jail.why)
         if not libc.LINUX:
@@ -130,40 +118,36 @@ class NativeRuntime:
             )
             raise JailMissing(why=why)
         if image.speaks_acp and not self._has_workspace_jail:
-            if obstacle := await trio.to_thread.run_sync(
-                workspace_jail.probe, self._jailer.command
-            ):
+            if obstacle := await trio.to_thread.run_sync(workspace_jail.probe, self.command):
                 why = f"the workspace jail is unavailable: {obstacle.why}; {obstacle.remedy}"
                 raise JailMissing(why=why)
             self._has_workspace_jail = True
         if image.tier == 3:
             image = replace(image, machine=await self._machine())
-        assert self._processes is not None, "the runtime runs before its agents"
         return NativeWorker(image, limits.memory_bytes, self._processes)
 
     async def _machine(self) -> Microvm:
-        assert self._microvms is not None, "every node has one"
-        found = await self._microvms.probe()
+        assert self.microvms is not None, "every node has one"
+        found = await self.microvms.probe()
         if found.accelerator is None:
             raise JailMissing(why=f"tier 3 needs a microVM; here: {found.why}; {found.remedy}")
-        return self._microvms.machine(found.accelerator)
+        return self.microvms.machine(found.accelerator)
 
     async def end_in(self, workspace: Path) -> None:
         """Kill any program that is using `workspace`, and wait for it to exit."""
-        if self._processes is not None:
-            await self._processes.end_in(workspace)
+        await self._processes.end_in(workspace)
 
     def program_in(self, workspace: Path) -> ProgramProcess | None:
         """Return the running program that is using `workspace`, if any."""
-        for process in self._processes.running if self._processes else ():
+        for process in self._processes.running:
             if process.workspace == workspace and process.pid and not process.is_killed:
                 return process
         return None
 
     def kill_all(self) -> None:
-        for process in self._processes.running if self._processes else ():
+        for process in self._processes.running:
             process.kill()
 
     async def wait_killed(self) -> None:
-        for process in list(self._processes.running if self._processes else ()):
+        for process in list(self._processes.running):
             await process.ended.wait()

@@ -36,11 +36,11 @@ class ProcessTable:
             process has capacity for it. There is at most one per agent.
     """
 
-    def __init__(self, jailer: Jailer, nursery: trio.Nursery) -> None:
+    def __init__(self, jailer: Jailer) -> None:
+        self.nursery: trio.Nursery | None = None  # runs the processes; set by `NativeRuntime.run`
         self.running: list[ProgramProcess] = []
         self.waiting: set[NativeWorker] = set()
         self._jailer = jailer
-        self._nursery = nursery
         self._workers: dict[ProgramTask, NativeWorker] = {}
 
     def place(self, task: ProgramTask, worker: "NativeWorker") -> ProgramProcess:
@@ -59,7 +59,8 @@ class ProcessTable:
                 workspace=task.assignment.workspace,
             )
             self.running.append(process)
-            self._nursery.start_soon(self._run, process)
+            assert self.nursery is not None, "the runtime runs before its agents"
+            self.nursery.start_soon(self._run, process)
         process.add(task)
         self._workers[task] = worker
         return process

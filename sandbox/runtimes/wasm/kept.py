@@ -23,7 +23,7 @@ class CodePart:
     """Lazily loaded bytes and their SHA-256."""
 
     digest: bytes
-    _read: Callable[[], bytes]
+    read: Callable[[], bytes]  # raises `OSError`, or `InvalidAgent` if the file has changed
 
     @classmethod
     def of(cls, data: bytes) -> Self:
@@ -32,10 +32,6 @@ class CodePart:
     @classmethod
     def in_file(cls, path: Path, digest: bytes) -> Self:
         return cls(digest, partial(_read_checked, path, digest))
-
-    def read(self) -> bytes:
-        """Return the bytes. Raises `OSError`, or `InvalidAgent` if the file has changed."""
-        return self._read()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ import subprocess
 import sys
 import threading
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 from typing import Final, NoReturn, Self
 
 import structlog
@@ -90,26 +90,21 @@ class WorkerChannel(FastSocketStream):
         return data
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class WorkerProcess:
-    """A handle for a worker process: its IPC channel, and its pidfd or the macOS equivalent."""
+    """A handle for a child of the zygote. Implements `Worker`."""
 
-    def __init__(
-        self,
-        *,
-        pid: int,
-        pidfd: int,
-        channel: WorkerChannel,
-        accepted: frozenset[FrameKind],
-        number: int = 0,
-    ) -> None:
-        self.pid = pid
-        self.number = number  # the zygote's ID for this child
+    pid: int
+    pidfd: int  # or the macOS equivalent
+    channel: WorkerChannel
+    accepted: frozenset[FrameKind]
+    number: int  # the zygote's ID for this child
+
+    def __post_init__(self) -> None:
         self.jailed = False
         self.early_call = ""  # from the `Ready` frame
         self.is_killed = False
-        self._pidfd = pidfd
-        self.channel = channel
-        self._parser = Parser(accepted)
+        self._parser = Parser(self.accepted)
         self._exit: Exit | None = None
         self._exited = trio.Event()
         self._ending = threading.Lock()  # keeps other threads from signalling a reused descriptor
@@ -117,36 +112,19 @@ class WorkerProcess:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        failure: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self.kill()
         self.close()
 
     async def send(self, frame: Frame) -> None:
-        """Send one frame. If cancelled, kill the worker, since the write may be partial.
-
-        Raises:
-            WorkerLost: The worker exited. `wait` returns the reason.
-        """
         await self.channel.send_all(encode(frame))
 
     async def receive(self) -> Frame:
-        """Return the next frame.
-
-        Raises:
-            WorkerLost: The worker exited. `wait` returns the reason.
-            ProtocolBroken: The frame is invalid. Kill the worker.
-        """
         while (frame := self._parser.next()) is None:
             self._parser.feed(await self.channel.receive_some(_READ_BYTES))
         return frame
 
     def kill(self) -> None:
-        """Kill the process now. Has no effect if it has ended."""
         self.is_killed = True
         self.send_signal(signal.SIGKILL)
 
@@ -156,39 +134,37 @@ class WorkerProcess:
             if self._exit is None:
                 # The process is dead already, and the zygote will report it.
                 with contextlib.suppress(ProcessLookupError):
-                    processes.send_signal(self.pid, self._pidfd, number)
+                    processes.send_signal(self.pid, self.pidfd, number)
 
     @property
     def has_ended(self) -> bool:
         return self._exit is not None
 
     async def wait(self) -> Exit:
-        """Wait for the process to exit, and return its exit status."""
         await self._exited.wait()
         assert self._exit is not None
         return self._exit
 
     def close(self) -> None:
-        """Close the channel, which makes an idle worker exit."""
         self.channel.close()
 
     def ended(self, how: Exit) -> None:
         """Record the exit status. `Zygote` calls this once."""
         with self._ending:
             self._exit = how
-            os.close(self._pidfd)
+            os.close(self.pidfd)
         self._exited.set()
 
 
+@dataclass(eq=False, slots=True)
 class _PendingChild:
-    """A child process that the fork server (zygote) was asked for, but has not reported yet."""
+    """A child process that the zygote was asked for, but has not reported yet."""
 
-    def __init__(self, accepted: frozenset[FrameKind]) -> None:
-        self.accepted = accepted
-        self.reported = trio.Event()
-        self.worker: WorkerProcess | None = None
-        self.failure: StartFailed | ZygoteLost | None = None
-        self.abandoned = False
+    accepted: frozenset[FrameKind]
+    reported: trio.Event = field(default_factory=trio.Event)
+    worker: WorkerProcess | None = None
+    failure: StartFailed | ZygoteLost | None = None
+    abandoned: bool = False
 
 
 class Zygote:
@@ -210,12 +186,7 @@ class Zygote:
         self._next_number = 0
         self._sending = trio.Lock()
         self._up = trio.Event()
-        self._is_running = False
-
-    @property
-    def is_running(self) -> bool:
-        """Return whether `run` has been started."""
-        return self._is_running
+        self.is_running = False  # whether `run` has been started
 
     @property
     def workers(self) -> list[WorkerProcess]:
@@ -232,7 +203,7 @@ class Zygote:
             ZygoteLost: The first zygote exited during startup, so the installation is broken.
         """
         ready_once = False
-        self._is_running = True
+        self.is_running = True
         while True:
             process, control = self._execute()
             control.setblocking(False)  # a trio socket would add a checkpoint to every call
@@ -388,7 +359,8 @@ class Zygote:
     def _take(self, report: ChildReport, descriptors: list[int]) -> None:
         if report.event is ChildEvent.EXITED:
             worker = self._workers.pop(report.number)
-            worker.ended(_exit(report.value))
+            value = report.value
+            worker.ended(Exit(code=value) if value >= 0 else Exit(signal=-value))
             return
         pending = self._pending.pop(report.number)
         if report.event is ChildEvent.REFUSED:
@@ -421,7 +393,3 @@ class Zygote:
             worker.kill()  # it dies with the zygote anyway
             worker.ended(Exit())
         self._workers.clear()
-
-
-def _exit(value: int) -> Exit:
-    return Exit(code=value) if value >= 0 else Exit(signal=-value)

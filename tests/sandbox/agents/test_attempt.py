@@ -192,7 +192,8 @@ async def test_second_attempt_gets_the_same_answers_without_effects() -> None:
     second = guest(node)
     assert [await second(*call) for call in calls] == answers
     assert len(node.state.staged) == len(node.state.sent) == len(node.state.progress) == 1
-    assert second.attempt.sent == first.attempt.sent == {answers[3]: f"{FRIEND}/reader"}
+    sent = first.attempt.context.sent
+    assert second.attempt.context.sent == sent == {answers[3]: f"{FRIEND}/reader"}
 
 
 async def test_answers_are_not_stored_until_an_effect_depends_on_them() -> None:

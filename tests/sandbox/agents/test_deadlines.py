@@ -65,7 +65,7 @@ async def test_spinning_guest_is_killed_while_event_loop_is_blocked(start: ...) 
         (session,) = runner.sessions.values()
         session.attempt.context.end_in(0.5)
         give_up_s = time.monotonic() + WAIT_S
-        while not select.select([session.worker.process._pidfd], [], [], 0.01)[0]:
+        while not select.select([session.worker.process.pidfd], [], [], 0.01)[0]:
             assert time.monotonic() < give_up_s, "killed without a turn of the loop"
     (outcome,) = outcomes
     assert isinstance(outcome, AttemptFailed)

@@ -210,6 +210,7 @@ async def test_native_agent_receives_results_of_concurrent_calls(autojump_clock,
         given = []
         process.assign, process.cancel = given.append, lambda: None
         process.waits = lambda **_: given[-1].free_slot()
+        process.is_pinned = False
         return process
 
     world.start = shared

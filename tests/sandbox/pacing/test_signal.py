@@ -17,7 +17,6 @@ async def test_pending_notifications_coalesce_into_one_wakeup(autojump_clock):
     assert not await returns(signal)
     signal.notify()
     signal.notify()
-    assert signal.is_pending
     assert [await returns(signal), await returns(signal)] == [True, False]
 
 
@@ -34,7 +33,7 @@ async def test_notify_wakes_all_waiters_even_after_clear(autojump_clock):
         signal.clear()
         signal.notify()
     assert woken == [True] * 3
-    assert not signal.is_pending
+    assert not await returns(signal)
 
 
 async def test_a_wait_that_is_cancelled_keeps_the_notification(autojump_clock):

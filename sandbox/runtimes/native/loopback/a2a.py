@@ -12,6 +12,7 @@ import base64
 import json
 import math
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 import h11
@@ -48,30 +49,24 @@ _PIECE_BYTES: Final = 48 << 10
 _ERRORS: Final = (MalformedInput, ProtocolBroken, h11.ProtocolError, OSError, *WRONG_SHAPE)
 
 
+@dataclass(eq=False, slots=True)
 class A2AClient:
-    """Runs tasks concurrently on the A2A server behind `link`.
+    """Runs tasks concurrently on the A2A server behind `link`."""
 
-    Args:
-        link: the HTTP client for the server.
-        share: limits how much of the node's event loop time this agent may use.
-        timeout_s: how long the server may work on a task before the next task may also start.
-    """
-
-    def __init__(self, link: A2ALink, share: LoopShare, *, timeout_s: float = 0.0) -> None:
-        self._link = link
-        self._share = share
-        self._timeout_s = timeout_s
-        self._running: set[_ServerTask] = set()
+    link: A2ALink
+    share: LoopShare  # limits how much of the node's event loop time this agent may use
+    timeout_s: float = 0.0  # how long the server may work on a task before the next may also start
+    _running: set["_ServerTask"] = field(default_factory=set)
 
     async def ask(self, task: ProgramTask) -> GuestReturned:
         """Run a task and return its outcome, first waiting for the server to start listening."""
-        server_task = _ServerTask(self._link, task, self._running)
+        server_task = _ServerTask(self.link, task, self._running)
         self._running.add(server_task)
         outcome = _failed("it was cancelled")
-        with self._share.charged():
+        with self.share.charged():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(server_task.show)
-                nursery.start_soon(server_task.wait_after, self._timeout_s)
+                nursery.start_soon(server_task.wait_after, self.timeout_s)
                 nursery.start_soon(server_task.forward_cancel, nursery.cancel_scope)
                 outcome = await _outcome(server_task, task)
                 if task.cancelled.is_set():

@@ -4,6 +4,7 @@ It uses JSON-RPC with A2A 1.0 or 0.3, according to the agent card. Requests can 
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urljoin, urlsplit
 
@@ -35,27 +36,19 @@ Socket = trio.socket.SocketType
 OnData = Callable[[bytes], Awaitable[bool]]  # consumes a stream chunk; returns True to stop
 
 
+@dataclass(eq=False, repr=False)
 class A2ALink:
     """Sends A2A requests to the server on `port` in an agent's network namespace.
 
     Methods raise ProtocolBroken, MalformedInput, one of WRONG_SHAPE, h11.ProtocolError or OSError.
     Their `name` argument is the node's task id, which is sent in a header.
-
-    Args:
-        new_socket: returns a TCP socket in that namespace.
-        port: the port that the agent listens on.
-        on_card: called with the profile from the agent card, before the first task is sent.
     """
 
-    def __init__(
-        self,
-        new_socket: Callable[[], Awaitable[Socket]],
-        port: int,
-        on_card: Callable[[Profile], None] = lambda _: None,
-    ) -> None:
-        self._new_socket = new_socket
-        self._port = port
-        self._on_card = on_card
+    new_socket: Callable[[], Awaitable[Socket]]  # returns a TCP socket in that namespace
+    port: int
+    on_card: Callable[[Profile], None] = lambda _: None  # called before the first task is sent
+
+    def __post_init__(self) -> None:
         self._interface: Interface | None = None
         self._streams = False
         self._spare: list[Socket] = []
@@ -98,7 +91,7 @@ class A2ALink:
                 break
         if not is_card(card):
             raise ProtocolBroken(SERVER, why=f"no agent card at {CARD_PATHS[0]} (status {status})")
-        self._on_card(Profile.read(card))
+        self.on_card(Profile.read(card))
         found = interface_in(card, (RPC,))
         if found is None:
             raise ProtocolBroken(
@@ -131,7 +124,7 @@ class A2ALink:
         """
         headers = [
             *headers,
-            ("host", f"{LOOPBACK}:{self._port}"),
+            ("host", f"{LOOPBACK}:{self.port}"),
             ("content-type", "application/json"),
             ("content-length", str(len(body))),
             ("connection", "close"),
@@ -158,7 +151,7 @@ class A2ALink:
         sent = b"".join(
             http.send(event) or b"" for event in (request, h11.Data(data=body), h11.EndOfMessage())
         )
-        sock = self._spare.pop() if self._spare else await self._new_socket()
+        sock = self._spare.pop() if self._spare else await self.new_socket()
         try:
             await self._connect(sock)
             while sent:
@@ -174,7 +167,7 @@ class A2ALink:
     async def _connect(self, sock: Socket) -> None:
         while True:
             try:
-                await sock.connect((LOOPBACK, self._port))
+                await sock.connect((LOOPBACK, self.port))
             except (ConnectionRefusedError, ConnectionAbortedError):
                 # The agent is still starting. Linux reports each refused connection twice.
                 await trio.sleep(_PAUSE_S)

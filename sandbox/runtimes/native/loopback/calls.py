@@ -11,7 +11,7 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
 from typing import Final
 
@@ -124,6 +124,7 @@ class HostCalls(ABC):
         """
 
 
+@dataclass(eq=False, repr=False)
 class TaskCalls(HostCalls):
     """Makes one task's host calls concurrently, by sending them to `frames`.
 
@@ -140,23 +141,17 @@ class TaskCalls(HostCalls):
         has_diverged: whether a call did not match the earlier attempt.
     """
 
-    def __init__(
-        self,
-        frames: trio.MemorySendChannel[Frame],
-        earlier_calls: Callable[[], Mapping[int, bytes | None]] = dict,
-        bodies: BodyStore | None = None,
-        *,
-        allows_large_uploads: bool = True,
-        is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False,
-    ) -> None:
-        self._is_lone_prompt = is_lone_prompt
-        self._bodies = bodies
-        self._allows_large_uploads = allows_large_uploads
+    frames: trio.MemorySendChannel[Frame]
+    earlier_calls: Callable[[], Mapping[int, bytes | None]] = dict
+    bodies: BodyStore | None = None
+    _: KW_ONLY
+    allows_large_uploads: bool = True
+    is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
+
+    def __post_init__(self) -> None:
         self.waiting = 0
         self.active_s = trio.current_time()
         self.has_ended = self.has_diverged = False
-        self._frames = frames
-        self._earlier_calls = earlier_calls
         self._next = -1  # the next call number; -1 until the stored calls are loaded
         self._unrepeated: dict[bytes, list[int]] = {}  # the numbers of stored calls, by hash
         self._open: dict[int, tuple[OpenCall, trio.Semaphore]] = {}
@@ -164,7 +159,7 @@ class TaskCalls(HostCalls):
         self._others = trio.Semaphore(STARTED_MAX - 3)
 
     async def body_store(self) -> BodyStore | None:
-        return self._bodies if self._allows_large_uploads else None
+        return self.bodies if self.allows_large_uploads else None
 
     async def start(
         self,
@@ -183,7 +178,7 @@ class TaskCalls(HostCalls):
         if self.has_ended or self.has_diverged:
             slots.release()
             raise ActFailed(ENDED.code, ENDED.why)
-        opened = OpenCall(self._bodies)
+        opened = OpenCall(self.bodies)
         call = Call(0, function, arguments, opened.add_text if streams else None, is_started=True)
         if streams and function == _FETCH:
             opened.body = BodyPipe()
@@ -195,7 +190,7 @@ class TaskCalls(HostCalls):
         is_chat = original is not None  # a request for embeddings has none
         call = self._numbered(call, is_lone_prompt=is_chat and not opened.has_overlapped)
         self._open[call.number] = (opened, slots)
-        self._frames.send_nowait(replace(call, original=original))
+        self.frames.send_nowait(replace(call, original=original))
         return opened
 
     def _note_overlap(self, opened: OpenCall) -> None:
@@ -244,7 +239,7 @@ class TaskCalls(HostCalls):
         The calls recorded by earlier attempts are loaded on first use.
         """
         if self._next < 0:
-            earlier = self._earlier_calls()
+            earlier = self.earlier_calls()
             self._next = max(earlier, default=-1) + 1
             for number, digest in earlier.items():
                 if digest is not None:
@@ -261,7 +256,7 @@ class TaskCalls(HostCalls):
             return replace(call, number=self._take_number(digest))
         first, *later = heapq.nsmallest(2, chain.from_iterable(self._unrepeated.values()))
         following = later[0] if later else None
-        if is_lone_prompt and self._is_lone_prompt(first, following):
+        if is_lone_prompt and self.is_lone_prompt(first, following):
             stored = next(key for key, numbers in self._unrepeated.items() if numbers[0] == first)
             return replace(call, number=self._take_number(stored), replaced_hash=stored)
         self.has_diverged = True  # reusing another call's number makes the gate fail the task

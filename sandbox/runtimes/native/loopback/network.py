@@ -1,6 +1,7 @@
 """Accept DNS queries and TCP connections from a native agent's network namespace."""
 
 import socket
+from dataclasses import dataclass
 from typing import Final, NoReturn
 
 import trio
@@ -39,19 +40,15 @@ class JailSockets:
             sock.close()
 
 
+@dataclass(eq=False, repr=False)
 class ProgramNetwork:
-    """Serves DNS and HTTP for one agent process.
+    """Serves DNS and HTTP for one agent process, and charges the event loop time to `share`."""
 
-    Args:
-        authority: issues the certificates for all hosts.
-        respond: handles one HTTP request.
-        share: the budget to which the event loop time of this work is charged.
-    """
+    authority: Authority
+    respond: Respond
+    share: LoopShare
 
-    def __init__(self, authority: Authority, respond: Respond, share: LoopShare) -> None:
-        self._authority = authority
-        self._respond = respond
-        self._share = share
+    def __post_init__(self) -> None:
         self._names = NameServer()
         self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._turns = trio.CapacityLimiter(REQUESTS_MAX)
@@ -107,16 +104,16 @@ class ProgramNetwork:
 
     async def _answer_names(self, names: trio.socket.SocketType) -> None:
         while True:
-            await self._share.settle()
+            await self.share.settle()
             query, sender = await names.recvfrom(QUERY_BYTES_MAX + 1)
-            with self._share:
+            with self.share:
                 answer = self._names.answer(query)
             if answer is not None:
                 await names.sendto(answer, sender)
 
     async def _accept(self, listener: trio.socket.SocketType, nursery: trio.Nursery) -> None:
         while True:
-            await self._share.settle()
+            await self.share.settle()
             await self._connections.acquire_on_behalf_of(slot := object())
             connected, peer = await listener.accept()
             # `new_socket` connects to this listener in order to obtain the accepted socket.
@@ -131,10 +128,9 @@ class ProgramNetwork:
         try:
             address, port = connected.getsockname()
             host = self._names.name_of(address) or address
-            authority = self._authority
-            to = Destination(host, port, lambda: authority.context(host))
+            to = Destination(host, port, lambda: self.authority.context(host))
             await serve_connection(
-                connected, to, self._respond, self._share, self._turns, long=self._long
+                connected, to, self.respond, self.share, self._turns, long=self._long
             )
         finally:
             self._connections.release_on_behalf_of(slot)

@@ -17,12 +17,7 @@ from sandbox.runtimes.native.loopback.server import WebRequest
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable, name_in
 
 CANCELLED_MAX: Final = 1_024  # after this many cancellations, new tasks get a new process
-_TASK_SPECIFIC: Final = (
-    "task.",
-    "database.",
-    "journal.",
-    "a2a.",
-)  # these calls need the exact task
+_TASK_SPECIFIC: Final = ("task.", "database.", "journal.", "a2a.")  # these need the exact task
 
 
 class TaskFinder:
@@ -85,7 +80,7 @@ class TaskFinder:
             ]
             if found:
                 return found
-            await table.wait_changed()
+            await table.changed.watch().wait()
 
 
 class _UnnamedCalls(HostCalls):
@@ -126,10 +121,8 @@ class _UnnamedCalls(HostCalls):
             )
         carrier = max(tasks, key=_likelihood)
         call = await carrier.calls.start(function, *arguments, streams=streams, original=original)
-        carrier.carried = [
-            *(earlier for earlier in carrier.carried if not earlier.ended.is_set()),
-            call,
-        ]
+        carrier.carried = [earlier for earlier in carrier.carried if not earlier.ended.is_set()]
+        carrier.carried.append(call)
         return call
 
 

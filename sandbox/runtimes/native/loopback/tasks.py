@@ -134,11 +134,11 @@ class TaskTable:
         self.overlaps = False
         self._finish = finish
         self._cancels: deque[str] = deque()  # cancellations not yet delivered to the agent
-        self._changed = Signal()
+        self.changed = Signal()
 
     def add(self, task: ProgramTask) -> None:
         self.tasks[task.id] = task
-        self.notify()
+        self.changed.notify()
 
     def remove(self, task: ProgramTask) -> None:
         del self.tasks[task.id]
@@ -150,14 +150,7 @@ class TaskTable:
         if task.id in self.tasks and not task.cancelled.is_set():
             task.cancelled.set()
             self._cancels.append(task.id)
-            self.notify()
-
-    def notify(self) -> None:
-        """Wake all callers of `wait_changed`."""
-        self._changed.notify()
-
-    async def wait_changed(self) -> None:
-        await self._changed.watch().wait()
+            self.changed.notify()
 
     async def next(self, *, with_cancels: bool = False) -> ProgramTask | str:
         """Wait for the next task or, if `with_cancels` is set, the id of a cancelled task."""
@@ -166,11 +159,11 @@ class TaskTable:
             for task in self.tasks.values():
                 if not task.is_taken:
                     task.is_taken = True
-                    self.notify()
+                    self.changed.notify()
                     return task
             if with_cancels and self._cancels:
                 return self._cancels.popleft()
-            await self.wait_changed()
+            await self.changed.watch().wait()
 
     async def respond(self, request: WebRequest) -> WebResponse:
         """Handle an agent's `GET /task` (wait for a task) or `POST /answer` (submit a result)."""
