@@ -1,8 +1,8 @@
 """Serialize an agent's configuration, so that an approval can be bound to its hash."""
 
 from collections.abc import Mapping
-from dataclasses import fields, is_dataclass
-from typing import Final
+from dataclasses import Field, fields, is_dataclass
+from typing import Any, Final
 
 from sandbox.rules.defaults import HASHED_IF_SET
 
@@ -13,7 +13,7 @@ NOT_HASHED: Final = {"hashed": False}
 
 def fingerprint(spec: object) -> bytes:
     """Serialize a dataclass deterministically, with the names of its class and its fields."""
-    return with_stable_paths(_plain(spec)).encode()
+    return with_stable_paths(_canonical(spec)).encode()
 
 
 def with_stable_paths(text: str) -> str:
@@ -25,24 +25,29 @@ def with_stable_paths(text: str) -> str:
     return text.replace("/akshi_mesh/_packages/sandbox/", "/sandbox/")
 
 
-def _plain(value: object) -> str:
+def _is_hashed(member: Field[Any], value: object) -> bool:
+    if member.metadata == HASHED_IF_SET:
+        # Omitting newer fields at their defaults keeps older fingerprints valid.
+        return value != member.default
+    return member.metadata != NOT_HASHED
+
+
+def _canonical(value: object) -> str:
+    """Like `repr`, but sort sets and mappings. Changing the output voids pending approvals."""
     match value:
         case _ if is_dataclass(value) and not isinstance(value, type):
-            names = (
-                f"{member.name}={_plain(getattr(value, member.name))}"
+            settings = [
+                f"{member.name}={_canonical(getattr(value, member.name))}"
                 for member in fields(value)
-                if member.metadata != NOT_HASHED
-                # Omitting newer fields at their defaults keeps older fingerprints valid.
-                if member.metadata != HASHED_IF_SET or getattr(value, member.name) != member.default
-            )
-            return f"{type(value).__name__}({','.join(names)})"
+                if _is_hashed(member, getattr(value, member.name))
+            ]
+            return f"{type(value).__name__}({','.join(settings)})"
         case Mapping():
-            return (
-                "{" + ",".join(sorted(f"{_plain(k)}:{_plain(v)}" for k, v in value.items())) + "}"
-            )
+            items = [f"{_canonical(key)}:{_canonical(item)}" for key, item in value.items()]
+            return "{" + ",".join(sorted(items)) + "}"
         case frozenset():
-            return "{" + ",".join(sorted(map(_plain, value))) + "}"
+            return "{" + ",".join(sorted(map(_canonical, value))) + "}"
         case tuple():
-            return "(" + ",".join(map(_plain, value)) + ")"
+            return "(" + ",".join(map(_canonical, value)) + ")"
         case _:
             return repr(value)

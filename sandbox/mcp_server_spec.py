@@ -31,11 +31,13 @@ TOOLS_MAX = 128
 ENV_MAX = 32
 STARS_MAX = 4  # wildcards per pattern; each multiplies the possible matches
 PATHS_MAX = 64
+TIMEOUT_S_MIN = 0.1
 TIMEOUT_S_MAX = 3_600.0
+SERVER_MEMORY_MB_MIN = 16
 SERVER_MEMORY_MB_MAX = 16_384
 PROCESSES_MAX = 1_024
 # Environment variables that hold the node's secrets, or that make a loader run other code.
-_ENV_NEVER = re.compile(r"AKSHI_.*|LD_.*|PYTHON.*|CREDENTIALS_DIRECTORY", re.DOTALL)
+_RESERVED_ENV = re.compile(r"AKSHI_.*|LD_.*|PYTHON.*|CREDENTIALS_DIRECTORY", re.DOTALL)
 # Commands that download a package and run it, with the registry of the package.
 PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
     ("npx",): "npm",
@@ -56,8 +58,9 @@ def variable_error(name: str, value: str) -> str | None:
     """Return why this environment variable cannot be passed to a program, or None if it can."""
     if not _ENV_NAME.fullmatch(name):
         return f"{name[:80]!r} is not a valid environment variable name"
-    # READMEs often set PYTHON* variables, and a literal value leaks nothing about the node.
-    if _ENV_NEVER.fullmatch(name) and not name.startswith("PYTHON"):
+    # Unlike inherited variables, PYTHON* variables with literal values are allowed. The setup
+    # instructions of servers often need them, and a literal value leaks nothing about the node.
+    if _RESERVED_ENV.fullmatch(name) and not name.startswith("PYTHON"):
         return f"{name} is reserved and cannot be passed to a program"
     if "\0" in value or len(value) > ARGUMENT_CHARS_MAX:
         return f"the value of {name} is too long or contains a NUL"
@@ -93,7 +96,7 @@ class McpServerSpec:
             internet ("web"), or "both".
     """
 
-    # Keys that other programs use in this table, each with the advice for a configuration error.
+    # Keys that other MCP clients use. The configuration loader rejects them with this advice.
     GONE: ClassVar[Mapping[str, str]] = {
         **dict.fromkeys(("command", "args"), "use argv = [PROGRAM, ARGUMENT, …]"),
         "headers": "configure a credential header under [[secrets]] for this url",
@@ -125,34 +128,16 @@ class McpServerSpec:
         if bool(self.argv) == (self.url is not None):
             raise self._malformed("argv", "expected either an argv or a url")
         self._check_program()
-        if self.url is not None and not URL_PATTERN.fullmatch(self.url):
-            raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
-        if self.oauth_issuer is not None and not (
-            self.url and URL_PATTERN.fullmatch(self.oauth_issuer)
-        ):
-            raise self._malformed(
-                "oauth_issuer", "expected https://host/path, for a server with a url"
-            )
+        self._check_urls()
         self._check_list("tools", self.tools, TOOLS_MAX, _TOOL_PATTERN)
         if any(pattern.count("*") > STARS_MAX for pattern in self.tools):
             raise self._malformed("tools", f"more than {STARS_MAX} * in a pattern")
-        self._check_list("env", self.env, ENV_MAX, _ENV_NAME)
-        for name in self.env:
-            if _ENV_NEVER.fullmatch(name):
-                why = f"{name} is reserved and cannot be passed to a program"
-                raise self._malformed("env", why)
-        for name, value in self.env_values:
-            if problem := variable_error(name, value):
-                raise self._malformed("env", problem)
-        for key, paths in (("read", self.read), ("write", self.write)):
-            self._check_paths(key, paths)
-        # Negated, so that NaN also fails the check.
-        if not 0.1 <= self.timeout_s <= TIMEOUT_S_MAX:
-            raise self._malformed("timeout_s", f"expected 0.1 to {TIMEOUT_S_MAX:g} seconds")
-        if not 16 <= self.memory_mb <= SERVER_MEMORY_MB_MAX:
-            raise self._malformed("memory_mb", f"expected 16 to {SERVER_MEMORY_MB_MAX}")
-        if not 1 <= self.processes <= PROCESSES_MAX:
-            raise self._malformed("processes", f"expected 1 to {PROCESSES_MAX}")
+        self._check_env()
+        self._check_paths("read", self.read)
+        self._check_paths("write", self.write)
+        self._check_range("timeout_s", self.timeout_s, TIMEOUT_S_MIN, TIMEOUT_S_MAX, " seconds")
+        self._check_range("memory_mb", self.memory_mb, SERVER_MEMORY_MB_MIN, SERVER_MEMORY_MB_MAX)
+        self._check_range("processes", self.processes, 1, PROCESSES_MAX)
 
     def allows(self, tool: str) -> bool:
         """Return whether a name or pattern in `tools` matches `tool`.
@@ -193,6 +178,29 @@ class McpServerSpec:
                 "env, read, write and network only apply to a local server (argv), not to a url",
             )
 
+    def _check_urls(self) -> None:
+        if self.url is not None and not URL_PATTERN.fullmatch(self.url):
+            raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
+        issuer = self.oauth_issuer
+        if issuer is not None and not (self.url and URL_PATTERN.fullmatch(issuer)):
+            why = "expected https://host/path, for a server with a url"
+            raise self._malformed("oauth_issuer", why)
+
+    def _check_env(self) -> None:
+        self._check_list("env", self.env, ENV_MAX, _ENV_NAME)
+        for name in self.env:
+            if _RESERVED_ENV.fullmatch(name):
+                why = f"{name} is reserved and cannot be passed to a program"
+                raise self._malformed("env", why)
+        for name, value in self.env_values:
+            if problem := variable_error(name, value):
+                raise self._malformed("env", problem)
+
+    def _check_range(self, key: str, value: float, low: float, high: float, unit: str = "") -> None:
+        # Negated, so that NaN also fails the check.
+        if not low <= value <= high:
+            raise self._malformed(key, f"expected {low:g} to {high:g}{unit}")
+
     def _check_list(
         self, key: str, entries: tuple[str, ...], limit: int, form: re.Pattern[str]
     ) -> None:
@@ -217,11 +225,12 @@ class McpServerSpec:
 
 def download_error(spec: McpServerSpec) -> str | None:
     """Return an error message if an MCP server must download its package but has no network."""
-    argv = [PurePosixPath(word).name for word in spec.argv[:1]] + list(spec.argv[1:3])
-    runner = next(
-        (prefix for prefix in PACKAGE_RUNNERS if tuple(argv[: len(prefix)]) == prefix), None
-    )
-    if runner is None or spec.network or {"--offline", "--no-install"} & set(spec.argv):
+    is_offline = "--offline" in spec.argv or "--no-install" in spec.argv
+    if not spec.argv or spec.network or is_offline:
+        return None
+    command = (PurePosixPath(spec.argv[0]).name, *spec.argv[1:])
+    runner = next((words for words in PACKAGE_RUNNERS if command[: len(words)] == words), None)
+    if runner is None:
         return None
     shown = " ".join(runner)
     return (

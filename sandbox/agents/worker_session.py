@@ -49,7 +49,7 @@ from sandbox.ports import (
 from sandbox.runtimes.base import Worker
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
-_CODES = {
+_FAILURE_CODES = {
     FaultKind.TRAP: "trapped",
     FaultKind.STACK_OVERFLOW: "trapped",
     FaultKind.MALFORMED_TEXT: "trapped",
@@ -83,16 +83,18 @@ class CallAnswerer(Protocol):
     @property
     def deadline_s(self) -> float: ...
 
-    def accept(self, call: Call) -> None: ...
+    def accept(self, call: Call) -> None:
+        """Register a started call in arrival order, before `answer` runs concurrently."""
 
     async def answer(self, call: Call) -> Answer: ...
 
-    def taken(self, number: int) -> None: ...
+    def taken(self, number: int) -> None:
+        """Record that the guest has collected the result of a started call."""
 
     def abandon(self) -> None: ...
 
 
-CallerT = TypeVar("CallerT", bound=CallAnswerer)
+AnswererT = TypeVar("AnswererT", bound=CallAnswerer)
 
 
 @dataclass(slots=True)
@@ -103,18 +105,19 @@ class _StartedCall:
 
 
 @dataclass(slots=True, eq=False)
-class WorkerSession(Generic[CallerT]):
-    """Exchanges messages with a worker process for the duration of one task."""
+class WorkerSession(Generic[AnswererT]):
+    """Exchanges frames with a worker for one task, whose host calls `attempt` handles."""
 
     worker: Worker
-    attempt: CallerT
-    ending: Ending | None = None
+    attempt: AnswererT
+    ending: Ending | None = None  # set if the node killed the worker
     fuel_used: int = 0
     is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
     _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
     _failure: Exception | None = None  # the first exception from any call
-    _sending: trio.Lock | None = None  # serializes writes to a native agent
+    # Only set for a native agent, whose started calls send their results concurrently.
+    _sending: trio.Lock | None = None
 
     def park(self) -> None:
         """Suspend the task by cancelling its pending host calls without responding to them.
@@ -135,10 +138,6 @@ class WorkerSession(Generic[CallerT]):
     def deadline_s(self) -> float:
         return self.attempt.deadline_s
 
-    @property
-    def _is_native(self) -> bool:
-        return bool(self.attempt.agent_context.spec.command)
-
     def expire(self) -> None:
         """Kill the worker at its deadline. Called from the deadline thread, before `abandon`."""
         if self.ending is None:
@@ -146,6 +145,7 @@ class WorkerSession(Generic[CallerT]):
         self.worker.kill()
 
     def abandon(self) -> None:
+        """Cancel the task's pending host calls."""
         self.attempt.abandon()
 
     async def outcome(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
@@ -173,15 +173,15 @@ class WorkerSession(Generic[CallerT]):
     async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
         task = self.attempt.task
         context = self.attempt.agent_context
-        by_owner = bool(context.spec.builtin) and task.sender == context.host_context.me
-        text = task_json(task, by_owner=by_owner and not task.chain)
+        is_from_owner = task.sender == context.host_context.me and not task.chain
+        text = task_json(task, by_owner=is_from_owner and bool(context.spec.builtin))
         await self.worker.send(Run(limits, text, task.allows_large_uploads))
         frame = await self.worker.receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
         # This value survives only if `park` cancels the nursery.
         outcome: Outcome | WorkerBroken = AttemptParked()
-        if self._is_native:
+        if context.spec.command:
             self._sending = trio.Lock()
         async with trio.open_nursery() as self.nursery:
             try:
@@ -216,6 +216,7 @@ class WorkerSession(Generic[CallerT]):
                 self._start(frame)
             else:
                 answer = await self._answer(frame)
+                # `task.next` returns the number of a finished call, whose result must arrive first.
                 if frame.function == "task.next" and isinstance(answer, str) and answer:
                     await self._hand_over(int(answer))
                 await self._send(AnswerFrame(frame.number, answer))
@@ -236,7 +237,7 @@ class WorkerSession(Generic[CallerT]):
                 self.worker.kill()
                 return WorkerBroken(why)
             case Faulted(kind, why):
-                return AttemptFailed(_CODES[kind], why[:WHY_CHARS_MAX])
+                return AttemptFailed(_FAILURE_CODES[kind], why[:WHY_CHARS_MAX])
             case _:
                 raise ProtocolBroken(
                     "worker", why=f"unexpected {type(last).__name__} in the middle of a task"

@@ -30,7 +30,7 @@ log = structlog.get_logger()
 
 CODE_BYTES_MAX: Final = 256 << 20  # the Python runtime compiles to 39 MiB of machine code
 # How long to wait for another node that is compiling the Python runtime, which is as long as a
-# compilation may take. A small machine lacks the memory to compile it twice concurrently.
+# compilation may take. A small machine has too little memory for two compilations at once.
 LOCK_WAIT_S_MAX: Final = 3_600.0
 LOCK_POLL_S: Final = 0.2
 KEY_BYTES: Final = 32
@@ -41,7 +41,8 @@ _MAC_BYTES: Final = 32
 class CodeCache:
     """An authenticated cache of machine code in `directory` (mode 0700, created if missing).
 
-    `key` is the 32-byte MAC key. Changing it merely invalidates the cache.
+    `key` is the 32-byte MAC key; changing it merely invalidates the cache. Entries are looked up by
+    `digest`, a hash of the compiler's input.
     """
 
     def __init__(self, directory: Path, key: bytes) -> None:
@@ -62,7 +63,7 @@ class CodeCache:
         return mac.digest()
 
     def has(self, digest: bytes) -> bool:
-        return os.path.exists(self._file(digest))  # noqa: PTH110 - it never raises
+        return os.path.exists(self._file(digest))  # noqa: PTH110 - Path.exists can raise
 
     def recall(self, digest: bytes) -> bytes | None:
         """Return the code compiled from the input `digest`, or None if it is missing or invalid."""
@@ -83,15 +84,15 @@ class CodeCache:
         return None
 
     def remember(self, digest: bytes, code: bytes) -> None:
+        """Store the code compiled from the input `digest`. A failure is only logged."""
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             with replacing(self._file(digest), is_durable=False) as out:
                 out.write(self._mac(digest, code))
                 out.write(code)
             self._remove_old()
-        except OSError as full:
-            # If the cache cannot be written, the next start only takes longer.
-            log.warning("aot.unwritable", file=self._file(digest).name, why=str(full))
+        except OSError as failure:  # the next start then compiles again
+            log.warning("aot.unwritable", file=self._file(digest).name, why=str(failure))
 
     @contextlib.asynccontextmanager
     async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:
@@ -126,7 +127,8 @@ class CodeCache:
 
 def engine_id() -> bytes:
     """Hash everything that compiled code depends on, such as engine settings and the CPU."""
-    # Wasmtime itself only compares major versions, so it would load a flawed compiler's output.
+    # Wasmtime only compares major versions. Hash the exact version, so that a security fix to the
+    # compiler invalidates the code that it generated before.
     built = engine_library.selected()
     inputs = (
         built.sha256 if built else metadata.version("wasmtime"),

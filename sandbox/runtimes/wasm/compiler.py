@@ -37,7 +37,7 @@ log = structlog.get_logger()
 COMPILE_S_MAX: Final = 3_600.0  # total time limit; a compile process also has a limit for CPU time
 COMPILE_MEMORY_BYTES: Final = 2 << 30
 RUNTIME_CPU_S: Final = 28.0  # for compiling the Python runtime (measured)
-PROGRESS_S: Final = 5
+PROGRESS_S: Final = 5  # the interval between progress reports
 _THREAD_BYTES: Final = 192 << 20  # address space; libc reserves a heap for each thread
 
 
@@ -47,7 +47,7 @@ class WasmImage:
 
     sha256: bytes  # hash of the wasm file, computed by this node
     code: Memfile
-    code_id: str = ""  # for `WasmRuntime.kept`; empty if the code is not kept
+    code_id: str = ""  # identifies the source in `KeptCode`; empty if it is not stored there
     features: frozenset[str] = frozenset()  # the optional WebAssembly features that it needs
 
     @cached_property
@@ -93,14 +93,14 @@ class Compiler:
         # Each compilation needs a whole core and a lot of memory.
         self._one_at_a_time = trio.Lock()
         self._python_lock = trio.Lock()
-        self._pythons: dict[bytes, Memfile] = {}  # by the digest of the runtime
+        self._runtimes: dict[bytes, Memfile] = {}  # machine code of Python, by its digest
 
     async def digest(self, wasm_path: Path) -> bytes:
         """Return the SHA-256 of the component in `wasm_path`, without compiling it.
 
         Raises:
-            InvalidAgent: not a component, or too large.
-            OSError: the file cannot be read.
+            InvalidAgent: The file is not a component, or is too large.
+            OSError: The file cannot be read.
         """
         _, digest = await trio.to_thread.run_sync(read_wasm, wasm_path)
         return digest
@@ -109,9 +109,9 @@ class Compiler:
         """Return the compiled component of `wasm_path`, from the cache if possible.
 
         Raises:
-            InvalidAgent: not a component, too large, too slow to compile, or with unknown imports.
-            StartFailed, ZygoteLost: no process could be started; try again later.
-            OSError: the file or the cache directory cannot be read.
+            InvalidAgent: The file is invalid, exceeds a limit, or has unknown imports.
+            StartFailed, ZygoteLost: No process could be started. Try again later.
+            OSError: The file or the cache directory cannot be read.
         """
         wasm, digest = await trio.to_thread.run_sync(read_wasm, wasm_path)
         return await self.component(CodePart(digest, lambda: wasm), wasm_path)
@@ -129,18 +129,20 @@ class Compiler:
             try:
                 return await self._component(wasm, path, features)
             except InvalidAgent as refusal:
-                # If wasmtime's error does not name the feature, try all allowed ones.
-                more = settings.feature_named_in(refusal.why) & allowed or allowed
-                if more <= features:
+                # If the error does not name an allowed feature, try all of the allowed features.
+                named = settings.feature_named_in(refusal.why) & allowed
+                wanted = named or allowed
+                if wanted <= features:
                     raise
-                features |= more
+                features |= wanted
 
     async def _component(self, wasm: CodePart, path: Path, features: frozenset[str]) -> WasmImage:
         async def compile_() -> bytes:
             data = await trio.to_thread.run_sync(wasm.read)
             return await self._compile(data, path=path, features=features)
 
-        code = await self._cached(wasm.digest + " ".join(sorted(features)).encode(), compile_)
+        cache_key = wasm.digest + " ".join(sorted(features)).encode()
+        code = await self._cached(self._cache, cache_key, compile_)
         return WasmImage(wasm.digest, await Memfile.written(code), features=features)
 
     async def python(self, code: Code, path: Path) -> tuple[Memfile, Memfile]:
@@ -184,11 +186,11 @@ class Compiler:
 
         async def compile_() -> bytes:
             source = await trio.to_thread.run_sync(modules.read)
-            loaded = self._pythons[runtime.digest]
+            loaded = self._runtimes[runtime.digest]
             return await self._compile(source, loaded, path=path, purpose=Purpose.PYTHON_COMPILE)
 
         digest = hashlib.sha256(runtime.digest + modules.digest).digest()
-        return await self._cached(digest, compile_, cache=cache)
+        return await self._cached(cache, digest, compile_)
 
     async def _python_runtime(self, runtime: CodePart, *, in_background: bool = False) -> Memfile:
         """Return the machine code of a Python runtime, which is compiled once on a machine."""
@@ -198,16 +200,16 @@ class Compiler:
             return await self._compile(wasm, path=RUNTIME, purpose=Purpose.PYTHON_RUNTIME)
 
         async with self._python_lock:
-            if runtime.digest not in self._pythons:
+            if runtime.digest not in self._runtimes:
                 async with (
                     self._with_progress(runtime),
                     self._shared.lock_if_missing(runtime.digest),
                 ):
                     code = await self._cached(
-                        runtime.digest, compile_, cache=self._shared, in_background=in_background
+                        self._shared, runtime.digest, compile_, in_background=in_background
                     )
-                self._pythons[runtime.digest] = await Memfile.written(code)
-            return self._pythons[runtime.digest]
+                self._runtimes[runtime.digest] = await Memfile.written(code)
+            return self._runtimes[runtime.digest]
 
     @contextlib.asynccontextmanager
     async def _with_progress(self, runtime: CodePart) -> AsyncIterator[None]:
@@ -216,7 +218,7 @@ class Compiler:
         async def report() -> None:
             threads = compiler_threads()
             cores = f"{threads} cores" if threads > 1 else "1 core"
-            usual = f"about {max(5, round(RUNTIME_CPU_S / threads))} s on an idle server"
+            usual = f"about {max(PROGRESS_S, round(RUNTIME_CPU_S / threads))} s on an idle server"
             for took_s in itertools.count(0, PROGRESS_S):
                 self._on_progress(f"once on this machine, on {cores}: {took_s} s so far, {usual}")
                 await trio.sleep(PROGRESS_S)
@@ -235,14 +237,13 @@ class Compiler:
 
     async def _cached(
         self,
+        cache: CodeCache,
         digest: bytes,
         make: Callable[[], Awaitable[bytes]],
         *,
-        cache: CodeCache | None = None,
         in_background: bool = False,
     ) -> bytes:
         """Return the cached code for `digest`, or call `make` and cache its result."""
-        cache = cache or self._cache
         # Background work skips the lock, so that it never delays an agent's own compilation.
         async with contextlib.nullcontext() if in_background else self._one_at_a_time:
             code = await trio.to_thread.run_sync(cache.recall, digest)
@@ -274,18 +275,7 @@ class Compiler:
                 try:
                     return await _receive_code(child, path)
                 except WorkerLost as lost:
-                    was_ended_by_node = child.is_killed
-                    child.kill()
-                    how = await child.wait()
-                    if how.violation:
-                        log.error("compile.violation", path=str(path))
-                    if how.signal == signal.SIGXCPU:
-                        limit = f"{settings.COMPILE_CPU_S_MAX} s of CPU time"
-                        raise InvalidAgent(
-                            str(path), why=f"compilation did not finish within {limit}"
-                        ) from lost
-                    why = f"the compiler ended: {how if was_ended_by_node else how.explained}"
-                    raise InvalidAgent(str(path), why=why) from lost
+                    raise InvalidAgent(str(path), why=await _why_ended(child, path)) from lost
                 except ProtocolBroken as malformed:
                     raise InvalidAgent(str(path), why=str(malformed)) from malformed
         raise InvalidAgent(
@@ -310,6 +300,18 @@ def read_wasm(path: Path) -> tuple[bytes, bytes]:
     return wasm, hashlib.sha256(wasm).digest()
 
 
+async def _why_ended(child: WorkerProcess, path: Path) -> str:
+    """Wait for a compiler process that closed its channel too early, and explain its exit."""
+    was_ended_by_node = child.is_killed
+    child.kill()
+    how = await child.wait()
+    if how.violation:
+        log.error("compile.violation", path=str(path))
+    if how.signal == signal.SIGXCPU:
+        return f"compilation did not finish within {settings.COMPILE_CPU_S_MAX} s of CPU time"
+    return f"the compiler ended: {how if was_ended_by_node else how.explained}"
+
+
 async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
     chunks = list[bytes]()
     size = 0
@@ -319,9 +321,8 @@ async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
                 chunks.append(data)
                 size += len(data)
                 if size > CODE_BYTES_MAX:
-                    raise InvalidAgent(
-                        str(path), why="compilation produced more than 256 MiB of machine code"
-                    )
+                    limit = f"{CODE_BYTES_MAX >> 20} MiB of machine code"
+                    raise InvalidAgent(str(path), why=f"compilation produced more than {limit}")
             case GuestReturned():
                 return await trio.to_thread.run_sync(b"".join, chunks)
             case Faulted(_, why):
