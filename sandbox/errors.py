@@ -77,21 +77,13 @@ STATUS_OF: Final[Mapping[str, int]] = {
 
 @dataclass(frozen=True, slots=True)
 class ProviderRefusal:
-    """Details of a model provider's error response. They never contain any part of an API key.
-
-    Attributes:
-        status: The HTTP status.
-        code: A known OpenAI-style code, such as `context_length_exceeded`, or empty.
-        param: The rejected parameter, if recognized, or empty.
-        retry_after_s: The requested retry delay.
-        words: The provider's sanitized message if the prompt was too long, or empty.
-    """
+    """Details of a model provider's error response. They never contain any part of an API key."""
 
     status: int
-    code: str = ""
-    param: str = ""
+    code: str = ""  # a known OpenAI-style code, such as `context_length_exceeded`
+    param: str = ""  # the rejected parameter, if recognized
     retry_after_s: float | None = None
-    words: str = field(default="", compare=False)
+    words: str = field(default="", compare=False)  # the sanitized message if a prompt was too long
 
 
 @dataclass(frozen=True, slots=True)

@@ -289,10 +289,7 @@ class ApprovalPort(Protocol):
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
         """Mark an approval as used, in the open transaction.
 
-        Args:
-            approval: The approval's ID.
-            subject: The hash of the action that is about to run.
-            now_ms: The current Unix time.
+        `subject` is the hash of the action that is about to run.
 
         Raises:
             PortRefused: It is not approved, expired, already used, or for a different action.

@@ -16,17 +16,11 @@ from sandbox.errors import MalformedInput
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """Whether a wasmtime vulnerability can be exploited on a node, and why.
-
-    Attributes:
-        reaches: True if the vulnerability applies to the way that nodes use wasmtime.
-        why: The reasoning, for display.
-        while_off: The wasmtime settings that must be disabled for this assessment to be valid.
-    """
+    """Whether a wasmtime vulnerability applies to the way that nodes use wasmtime, and why."""
 
     reaches: bool
     why: str
-    while_off: tuple[str, ...] = ()
+    while_off: tuple[str, ...] = ()  # settings that must be disabled for this assessment to hold
 
     @classmethod
     def parse(cls, value: Any) -> Self:

@@ -113,13 +113,7 @@ class Condition(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """A snapshot of an agent's state. `why` describes any problem, and `hint` suggests a fix.
-
-    Attributes:
-        cid: The CID of the running component, or empty until it is prepared.
-        memory_bytes: The workers' total memory, counting shared pages once per worker.
-        usage: Counters since the node started.
-    """
+    """A snapshot of an agent's state. `why` describes any problem, and `hint` suggests a fix."""
 
     name: str
     condition: Condition
@@ -128,9 +122,9 @@ class AgentStatus:
     running: int
     waiting: int
     restarts: int
-    cid: str
-    memory_bytes: int
-    usage: Usage
+    cid: str  # empty until the agent's code is prepared
+    memory_bytes: int  # of all workers, counting shared pages once per worker
+    usage: Usage  # since the node started
     hint: str = ""
 
 
@@ -510,14 +504,9 @@ class Agent:
                 self.start()
 
     async def reload(self, *, approved: str | None = None) -> str:
-        """Load the current files and return their CID.
+        """Load the current files and return their CID, which must match `approved` if given.
 
-        Running tasks finish in their old workers.
-
-        If this fails, the agent keeps running unchanged.
-
-        Args:
-            approved: The CID that the owner approves, which must match the file.
+        Running tasks finish in their old workers. If this fails, the agent keeps running unchanged.
 
         Raises:
             ModuleRefused: The file is not approved.

@@ -118,7 +118,6 @@ class Attempt:
 
     @property
     def deadline_s(self) -> float:
-        """The time on trio's clock at which the guest is killed."""
         return self.context.deadline_s
 
     @property
@@ -135,7 +134,6 @@ class Attempt:
         self.abandon()
 
     def abandon(self) -> None:
-        """Cancel the task's pending host calls, because their results are no longer needed."""
         self.context.abandon()
 
     def drop_staged_sql(self) -> None:
@@ -152,7 +150,6 @@ class Attempt:
         self._unanswered.add(call.number)
 
     def taken(self, number: int) -> None:
-        """Record that the guest has collected the result of an asynchronous call."""
         self.context.ended.remove(number)
 
     async def answer(self, call: Call) -> Answer:

@@ -207,7 +207,6 @@ class DatabaseProcess:
         self._worker.close()
 
     async def wait(self) -> None:
-        """Wait for the process to exit."""
         await self._worker.wait()
 
     async def _send(self, message: bytes) -> None:

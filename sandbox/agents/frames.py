@@ -121,10 +121,7 @@ class FrameLog:
 
 
 def take_batch(answers: Iterable[Answer]) -> list[Answer]:
-    """Take the next batch of host call results from `answers`.
-
-    The batch ends after AHEAD_MAX results, or as soon as its size reaches AHEAD_BYTES.
-    """
+    """Take the next AHEAD_MAX results, or fewer if their size reaches AHEAD_BYTES first."""
     batch = list[Answer]()
     size = 0
     for answer in islice(answers, AHEAD_MAX):
@@ -136,7 +133,6 @@ def take_batch(answers: Iterable[Answer]) -> list[Answer]:
 
 
 async def _send_all(worker: Worker, answers: list[Answer]) -> dict[int, Answer]:
-    """Send host call results to `worker`, and return them keyed by call number."""
     for answer in answers:
         await worker.send(answer)
     return {answer.number: answer for answer in answers}

@@ -48,13 +48,8 @@ _NO_RULES: Final = LabelRules()
 class LabelTracker:
     """Tracks a task attempt's label: the untrusted and private sources that it has read.
 
-    Methods that write to storage raise PortRefused.
-
-    Args:
-        task: The task to track.
-        port: Stores labels.
-        spec: Returns the agent's current configuration.
-        schedules: Knows the typed URLs of a scheduled run.
+    `spec` returns the agent's current configuration, and `schedules` knows the typed URLs of a
+    scheduled run. Methods that write to storage raise PortRefused.
     """
 
     def __init__(

@@ -83,7 +83,6 @@ class WorkerPool:
         return len(self._fresh) + len(self._warm)
 
     def pids(self) -> list[int]:
-        """Return the process ids of all workers."""
         warm = (warm.worker for warm in self._warm)
         return sorted({worker.pid for worker in (*self._fresh, *warm, *self._leased)})
 
@@ -223,7 +222,6 @@ class WorkerPool:
         self._pause_ended.notify()
 
     def kill_idle_workers(self) -> None:
-        """Kill all idle workers."""
         for warm in self._warm:
             _dismiss(warm.worker)
         for worker in self._fresh:

@@ -21,14 +21,9 @@ from sandbox.runtimes.base import Worker
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """The result of replaying a task.
+    """The result of replaying a task."""
 
-    Attributes:
-        differs: A description of the first difference from the trace, or empty.
-        calls: The number of host calls that were replayed.
-    """
-
-    differs: str
+    differs: str  # describes the first difference from the trace; empty if there is none
     calls: int
 
 

@@ -21,10 +21,9 @@ FLUSH_S = 1.1  # interval for flushing audit records, which are coalesced for on
 class Supervisor:
     """Runs all agents. Start it with ``await nursery.start(supervisor.run)``.
 
+    For `capacity`, `task_slots` and `blocks_others`, see the `Agent` members of the same names.
+
     Args:
-        agents: The configured agents, with distinct names.
-        host_context: The node's side of host calls.
-        runtime: Runs the agents' code.
         codes: Keeps the code that each task started with, so that retries run the same version. If
             None, every attempt uses the latest code.
         refusal: Why no agent may start on this host (the jail is unavailable), or None.
@@ -130,13 +129,7 @@ class Supervisor:
         self._close_audit(gone)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
-        """Run a task in its agent once a worker is free, and return its outcome.
-
-        `is_begun` means that the caller has already stored the task as running.
-
-        Raises:
-            AgentBusy: The agent's queue is full.
-        """
+        """Run a task in its agent. See `Agent.run_task`."""
         if self._stopped_why is not None:
             return AttemptInterrupted(self._stopped_why)
         self._ran.notify()
@@ -171,26 +164,19 @@ class Supervisor:
         await self._runtime.wait_killed()
 
     def capacity(self, agent: str) -> int:
-        """Return how many tasks the agent can have in progress concurrently."""
         runner = self._runners.get(agent)
         return 0 if runner is None else runner.capacity
 
     def task_slots(self, agent: str) -> int:
-        """Return how many tasks of an agent to pass to `run_task` at a time."""
         runner = self._runners.get(agent)
         return 0 if runner is None else runner.task_slots
 
     def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that delays releasing the task's lock on the agent's data.
-
-        Wrap it around both `run_task` and the commit of the task's outcome, so that the next task
-        only gets the lock after that commit.
-        """
+        """See `Agent.storing`."""
         runner = self._runners.get(agent)
         return contextlib.nullcontext() if runner is None else runner.storing(task_id)
 
     def blocks_others(self, task_id: bytes) -> bool:
-        """Return whether the same agent's other tasks may have to wait for `task_id` to finish."""
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
     def is_ready(self, agent: str) -> bool:
@@ -206,7 +192,6 @@ class Supervisor:
         return [task_id for runner in self._runners.values() for task_id in runner.waiting]
 
     def conditions(self) -> dict[str, Condition]:
-        """Return the lifecycle state of every agent, by name."""
         return {name: runner.condition for name, runner in self._runners.items()}
 
     def status(self) -> list[AgentStatus]:

@@ -168,27 +168,18 @@ class Deadlines:
 
 @dataclass(slots=True)
 class Usage:
-    """Usage counters for one agent.
-
-    Attributes:
-        fuel: Fuel used by all attempts that were not killed.
-        run_s: Wall-clock time that guests spent running or waiting for a call.
-        calls: The number of calls per host function.
-        refused: The number of calls per host function that returned a fault.
-        unlogged: Log lines dropped by the rate limit.
-        failed_in_row: The number of consecutive failed tasks, the latest at `failed_s`.
-    """
+    """Usage counters for one agent."""
 
     completed: int = 0
     failed: int = 0
-    fuel: int = 0
+    fuel: int = 0  # used by all attempts that were not killed
     fuel_last: int = 0
-    run_s: float = 0.0
-    calls: Counter[str] = field(default_factory=Counter)
-    refused: Counter[str] = field(default_factory=Counter)
-    unlogged: int = 0
+    run_s: float = 0.0  # wall-clock time that guests spent running or waiting for a call
+    calls: Counter[str] = field(default_factory=Counter)  # by host function
+    refused: Counter[str] = field(default_factory=Counter)  # the calls that returned a fault
+    unlogged: int = 0  # log lines dropped by the rate limit
     failed_in_row: int = 0
-    failed_s: float = 0.0
+    failed_s: float = 0.0  # when the latest task failed
 
     def add_fuel(self, fuel: int) -> None:
         """Add a finished attempt's fuel, wasmtime's measure of executed instructions."""
@@ -249,7 +240,6 @@ class HostContext:
         alarm.ring()
 
     def agent_context(self, spec: AgentSpec) -> "AgentContext":
-        """Create the state that all host calls of the agent `spec` share."""
         return AgentContext(self, spec)
 
 
@@ -710,11 +700,8 @@ class TaskContext:
     ) -> AnswerT:
         """Await `answer`, raising ActFailed if the task is cancelled or interrupted first.
 
-        Args:
-            answer: The coroutine to run.
-            leaves: Whether `answer` sends a request out of the node. If so, an interruption is
-                reported as an unknown outcome, and `answer` is not started at all if the task has
-                already been interrupted.
+        Set `leaves` if `answer` sends a request out of the node. An interruption is then reported
+        as an unknown outcome, and `answer` is not started if the task was already interrupted.
         """
         if leaves and self.is_abandoned:
             answer.close()

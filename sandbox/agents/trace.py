@@ -18,17 +18,12 @@ CALLS_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class AnsweredCall(Record):
-    """A host call and its result, as recorded for replay.
-
-    Attributes:
-        code: "ok", or the error code if the call failed.
-        text: The call's result, or its error message.
-    """
+    """A host call and its result, as recorded for replay."""
 
     function: str
     request_hash: bytes
-    code: str
-    text: str
+    code: str  # "ok", or the error code
+    text: str  # the result, or the error message
 
     @classmethod
     def of(cls, function: str, request_hash: bytes, answer: Answer) -> Self:

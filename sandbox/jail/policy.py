@@ -19,11 +19,9 @@ class JailPolicy(NamedTuple):
     This is a NamedTuple, because a dataclass would add 5 ms to every program start.
 
     Attributes:
-        argv: The program and its arguments.
         env: The complete environment.
         cwd: The working directory, which the program must be allowed to read.
         run: Readable and executable paths, such as libraries and the program.
-        read: Readable paths.
         write: Writable paths, which are never executable. With namespaces, modes and timestamps may
             also be changed.
         hidden: Paths that must stay hidden. A policy that exposes one is refused.
@@ -137,17 +135,11 @@ _DEVICES: Final = ("/dev/null", _ZERO, "/dev/full", "/dev/random", "/dev/urandom
 
 
 class PathGrant(NamedTuple):
-    """A host path that a jailed program may access.
+    """A host path that a jailed program may access."""
 
-    Attributes:
-        path: The real path, with symlinks resolved.
-        rights: The Landlock access rights, as a bit mask.
-        links: Other names that the policy uses for the path. They become symlinks in the jail.
-    """
-
-    path: str
-    rights: int
-    links: tuple[str, ...]
+    path: str  # with symlinks resolved
+    rights: int  # a bit mask of Landlock rights
+    links: tuple[str, ...]  # the policy's other names for the path, which become symlinks
 
     @property
     def may_write(self) -> bool:

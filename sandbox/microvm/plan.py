@@ -14,27 +14,16 @@ INITRD: Final = "initrd"
 
 
 class MachinePlan(NamedTuple):
-    """The settings of one microVM.
-
-    Attributes:
-        qemu: The path of the QEMU binary.
-        image: The directory that contains `KERNEL` and `INITRD`.
-        accelerator: The QEMU accelerator.
-        memory_mb: The guest's total memory.
-        ports: The TCP ports on which the node listens.
-        a2a_port: The port on which the program listens, or 0.
-        boot_s_max: The timeout for the guest's first heartbeat.
-        silence_s_max: The gap between heartbeats after which the guest is considered hung.
-    """
+    """The settings of one microVM."""
 
     qemu: str
-    image: str
+    image: str  # the directory that contains `KERNEL` and `INITRD`
     accelerator: Accelerator
-    memory_mb: int = 256
-    ports: tuple[int, ...] = ()
-    a2a_port: int = 0
+    memory_mb: int = 256  # the guest's total
+    ports: tuple[int, ...] = ()  # the TCP ports on which the node listens
+    a2a_port: int = 0  # the port on which the program listens, or 0
     boot_s_max: float = 180.0  # an emulated boot takes seconds, on a busy machine ten times as long
-    silence_s_max: float = 60.0
+    silence_s_max: float = 60.0  # a guest without a heartbeat for this long is considered hung
 
     def to_json(self) -> str:
         return json.dumps(self._asdict())

@@ -63,7 +63,6 @@ class StreamRelay:
 
     Args:
         channel: A read-write descriptor.
-        is_guest: Whether this is the guest's end.
         ports: The local loopback ports that the peer may connect to.
         on_frame: Handles the frames that do not belong to a stream.
     """

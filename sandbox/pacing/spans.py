@@ -62,22 +62,16 @@ class SpanKind(IntEnum):
 
 @dataclass(slots=True)
 class Span:
-    """A timed operation in a trace.
-
-    Attributes:
-        parent_id: The parent span's ID, or empty.
-        error: The error code, or empty.
-        is_kept: Set this to False to discard the span.
-    """
+    """A timed operation in a trace."""
 
     name: str
     kind: SpanKind
     context: SpanContext
-    parent_id: str
+    parent_id: str  # empty for the root
     began_ns: int
     facts: dict[str, str]
-    error: str = ""
-    is_kept: bool = True
+    error: str = ""  # an error code
+    is_kept: bool = True  # set this to False to discard the span
     ended_ns: int = field(default=0, init=False)
 
 

@@ -192,9 +192,7 @@ class Runtime(Protocol):
     async def start(self, image: Image, limits: AttemptLimits) -> Worker:
         """Start a worker that waits for its first task.
 
-        Args:
-            image: The result of `prepare`. The caller keeps ownership.
-            limits: An upper bound on the limits in later `Run` frames.
+        The caller keeps ownership of `image`. `limits` bounds the limits in later `Run` frames.
 
         Raises:
             InvalidAgent: The agent's code cannot be loaded.

@@ -16,17 +16,11 @@ FORMAT: Final = 1
 
 
 class BuiltEngine(NamedTuple):
-    """An engine that `advisories build-engine` built and verified.
-
-    Attributes:
-        version: The engine's version.
-        wheel: The version of the wasmtime Python package that the engine was verified with.
-        sha256: The library's hash, in hex.
-    """
+    """An engine that `advisories build-engine` built and verified."""
 
     version: str
-    wheel: str
-    sha256: str
+    wheel: str  # the version of the wasmtime Python package that the engine was verified with
+    sha256: str  # of the library, in hex
 
     @property
     def path(self) -> Path:

@@ -55,7 +55,6 @@ class BodyChunker:
         self._to_inline: set[int] = set()  # background requests whose guest expects a whole body
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
-        """Perform one host call for the guest."""
         self.decoding_fuel = 0
         self.download_fuel = 0
         try:

@@ -30,8 +30,6 @@ class Plan:
     """The kinds and numbers of faults in one simulation.
 
     Attributes:
-        name: A label for reports.
-        durability: The durability setting of all nodes.
         crash_kind: Possible failures: "crash", "power" (power loss) or "backup" (restore).
         crashes, partitions, drops: How many of each fault to schedule.
         wrong_clocks: Whether clocks temporarily jump by up to an hour.

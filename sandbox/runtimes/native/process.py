@@ -82,18 +82,12 @@ _TIED_TO_TASKS: Final = frozenset({Capability.DATABASE, Capability.JOURNAL, Capa
 
 @dataclass(frozen=True, slots=True)
 class Jailer:
-    """The node's settings for starting jailed native programs.
+    """The node's settings for starting jailed native programs."""
 
-    Attributes:
-        command: The command that starts the launcher.
-        hidden: Directories that no program may see, such as the node's home.
-        lines: Receives the programs' log lines.
-        on_card: Called with an A2A server agent's name and the profile from its card.
-    """
-
-    command: tuple[str, ...]
-    hidden: tuple[str, ...]
+    command: tuple[str, ...]  # starts the launcher
+    hidden: tuple[str, ...]  # directories that no program may see, such as the node's home
     lines: AgentLines
+    # Called with an A2A server agent's name and the profile from its card.
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
 
 

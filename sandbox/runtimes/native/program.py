@@ -175,10 +175,7 @@ async def running(
 ) -> AsyncIterator[Program]:
     """Run the program in `policy` for the duration of the block, then kill all its processes.
 
-    Args:
-        policy: The program, its permissions and its limits.
-        level: The isolation level, from `probe`.
-        command: The command that starts the launcher.
+    `level` comes from `probe`, and `command` starts the launcher.
 
     Raises:
         ProgramNotStarted: The launcher or the kernel refused to start it.

@@ -118,7 +118,6 @@ class NativeWorker:
 
     @property
     def pid(self) -> int:
-        """The PID of the jail launcher that runs the agent's program, or 0 if there is none."""
         return 0 if self._process is None else self._process.pid
 
     @property
