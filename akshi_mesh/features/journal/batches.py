@@ -11,18 +11,19 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.operations import APPENDED_MAX
 
 LINE_BYTES_MAX: Final = 16_000  # leaves room for the other fields of a 16 KiB entry
-# One more line adds at most 96 KB of JSON, so a batch stays below the API's 256 KiB.
+# One more line adds at most 96 KB of JSON (6 bytes per control character), so a full batch stays
+# below the API's request limit of 256 KiB.
 FULL_JSON_BYTES: Final = 128 * 1024
 _TOO_LONG: Final = f"an entry holds at most {LINE_BYTES_MAX:,} bytes"
 
 
 @dataclass(slots=True)
 class LineBatch:
-    """The texts for one call, and the number of the input line that the last one came from."""
+    """The texts for one `append_batch` call."""
 
     texts: list[str] = field(default_factory=list)
-    last_line: int = 0
-    json_bytes: int = 0
+    last_line: int = 0  # the number of the input line that the last text came from
+    json_bytes: int = 0  # the size of the texts as JSON strings
 
 
 def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
@@ -34,7 +35,7 @@ def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
     batch = LineBatch()
     try:
         for number, line in numbered_lines(stream, if_too_long=_TOO_LONG):
-            _check(number, line)
+            _check_line(number, line)
             batch.texts.append(line)
             batch.last_line = number
             batch.json_bytes += len(json.dumps(line))
@@ -50,7 +51,7 @@ def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
         yield batch
 
 
-def _check(number: int, line: str) -> None:
+def _check_line(number: int, line: str) -> None:
     if "\0" in line:  # a binary file, or UTF-16 without a byte order mark
         raise UsageError(f"input line {number} is not text; save the input as utf-8")
     if len(line.encode()) > LINE_BYTES_MAX:
@@ -58,4 +59,8 @@ def _check(number: int, line: str) -> None:
 
 
 def _has_input(stream: BinaryIO) -> bool:
-    return stream.seekable() or bool(select.select([stream], [], [], 0)[0])
+    """Return whether reading would not block. A seekable stream is a file, which never blocks."""
+    if stream.seekable():
+        return True
+    readable, _, _ = select.select([stream], [], [], 0)
+    return bool(readable)

@@ -1,4 +1,7 @@
-"""Join the journals that another own device shares with all devices (docs/spec/journal.md §9)."""
+"""Automatically join the journals that one of the owner's devices shares with all the others.
+
+Spec: docs/spec/journal.md §9.
+"""
 
 from collections.abc import Callable, Collection
 from typing import Final, NoReturn
@@ -13,13 +16,14 @@ from sync.journal.engine import JournalEngine
 
 log = structlog.get_logger()
 
-# Half of the names that a link carries, so that a stolen device cannot crowd out all other shares.
+# A link carries 128 journal names. Use at most half, so that a stolen device cannot crowd out the
+# other shares.
 JOINED_MAX: Final = 64
 RETRY_S: Final = 10.0  # after the trust file could not be written
 
 
 class DeviceShares:
-    """Tells own devices which journals all of them share, and joins those that they announce.
+    """Announces the journals that all of the owner's devices share, and joins announced journals.
 
     `may_join` returns whether a journal is unused here, so that sharing it exposes nothing.
     """
@@ -30,7 +34,7 @@ class DeviceShares:
         self._trust = trust
         self._engine = engine
         self._may_join = may_join
-        self.changed = Signal()
+        self.changed = Signal()  # notify this when an announcement or the trust file changes
 
     def announced_to(self, peer: bytes) -> Collection[str]:
         return self._trust.store.shared_with_devices() if self._trust.is_own_device(peer) else ()
@@ -50,12 +54,13 @@ class DeviceShares:
                 self.changed.notify()
 
     def join(self) -> None:
-        """Share each announced journal with all own devices, unless it is in use or was left."""
+        """Join each announced journal, unless it is in use here or the owner has unshared it."""
         for peer, names in self._engine.offered_to_devices().items():
             if not self._trust.is_own_device(peer):
                 continue
             store = self._trust.store
             room = max(0, JOINED_MAX - len(store.shared_with_devices()))
+            # `device_journals` also lists the journals that the owner has unshared.
             unknown = sorted(names.difference(store.device_journals)) if room else []
             joined = list(filter(self._may_join, unknown))[:room]
             for name in joined:

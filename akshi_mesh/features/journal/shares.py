@@ -1,7 +1,7 @@
-"""List with whom each journal is shared, whether or not those peers are connected."""
+"""List the peers that each journal is shared with, whether or not they are connected."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from akshi_mesh.api.shapes import JournalShare
 from akshi_mesh.config.model import Scope
@@ -10,7 +10,14 @@ from identity.permissions import JOURNAL_ACTS
 from identity.trust import Right, TrustStore
 
 OWN_DEVICES: Final = "own devices"
-_Holder = tuple[Literal["node", "tag"], str, frozenset[Right]]
+
+
+class _Holder(NamedTuple):
+    """A node or a fleet tag, with its display name and permissions."""
+
+    kind: Literal["node", "tag"]
+    name: str
+    rights: frozenset[Right]
 
 
 def shares_by_journal(
@@ -21,22 +28,21 @@ def shares_by_journal(
     now_ms: int,
     name_of: Callable[[bytes], str],
 ) -> dict[str, list[JournalShare]]:
-    """Return the shares of each journal that has any. The rules are those of `PeerPolicy`."""
-    mesh = [name for name, scope in scopes.items() if scope == "mesh"]
+    """Return the shares of each shared journal, sorted by kind and name.
+
+    This is only for display. `trust/peer_policy.py` enforces the same rules.
+    """
+    mesh_journals = [name for name, scope in scopes.items() if scope == "mesh"]
     found: dict[str, dict[tuple[str, str], JournalShare]] = {
         name: {("devices", ""): {"kind": "devices", "name": OWN_DEVICES, "read_only": False}}
         for name in store.shared_with_devices()
     }
-    for kind, name, rights in _holders(store, grants, now_ms, name_of):
-        for right in rights:
-            if right.act not in JOURNAL_ACTS:
-                continue
-            is_pattern = "*" in right.glob
-            for journal in mesh if is_pattern else [right.glob]:
-                if right.covers(right.act, journal):
-                    new: JournalShare = {"kind": kind, "name": name, "read_only": True}
-                    share = found.setdefault(journal, {}).setdefault((kind, name), new)
-                    share["read_only"] &= right.act == "reader"
+    for holder in _holders(store, grants, now_ms, name_of):
+        for journal, act in _journal_permissions(holder.rights, mesh_journals):
+            new: JournalShare = {"kind": holder.kind, "name": holder.name, "read_only": True}
+            share = found.setdefault(journal, {}).setdefault((holder.kind, holder.name), new)
+            if act != "reader":  # a single write permission makes the share writable
+                share["read_only"] = False
     return {
         journal: [shares[key] for key in sorted(shares)]
         for journal, shares in found.items()
@@ -44,14 +50,25 @@ def shares_by_journal(
     }
 
 
+def _journal_permissions(
+    rights: Iterable[Right], mesh_journals: list[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield (journal, action) pairs. A wildcard only covers journals whose scope is "mesh"."""
+    for right in rights:
+        if right.act in JOURNAL_ACTS:
+            candidates = mesh_journals if "*" in right.glob else [right.glob]
+            yield from ((name, right.act) for name in candidates if right.covers(right.act, name))
+
+
 def _holders(
     store: TrustStore, grants: Iterable[Grant], now_ms: int, name_of: Callable[[bytes], str]
 ) -> Iterator[_Holder]:
     for entry in store:
-        if store.lookup(entry.public_key, now_ms):
-            yield "node", name_of(entry.public_key), entry.rights
+        if store.lookup(entry.public_key, now_ms):  # skips expired entries
+            yield _Holder("node", name_of(entry.public_key), entry.rights)
     for fleet in store.fleets.values():
         for line in fleet.lines:
-            yield "tag", f"@{line.tag}", line.rights
+            yield _Holder("tag", f"@{line.tag}", line.rights)
     for grant in grants:
-        yield "node", name_of(grant.links[0].holder), grant.links[0].rights
+        issued = grant.links[0]  # later links are delegations by the holder
+        yield _Holder("node", name_of(issued.holder), issued.rights)

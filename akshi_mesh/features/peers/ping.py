@@ -1,4 +1,4 @@
-"""Try the link to one peer. This needs no agent and no permission besides trust."""
+"""Test the link to one peer, for `peers ping`. The peer only has to be trusted."""
 
 import trio
 
@@ -18,7 +18,7 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         NotFound: no peer has this name.
         BadRequest: `who` is this node.
         Denied: this node does not trust the peer.
-        PeerSilent: the peer did not respond. The error has the cause and all remedies.
+        PeerSilent: the peer did not respond. The error's hint lists possible fixes.
     """
     key = node.me if who == "self" else node.trust.find(who)
     if key == node.me:
@@ -29,8 +29,9 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         raise Denied(
             f"could not ping {name}: it is not trusted", hint=f"akshi-node trust add {did}"
         )
-    has_route = node.links.has_neighbours or node.addresses.addresses(key, trio.current_time())
-    if not (has_route or node.links.is_linked(key)):
+    has_address = bool(node.addresses.addresses(key, trio.current_time()))
+    may_be_relayed = node.links.has_neighbours
+    if not (has_address or may_be_relayed or node.links.is_linked(key)):
         missing = no_address(str(node.did))
         raise PeerSilent(f"could not reach {name}: {missing}", hint=missing.hint or "")
     try:
@@ -43,10 +44,18 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         link = node.links.info(key)
         why = f"could not reach {name}: {link.last_failure or failure}"
         raise PeerSilent(why, hint=link.hint or failure.hint or "") from failure
+    # The peer list also knows the relay in use, and why a peer that responds may refuse work.
     for peer in await node.call(node_operations.peers):
         if peer["did"] == did:
             path = f"through {peer['via']}" if peer["via"] else _direct_path(node.links.info(key))
-            return PingAnswer(did, name, round(trip_s * 1000, 1), path, peer["why"], peer["hint"])
+            return PingAnswer(
+                did=did,
+                name=name,
+                round_trip_ms=round(trip_s * 1000, 1),
+                path=path,
+                why=peer["why"],
+                hint=peer["hint"],
+            )
     raise PeerSilent(f"{name} closed the link", hint="akshi-node peers")
 
 

@@ -37,10 +37,12 @@ from sync.errors import MalformedTask
 from sync.tasks.steps import NOTICE, TEXT_BYTES_MAX, UNDOABLE, WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
-CHANGE: Final = "edit"  # the step kind for a change; the step's output quotes the agent
-APPROVED: Final = 0  # the exit code of a change whose text an approval request has shown
-PIECE_CHARS: Final = TEXT_BYTES_MAX // 4  # so that storing a step never cuts it
-RECENT_READ_MAX: Final = 100  # steps read per device, before those without a change are dropped
+# A confirmation reuses the fields of `WorkStep`: `title` holds the node's sentence, `output` quotes
+# the agent, and `exit_code` is APPROVED if the owner has seen the change in an approval request.
+CHANGE: Final = "edit"  # the step kind for a change
+APPROVED: Final = 0
+PIECE_CHARS: Final = TEXT_BYTES_MAX // 4  # fits in a step, even at 4 bytes of UTF-8 per character
+RECENT_READ_MAX: Final = 100  # steps that `recent` reads per device, before filtering them
 log = structlog.get_logger()
 
 
@@ -51,7 +53,7 @@ class TaskConfirmations:
     Attributes:
         is_owner: Returns whether the owner sent a task directly.
         is_own_device: Returns whether a node is another of the owner's devices.
-        own_devices: Returns those devices.
+        own_devices: Returns the keys of the owner's other devices.
         cleaned: Redacts secrets.
         require_flush: Holds back messages to peers until the open transaction is on disk.
         expect_shown: Takes the task ID and the number of a confirmation that a chat should show.
@@ -69,26 +71,31 @@ class TaskConfirmations:
     expect_shown: Callable[[bytes, int], None]
 
     def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
-        self._record(task, self._step_of(sentence, quote))
+        self._record(task, self._change_step(sentence, quote))
 
-    def _step_of(self, sentence: str, quote: str) -> WorkStep:
+    def _change_step(self, sentence: str, quote: str) -> WorkStep:
         # Redact first, because shortening could cut a secret in half.
         quote = truncate(self.cleaned(quote), QUOTE_CHARS_MAX)
-        # A request to forget shows the words to search for, and not the fact that they match.
-        code = APPROVED if IS_CALL_APPROVED.get() and FACT_DELETED not in sentence else None
-        return WorkStep(0, CHANGE, self.cleaned(sentence), "completed", code, quote)
+        # The approval request for deleting a fact shows only the search words, so the owner has
+        # not seen the fact itself.
+        is_approved = IS_CALL_APPROVED.get() and FACT_DELETED not in sentence
+        exit_code = APPROVED if is_approved else None
+        return _new_step(CHANGE, self.cleaned(sentence), output=quote, exit_code=exit_code)
 
     @refuse_without_storage()
     def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
+        """Store the full text of a change in UNDOABLE steps, followed by its confirmation.
+
+        With this order, a chat cannot show the confirmation before it has the full text.
+        """
         whole = self.cleaned(change.whole)
-        # The pieces come first, so that no chat shows the confirmation before it has all of them.
-        steps = [
-            WorkStep(0, UNDOABLE, "", "completed", output=whole[start : start + PIECE_CHARS])
-            for start in range(0, len(whole) or 1, PIECE_CHARS)
-        ]
-        steps.append(self._step_of(change.sentence, change.quote))
+        # An empty text still needs one step, because that step marks the change as undoable.
+        starts = range(0, len(whole) or 1, PIECE_CHARS)
+        steps = [_new_step(UNDOABLE, "", output=whole[at : at + PIECE_CHARS]) for at in starts]
+        steps.append(self._change_step(change.sentence, change.quote))
         tasks = self.mesh.tasks
-        with suppress(MalformedTask), self.mesh.transaction():  # the owner has deleted the task
+        # MalformedTask means that the owner has deleted the task.
+        with suppress(MalformedTask), self.mesh.transaction():
             for step in steps:
                 effects = tasks.record_confirmation(
                     task_id, step, self.clock(), may_have_ended=True
@@ -99,11 +106,12 @@ class TaskConfirmations:
             self.require_flush()
 
     def note_takeover(self, task: TaskRun, takeover: ModelTakeover) -> None:
+        """Report that a fallback model is answering, once per task and outage."""
         sentence = (
             f"The model {takeover.preferred} {takeover.why}. "
             f"The fallback model {takeover.fallback} is answering instead."
         )
-        step = WorkStep(0, NOTICE, sentence, "completed", output=takeover.outage_id)
+        step = _new_step(NOTICE, sentence, output=takeover.outage_id)
         try:
             with refuse_without_storage():
                 earlier = self.mesh.tasks.views.confirmations.of(task.id)
@@ -117,13 +125,12 @@ class TaskConfirmations:
     def _record(self, task: TaskRun, step: WorkStep) -> None:
         if not self.is_owner(task):
             return
+        tasks = self.mesh.tasks
         try:
             with self.mesh.transaction():
-                self.mesh.after_commit(
-                    self.mesh.tasks.record_confirmation(task.id, step, self.clock())
-                )
+                self.mesh.after_commit(tasks.record_confirmation(task.id, step, self.clock()))
                 if task.is_attended:
-                    self.expect_shown(task.id, self.mesh.tasks.views.confirmations.count(task.id))
+                    self.expect_shown(task.id, tasks.views.confirmations.count(task.id))
                 self.require_flush()
         except MalformedTask as ended:
             raise PortRefused(FaultCode.CANCELLED, "the task has ended") from ended
@@ -131,7 +138,7 @@ class TaskConfirmations:
     def of(self, task_id: bytes, peer: bytes) -> list[Confirmation]:
         """Return the confirmations of a task that was exchanged with `peer`, ready for display."""
         steps = self.mesh.tasks.views.confirmations.of(task_id)
-        shown = list(_joined(steps))
+        shown = list(_confirmations_in(steps))
         # Numbers start at 1, and only the latest confirmations are kept.
         lost = steps[0].number - 1 if steps else 0
         if lost:
@@ -144,8 +151,8 @@ class TaskConfirmations:
     def recent(self, limit: int) -> list[ConfirmedChange]:
         """Return the latest changes that this node or an own device has confirmed, newest first.
 
-        A confirmation without a quote is left out. Most of those are advice about another change.
-        Facts are not quoted, because one may have been forgotten since, here or on another device.
+        Confirmations without a quote are left out, because most are advice about another change.
+        The text of a fact is omitted, because the owner may have deleted that fact on any device.
         """
         views = self.mesh.tasks.views
         peers = {self.mesh.me, *self.own_devices()}
@@ -170,8 +177,13 @@ class TaskConfirmations:
         return changes
 
 
-def _joined(steps: Iterable[WorkStep]) -> Iterator[Confirmation]:
-    """Yield the confirmations, each with the pieces of text that precede it."""
+def _new_step(kind: str, title: str, *, output: str, exit_code: int | None = None) -> WorkStep:
+    """Return a completed step. Its number is assigned when it is stored."""
+    return WorkStep(0, kind, title, status="completed", exit_code=exit_code, output=output)
+
+
+def _confirmations_in(steps: Iterable[WorkStep]) -> Iterator[Confirmation]:
+    """Yield the confirmations, each with the full text from the UNDOABLE steps that precede it."""
     pieces: list[str] = []
     for step in steps:
         if step.kind == UNDOABLE:

@@ -1,7 +1,7 @@
-"""Combines the three sources of trust, and saves changes to the trust file.
+"""Decide which nodes are trusted and what they may do, and save changes to the trust file.
 
-A node gets permissions from its entry in the trust file, from a signed grant that it has presented,
-and from the rules for its tags if it is a fleet member.
+A node gets permissions from three sources: its entry in the trust file, a signed grant that it has
+presented, and the rules for its tags if it is a fleet member.
 """
 
 import shlex
@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import lru_cache, reduce
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.trusted_nodes import KnownMember
@@ -27,11 +27,11 @@ from sync.hook import Hook
 if TYPE_CHECKING:  # commands on a stopped node do not need these modules
     from akshi_mesh.features.trust.members import MemberBook
 
-Listener = Callable[[TrustStore, TrustStore], None]
+Listener = Callable[[TrustStore, TrustStore], None]  # takes the old and the new store
 
 
 class Grants(Protocol):
-    """The store of grants (signed permissions) that peers have presented to this node."""
+    """The grants that peers have presented. `GrantStore` in the grant feature implements it."""
 
     @property
     def shown(self) -> Mapping[bytes, Grant]:
@@ -58,6 +58,13 @@ class Grants(Protocol):
     def purge(self, now_ms: int) -> None: ...
 
 
+class _OwnSources(NamedTuple):
+    """The sources of permissions that belong to a single node, unlike its fleet's tag rules."""
+
+    entry: Trusted | None
+    grant: Grant | None
+
+
 class TrustManager:
     """Tracks which nodes are trusted, and what they may do.
 
@@ -67,11 +74,11 @@ class TrustManager:
     Expiry is checked against the latest time seen so far, so a small backward clock step does not
     revive expired trust. Only the correction of a clock that was far ahead does.
 
-    Methods that take an `agent` and an `act` apply to the model of that name if `act` is
-    "inference".
+    `act` is the kind of permission: "a2a" for an agent, or "inference" for a model. With
+    "inference", the `agent` argument is the name of the model.
     """
 
-    members: "MemberBook"  # set by the builder; only used if the store has fleets
+    members: "MemberBook"  # set after construction, because it refers back to this manager
 
     def __init__(
         self,
@@ -83,13 +90,14 @@ class TrustManager:
     ) -> None:
         self._home = home
         self._clock_ms = now_ms
-        self._high_ms = stored_ms
+        self._high_ms = stored_ms  # the latest time seen so far, even before a restart
         self.grants = grants
         self._store = load_trust(home)
         self._listeners: list[Listener] = []
         self._checks: list[Listener] = []
         self._preceding: list[Listener] = []
         self.reserve: DiskReserve | None = None  # space to save a change on a full disk
+        # Returns the key and name of each device that was removed from the owner's group.
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         # Returns the restricted devices through which a device joined the owner's group.
         self.limiting_devices: Hook[[bytes], Sequence[bytes]] = Hook(lambda _key: ())
@@ -112,7 +120,9 @@ class TrustManager:
     def _entry(self, key: bytes, now_ms: int) -> Trusted | None:
         """Return a node's trust file entry if it is currently valid."""
         entry = self._store.lookup(key, now_ms)
-        return None if entry and entry.as_member and not self._member(key) else entry
+        if entry and entry.as_member and not self._member(key):
+            return None  # this kind of entry ends with the node's fleet membership
+        return entry
 
     def _member(self, key: bytes) -> KnownMember | None:
         return self.members.get(key) if self._store.fleets else None
@@ -176,14 +186,13 @@ class TrustManager:
         For a fleet member it selects a tag, preferring one that already allows `agent`.
         """
         member = self._member(public_key)
-        has_own = self.has_entry(public_key) and (
-            agent is None
-            or self._allowing(public_key, agent)[0]
-            or not self._tag_rules(public_key, agent)
-        )
-        if member is None or has_own:
+        rules = self._tag_rules(public_key, agent) if agent is not None else ()
+        entry_allows = self._allowing(public_key, agent).entry is not None
+        prefers_entry = entry_allows or (self.has_entry(public_key) and not rules)
+        if member is None or prefers_entry:
             return f"akshi-node trust add {Did(public_key)}"
-        allowing = [line.tag for line in self._tag_rules(public_key, agent)] if agent else []
+        # "*" sorts first, so `max` prefers a specific tag to the rule for all members.
+        allowing = [line.tag for line in rules] if agent else []
         tag = max(allowing) if allowing else min(member.tags, default=EVERY_MEMBER)
         return self.command_of(self._store.fleets[member.fleet], tag)
 
@@ -227,8 +236,8 @@ class TrustManager:
         """
         if who.startswith("did:"):
             return Did.parse(who).public_key
-        name, _, of = who.partition("@")
-        fleet = self._store.find_fleet(of)
+        name, _, fleet_name = who.partition("@")
+        fleet = self._store.find_fleet(fleet_name)
         if member := fleet and self.members.named(fleet.key, name):
             return member.key
         trusted = self._store.by_petname(who)
@@ -270,15 +279,11 @@ class TrustManager:
 
     def entry_allows(self, public_key: bytes, agent: str) -> bool:
         """Return whether the trust file lets a node send tasks to `agent`."""
-        return bool(self._allowing(public_key, agent)[0] or self._tag_rules(public_key, agent))
+        entry = self._allowing(public_key, agent).entry
+        return bool(entry or self._tag_rules(public_key, agent))
 
-    def _allowing(
-        self, key: bytes, agent: str | None, act: str = "a2a"
-    ) -> tuple[Trusted | None, Grant | None]:
-        """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
-
-        If `agent` is None, any valid entry or grant is returned.
-        """
+    def _allowing(self, key: bytes, agent: str | None, act: str = "a2a") -> _OwnSources:
+        """Return a node's valid entry and grant, if they allow tasks to `agent` or it is None."""
         now_ms = self.now_ms()
         entry = self._entry(key, now_ms)
         grant = self._presented_grant(key, now_ms)
@@ -287,7 +292,7 @@ class TrustManager:
                 entry = None
             if grant and not _allows(grant.last.rights, agent, act):
                 grant = None
-        return entry, grant
+        return _OwnSources(entry, grant)
 
     def sponsor_of(self, public_key: bytes) -> bytes:
         """Return the key whose quotas `public_key` counts against.
@@ -315,7 +320,6 @@ class TrustManager:
         return self.grants.of(public_key, self._store, now_ms)
 
     def is_trusted(self, public_key: bytes) -> bool:
-        """Return whether a node is trusted now."""
         return self.lookup(public_key) is not None
 
     def has_entry(self, public_key: bytes) -> bool:
@@ -340,9 +344,8 @@ class TrustManager:
         now_ms = self.now_ms()
         entry = self._entry(public_key, now_ms)
         grant = self._presented_grant(public_key, now_ms)
-        if any(
-            source and right in source.rights for source in (entry, *self._tag_rules(public_key))
-        ):
+        sources = (entry, *self._tag_rules(public_key))
+        if any(source and right in source.rights for source in sources):
             return True
         return grant is not None and all(right in hop.rights for hop in grant.links)
 
@@ -458,5 +461,4 @@ def _joined(
 
 
 def _allows(rights: Collection[Right], target: str, act: str) -> bool:
-    """Return True if `rights` allow `act` on the agent or model `target`."""
     return any(right.covers(act, target) for right in rights)

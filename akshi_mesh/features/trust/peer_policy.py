@@ -1,7 +1,8 @@
-"""Answers the task and journal engines' questions about a peer's permissions.
+"""Tell the task and journal engines what a peer may do.
 
-The engines ask whether a peer may send tasks to an agent, whether it may share a journal, and
-whether an author's entries are stored.
+The engines ask whether a peer may send tasks to an agent, whether it may read a journal, and
+whether its journal entries are accepted. The answers combine the peer's permissions with this
+node's configuration.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -31,25 +32,25 @@ class PeerPolicy:
         self._me = me
         self._trust = trust
         self._agents = agents
-        self.task_slots: Callable[[str], int] = lambda _agent: 0  # until agents have a supervisor
+        # Returns how many tasks an agent can run at once. The node sets it to ask its supervisor.
+        self.task_slots: Callable[[str], int] = lambda _agent: 0
         self.share(journals)
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
-        """Replace the configured journals. Callers must also call `journals_changed`."""
+        """Use these journals' scopes. Call `TrustEffects.journals_changed` to tell the peers."""
         scopes = {journal.name: journal.scope for journal in journals}
         self._mesh = frozenset(name for name, scope in scopes.items() if scope == "mesh")
         self._local = frozenset(name for name, scope in scopes.items() if scope == "local")
 
     def may_task(self, peer: bytes, agent: str) -> str | None:
-        """Return None if `peer` may send tasks to `agent`, else the reason.
+        """Return None if `peer` may send tasks to `agent`, or else the reason for refusing them.
 
         Permissions are checked first, so that the names of agents stay private.
         """
         if peer != self._me and not self._trust.covers(peer, "a2a", agent):
             command = f"{self._trust.command_for(peer)} --allow a2a:{agent}"
-            return (
-                f"{REFUSED_RIGHT}a2a:{agent}; if the agent exists, {run_on('its node')} {command}"
-            )
+            remedy = f"if the agent exists, {run_on('its node')} {command}"
+            return f"{REFUSED_RIGHT}a2a:{agent}; {remedy}"
         if agent not in self._agents:
             return f"no agent {agent!r} on this node"
         return None
@@ -80,18 +81,19 @@ class PeerPolicy:
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may read `journal`."""
-        return self._may_write(peer, journal) or self._has(peer, "reader", journal)
+        return self._may_write(peer, journal) or self._has_permission(peer, "reader", journal)
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
+        """Return whether to store the entries that `node` and its agents wrote to `journal`."""
         return node == self._me or self._may_write(node, journal)
 
     def _may_write(self, node: bytes, journal: str) -> bool:
         is_for_devices = self._trust.store.device_journals.get(journal, False)
         if is_for_devices and journal not in self._local and self._trust.is_own_device(node):
             return True
-        return self._has(node, "journal", journal)
+        return self._has_permission(node, "journal", journal)
 
-    def _has(self, peer: bytes, act: str, journal: str) -> bool:
+    def _has_permission(self, peer: bytes, act: str, journal: str) -> bool:
         """Return whether `peer` has the permission `act` on `journal`.
 
         A pattern such as ``journal:*`` only covers journals that the configuration shares.

@@ -1,5 +1,5 @@
-"""Delegation: an agent hands a job to another agent, and the owner gets the answer even if late.
+"""Let an agent delegate a job to another agent, and deliver the result even if it arrives late.
 
-Start with `subtasks.py`, which sends and records subtasks. `watcher.py` follows them to their end.
-Spec: docs/spec/tasks.md, "Delegated conversations".
+Start with `subtasks.py`, which sends and records subtasks. `watcher.py` follows each subtask until
+it ends. Spec: docs/spec/tasks.md, "Delegated conversations".
 """

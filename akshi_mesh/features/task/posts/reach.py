@@ -28,27 +28,33 @@ class OwnerReach:
     devices_of: Callable[[str], Collection[bytes]]
 
     def will_tell(self, agent: str | None, device: bytes | None = None) -> bool:
-        """Return whether the owner hears of a post from `agent` without opening a chat.
+        """Return whether the owner is notified of a post from `agent`, without opening a chat.
 
         `device` is the device that started the post's conversation, if known. An `agent` of None
         stands for this node's own notices, which other devices do not receive.
         """
-        if self.hooks.has_notifications() or any(sink.is_on() for sink in self.hooks.notice_sinks):
+        if self._announces_here():
             return True
+        if agent is None:
+            return False
+        devices = self.devices_of(agent)
         announces = self.mesh.support.announces
-        return agent is not None and any(
-            announces(peer, Announces.ALL)
-            or (peer == device and announces(peer, Announces.OWN_CHATS))
-            for peer in self.devices_of(agent)
-        )
+        if any(announces(peer, Announces.ALL) for peer in devices):
+            return True
+        return device is not None and device in devices and announces(device, Announces.OWN_CHATS)
 
     def advertise(self) -> None:
         """Tell other nodes whether this node announces their posts."""
+        # A messenger announces the posts in its own chats, whichever node runs the agent.
         peers = {
             peer: Announces.OWN_CHATS
             for sink in self.hooks.notice_sinks
             for peer in sink.agent_nodes()
         }
-        if self.will_tell(None):
+        if self._announces_here():
             peers |= dict.fromkeys(self.own_devices(), Announces.ALL)
         self.mesh.announce_for(peers)
+
+    def _announces_here(self) -> bool:
+        has_messenger = any(sink.is_on() for sink in self.hooks.notice_sinks)
+        return self.hooks.has_notifications() or has_messenger
