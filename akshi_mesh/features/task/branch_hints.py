@@ -10,9 +10,8 @@ from akshi_mesh.features.task.repository import Repository
 class BranchHints:
     """Suggests git commands for reconciling the owner's `branch` with a coding agent's work.
 
-    `tracking` is the ref that points to the most recently fetched work.
-
     Attributes:
+        tracking: the ref that points to the most recently fetched work.
         push: the command that pushes this branch.
         has_hooks: whether the work changes files that git may run. Hints then disable hooks.
     """

@@ -362,7 +362,7 @@ def forget(
     session: Session,
     target: Target,
     *,
-    conversation: Annotated[str, Option(metavar="NAME", help="Name of the conversation.")],
+    conversation: Conversation,
     device: Device = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:

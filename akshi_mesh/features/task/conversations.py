@@ -70,16 +70,12 @@ def info_of(conversation: Conversation, table: ConversationTable) -> Conversatio
 
 @dataclass(eq=False, repr=False)
 class OwnConversations:
-    """Implements the operations on conversations that the owner started.
-
-    Attributes:
-        find: resolves `bob/reader` to `did:key:…/reader`, or returns None.
-    """
+    """Implements the operations on conversations that the owner started."""
 
     forgetting: ForgetService
     posts: PostStore
     _: KW_ONLY
-    find: Callable[[str], str | None]
+    find: Callable[[str], str | None]  # resolves `bob/reader` to `did:key:…/reader`
     name_of: Callable[[bytes], str]
 
     def __post_init__(self) -> None:
@@ -190,14 +186,10 @@ class OwnConversations:
         that node is no longer one of the owner's devices. Former members of the owner's device
         group still count as the owner's devices here.
         """
-        context = (
-            DeviceContext.parse(conversation.context_id)
-            if conversation.account == OF_DEVICES
-            else None
-        )
-        return (
-            context is None or conversation.peer != self._me or self._devices.share(context.device)
-        )
+        if conversation.account != OF_DEVICES or conversation.peer != self._me:
+            return True
+        context = DeviceContext.parse(conversation.context_id)
+        return context is None or self._devices.share(context.device)
 
     def context_of(self, device: str, name: str) -> str:
         """Return the context id for the conversation `name` that was started on `device`."""
@@ -213,11 +205,9 @@ class OwnConversations:
         if (found := self.forgetting.mesh.tasks.views.continued_by(task_id)) is None:
             return None
         named = sent_conversation(*found, None)
-        return (
-            info_of(self._table.get(named.key) or named, self._table)
-            if self.is_shown(named)
-            else None
-        )
+        if not self.is_shown(named):
+            return None
+        return info_of(self._table.get(named.key) or named, self._table)
 
     async def search(
         self, text: str, *, limit: int, of_devices: bool = False

@@ -16,15 +16,10 @@ SEPARATOR: Final = "\n(I interrupted this request, so it may be partly done. My 
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """The plan for a message that interrupts and corrects a conversation's unfinished tasks.
+    """The plan for a message that interrupts and corrects a conversation's unfinished tasks."""
 
-    Attributes:
-        parts: the A2A message parts to send.
-        interrupted: the IDs of the tasks to cancel, oldest first.
-    """
-
-    parts: Sequence[Mapping[str, Any]]
-    interrupted: list[str]
+    parts: Sequence[Mapping[str, Any]]  # the A2A message parts to send
+    interrupted: list[str]  # the IDs of the tasks to cancel, oldest first
 
 
 def plan_correction(

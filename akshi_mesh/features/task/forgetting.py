@@ -74,17 +74,13 @@ class _Request(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class ForgetService:
-    """Sends and serves requests to delete conversations. Implements `LinkObserver`.
-
-    Attributes:
-        send: queues a message body for a peer, or starts connecting to the peer.
-    """
+    """Sends and serves requests to delete conversations. Implements `LinkObserver`."""
 
     eraser: TaskEraser
     mesh: SyncEngine
     _: KW_ONLY
     erasure: Erasure
-    send: Callable[[bytes, bytes], object]
+    send: Callable[[bytes, bytes], object]  # queues a message for a peer, or starts connecting
     clock: Callable[[], Moment]
 
     def __post_init__(self) -> None:

@@ -101,12 +101,7 @@ _COMPACT: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 @dataclass(eq=False, repr=False)
 class TaskService:
-    """Implements the task operations for the owner and for API clients.
-
-    Attributes:
-        wait_changed: waits until any of the given tasks changes.
-        commit: runs a change to the engine in a shared transaction.
-    """
+    """Implements the task operations for the owner and for API clients."""
 
     database: Database
     mesh: SyncEngine
@@ -118,13 +113,11 @@ class TaskService:
     did: Did
     agents: Collection[str]  # the names of this node's agents
     explainer: Explainer
-    wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
-    commit: SharedCommit
+    wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]  # until any of these tasks changes
+    commit: SharedCommit  # runs a change to the engine in a shared transaction
     name_of: Callable[[bytes], str]  # returns a node's display name
     clock: Callable[[], Moment]
-    # Raises if the pool can have no members.
-    require_pool: Callable[[str], None] = lambda _tag: None
-    hooks: NodeHooks = field(default_factory=NodeHooks)  # used to look up fleet members
+    hooks: NodeHooks = field(default_factory=NodeHooks)
     blobs: BlobPort | None = None
     tracer: Tracer = OFF
     flushed: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint_if_cancelled  # `Flusher.wait`
@@ -223,7 +216,7 @@ class TaskService:
     def _require_available(self, peer: bytes, agent: str) -> None:
         """Raise ControlError if a task for `agent` on `peer` is known to be undeliverable."""
         if tag := tag_of(peer):
-            self.require_pool(tag)
+            self.hooks.require_pool(tag)
         elif peer == self._me:
             self._refuse_changed_agent(agent)
         else:
@@ -258,7 +251,6 @@ class TaskService:
                 blobs.check(uploader(new_task.client), new_task.parts)
             task_id, effects = self.mesh.tasks.submit(new_task, now)
         except (SubmitRefused, MalformedTask, PortRefused) as refusal:
-            # Raising would roll back the other changes in the shared transaction.
             return refusal
         if blobs is not None:
             blobs.share(uploader(new_task.client), new_task.parts, task_id=task_id)
@@ -691,10 +683,7 @@ def report_waits(
 
     `asking` returns the IDs of the tasks that are waiting for approval.
     """
-    is_held = node.tasks.running.why_held
-    reporter = WaitReporter(
-        node.mesh, node.tasks, supervisor, asking=asking, is_held=is_held, clock=now
-    )
+    reporter = WaitReporter(node.mesh, node.tasks, supervisor, asking=asking, clock=now)
     node.runs.append(reporter.run)
 
 
@@ -724,15 +713,11 @@ def build(
         operators=operators,
         questions=questions,
         is_queued=is_queued,
-        has_open_request_from=node.hooks.has_open_request_from,
         links=node.links.links,
         entries=entries,
         name_of=node.name_of,
         clock=now,
-        mail_error=node.hooks.mail_error,
-        state_there=node.hooks.state_there,
-        ask_there=node.hooks.ask_for_agents,
-        why_unplaced=node.hooks.why_unplaced,
+        hooks=node.hooks,
     )
     service = TaskService(
         node.database,
@@ -744,7 +729,6 @@ def build(
         did=node.did,
         agents=node.agents,
         explainer=explainer,
-        require_pool=node.hooks.require_pool,
         hooks=node.hooks,
         blobs=node.ports.blobs,
         wait_changed=node.router.wait_changed,

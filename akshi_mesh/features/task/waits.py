@@ -16,9 +16,7 @@ from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
 
 SLOW_MS: Final = 5_000  # shorter waits for an agent are not worth two messages
-FAST_QUEUE_TASKS: Final = (
-    8  # tasks per second; notifications would slow down a queue that drains this fast
-)
+FAST_QUEUE_TASKS: Final = 8  # per second; notifications would slow down such a fast queue
 FAST_QUEUE_SLOW_MS: Final = 60_000  # replaces SLOW_MS for such a queue
 SUBTASKS_MAX: Final = 1_000  # only the newest open subtasks are polled, which takes about 1 ms
 POLLED_MAX: Final = 256  # per agent; later tasks are reported once they move up the queue
@@ -26,17 +24,13 @@ POLLED_MAX: Final = 256  # per agent; later tasks are reported once they move up
 
 @dataclass(eq=False, repr=False)
 class WaitReporter:
-    """Tells the senders of tasks why their tasks are waiting.
-
-    Start it with ``await nursery.start(reporter.run)``.
-    """
+    """Tells the senders of tasks why their tasks are waiting."""
 
     mesh: SyncEngine
     store: TaskStore
     supervisor: Supervisor
     _: KW_ONLY
     asking: Callable[[], Iterable[bytes]]  # returns tasks that wait for an approval
-    is_held: Callable[[bytes], object]  # whether a task waits for `task resume`
     clock: Callable[[], Moment]
     # Task ids per agent at the last poll.
     _seen: dict[str, set[bytes]] = field(default_factory=dict)
@@ -62,7 +56,8 @@ class WaitReporter:
         self._seen = {}
         for agent, condition in self.supervisor.conditions().items():
             waits = self._for_agent(agent, condition, seen.get(agent, set())) | waits
-        waits = {task_id: wait for task_id, wait in waits.items() if not self.is_held(task_id)}
+        is_held = self.store.running.why_held
+        waits = {task_id: wait for task_id, wait in waits.items() if not is_held(task_id)}
         notices = self.mesh.tasks.waits
         if due := notices.due(waits):
             with self.mesh.transaction():

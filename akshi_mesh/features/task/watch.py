@@ -26,18 +26,13 @@ STEP_CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")  # STEP or 
 
 @dataclass(eq=False, repr=False)
 class TaskWatcher:
-    """Streams a task's updates to a caller that is watching the task.
-
-    Attributes:
-        info: converts a task to its API form.
-        question: returns a task's unanswered question, or None.
-    """
+    """Streams a task's updates to a caller that is watching the task."""
 
     mesh: SyncEngine
     _: KW_ONLY
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
-    info: Callable[[TaskView], TaskInfo]
-    question: Callable[[TaskView], TaskQuestion | None]
+    info: Callable[[TaskView], TaskInfo]  # converts a task to its API form
+    question: Callable[[TaskView], TaskQuestion | None]  # returns a task's unanswered question
     placed: Callable[[TaskView, str], str]  # adds the node's name to a wait reason
     flushed: Callable[[], Awaitable[None]]  # waits until all commits are fsynced
 
@@ -84,7 +79,9 @@ class TaskWatcher:
     def _event(self, view: TaskView) -> TaskEvent:
         """Return an event that describes the task's current state."""
         question = self.question(view)
-        progress = "" if view.is_ended else self.placed(view, _progress_text(view.progress))
+        progress = ""
+        if view.progress and not view.is_ended:
+            progress = self.placed(view, status_text(view.progress))
         return {
             "id": view.id.hex(),
             "state": view.state.value,
@@ -121,7 +118,3 @@ def _while_working(now: TaskEvent, **changes: str | int) -> TaskEvent:
 def _dedup_key(event: TaskEvent) -> tuple[str, str, str]:
     """Return the fields that are compared to suppress duplicate events."""
     return event["state"], event["text"], event["question"]["id"] if event["question"] else ""
-
-
-def _progress_text(update: str | None) -> str:
-    return status_text(update) if update else ""

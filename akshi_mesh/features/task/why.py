@@ -12,6 +12,7 @@ from dataclasses import KW_ONLY, dataclass
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.compat.reason_texts import missing_right_in, missing_trust_in
+from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
     Why,
@@ -167,12 +168,8 @@ def received(facts: Facts, peer: str) -> list[str]:
         if facts["result_delivered"]
         else "the sender has not acknowledged its result yet"
     )
-    waiting = (
-        f"agent {facts['agent']} is not accepting tasks right now"
-        if not facts["agent_ready"]
-        else ""
-    )
     has_begun = facts["running"] or facts.get("parked")
+    not_ready = f"agent {facts['agent']} is not accepting tasks right now"
     turned = facts.get("turned_away")
     return [
         f"sent by {peer} to agent {facts['agent']}",
@@ -180,7 +177,7 @@ def received(facts: Facts, peer: str) -> list[str]:
         _state(facts),
         "it is being cancelled" if facts["cancel_asked"] else "",
         delivered if ended and not turned else "",
-        "" if ended else waiting,
+        "" if ended or facts["agent_ready"] else not_ready,
         "" if ended or has_begun else f"tasks waiting for this agent: {facts['waiting_for_agent']}",
         "" if ended else _expiry(facts),
     ]
@@ -231,26 +228,22 @@ class Explainer:
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]]
     name_of: Callable[[bytes], str]  # returns a node's display name
     clock: Callable[[], Moment]
-    # Whether a task's approval request is queued behind others.
-    is_queued: Callable[[bytes], bool] = lambda _: False
-    # Whether a peer's approval requests are pending on this node.
-    has_open_request_from: Callable[[bytes], bool] = lambda _: False
-    mail_error: Callable[[bytes], tuple[str, str]] = lambda _: ("", "")  # returns (reason, hint)
-    # As last reported by the peer.
-    state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
-    ask_there: Callable[[bytes], Awaitable[None]] | None = None  # refreshes `state_there`
-    why_unplaced: Callable[[TaskView], tuple[str, str]] = lambda view: (view.reason, "")
+    is_queued: Callable[[bytes], bool]  # whether a task's approval request waits behind others
+    hooks: NodeHooks
 
     async def renew(self, view: TaskView) -> None:
         """Ask the peer that runs an unfinished task for the current state of its agents.
 
         This waits only briefly for the response, and does nothing for a local task.
         """
-        if self.ask_there and self._is_open_on_peer(view) and not view.is_placing:
-            await self.ask_there(view.peer)
+        if self._is_open_on_peer(view) and not view.is_placing:
+            await self.hooks.ask_for_agents(view.peer)
 
     def _is_open_on_peer(self, view: TaskView) -> bool:
         return not view.is_ended and view.role == "sent" and view.peer != self.did.public_key
+
+    def _link_to(self, peer: bytes) -> LinkInfo | None:
+        return next((link for link in self.links() if link.peer == peer), None)
 
     def _waits_for_agent(self, view: TaskView) -> tuple[str, str]:
         """Return (reason, hint) for a task that is waiting for its local or remote agent."""
@@ -259,7 +252,7 @@ class Explainer:
         if is_submitted and view.progress and status_text(view.progress) == HELD:
             resume = f"{RunOn.OTHER_MACHINE} akshi-node task resume {view.id.hex()}"
             return quoted(self.name_of(view.peer), HELD), resume
-        state = self.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
+        state = self.hooks.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
         if state == Condition.STARTING and self.clock().wall_ms - view.created_ms >= SLOW_START_MS:
             return f"agent {view.agent} is starting on {self.name_of(view.peer)}", ""
         if state == Condition.STOPPED:
@@ -291,7 +284,7 @@ class Explainer:
             return "", ""
         if wait is not WaitReason.APPROVAL:
             return self.placed(view, wait), ""
-        where = "" if self.has_open_request_from(view.peer) else f"{RunOn.OTHER_MACHINE} "
+        where = "" if self.hooks.has_open_request_from(view.peer) else f"{RunOn.OTHER_MACHINE} "
         return self.placed(view, wait), f"{where}akshi-node approvals list"
 
     def is_held(self, view: TaskView) -> bool:
@@ -334,7 +327,7 @@ class Explainer:
         if view.state is TaskState.COMPLETED and not view.reason:
             return "", ""
         if view.is_placing:
-            return self.why_unplaced(view)
+            return self.hooks.why_unplaced(view)
         if self.mesh.tasks.views.question(view) is not None and not view.is_cancel_asked:
             reply = f"akshi-node task reply {view.id.hex()[:8]} TEXT"
             may_reply = view.role == "sent" or self.mesh.tasks.views.of_own_device(view.id)
@@ -374,7 +367,7 @@ class Explainer:
 
     def _waits_here(self, view: TaskView) -> tuple[str, str]:
         """Return (reason, hint) for a task that is waiting on this node, or two empty strings."""
-        if view.is_ended or (view.role == "sent" and view.peer != self.did.public_key):
+        if view.is_ended or self._is_open_on_peer(view):
             return "", ""
         if why := self.running.why_held(view.id):
             return (
@@ -437,9 +430,9 @@ class Explainer:
 
     def _link_problem(self, view: TaskView) -> str:
         """Describe any problem with the link to a task's node, or return an empty string."""
-        if view.is_ended or view.role != "sent" or view.peer == self.did.public_key:
+        if not self._is_open_on_peer(view):
             return ""
-        link = next((link for link in self.links() if link.peer == view.peer), None)
+        link = self._link_to(view.peer)
         if link is not None and link.state == "up":
             return link.last_failure or ""
         if revoked := self._revoked(view.peer):
@@ -471,7 +464,7 @@ class Explainer:
             return ""
         if mail.waits_for_link(view.id):
             return "the task has a file that is too large for mail, so it waits for a link"
-        why, remedy = self.mail_error(view.peer)
+        why, remedy = self.hooks.mail_error(view.peer)
         return why and f"the task is not posted: {why}" + (f" ({remedy})" if remedy else "")
 
     def _grantee_at(self, peer: bytes) -> str:
@@ -488,16 +481,13 @@ class Explainer:
             if self._revoked(view.peer):
                 return f"akshi-node task cancel {view.id.hex()[:ID_DIGITS]}"
             return f"akshi-node trust add {Did(view.peer)}"
-        link = next((link for link in self.links() if link.peer == view.peer), None)
+        link = self._link_to(view.peer)
         return (link.hint or "") if link else ""
 
     # --- why --------------------------------------------------------------------------------------
 
     async def of_other(self, any_id: str) -> Why | None:
-        """Describe the status of the journal entry or peer message with the ID `any_id`.
-
-        Return None if there is neither.
-        """
+        """Explain the journal entry or envelope with the ID `any_id`, if there is one."""
         return await self._entry(any_id) or self._other_envelope(any_id)
 
     def of_task(self, task_id: bytes) -> Why:
@@ -509,7 +499,7 @@ class Explainer:
         view = self.mesh.tasks.views.get(task_id)
         peer = self.name_of(view.peer)
         if view.is_placing:
-            why, hint = self.why_unplaced(view)
+            why, hint = self.hooks.why_unplaced(view)
             story = [escape_text(line) for line in unplaced(facts, peer, why) if line]
             return {"id": task_id.hex(), "kind": "task", "story": story, "hint": hint}
         if view.pool is not None:
@@ -532,22 +522,19 @@ class Explainer:
 
     def _delivery_delay(self, view: TaskView) -> str:
         """Return any known reason why a sent task has not reached its peer."""
-        if view.is_ended or view.role == "received" or view.peer == self.did.public_key:
+        if not self._is_open_on_peer(view):
             return ""
         if not self.trust.may_dial(view.peer):
             why = "the peer is not trusted, so this node does not connect to it"
             return self._revoked(view.peer) or why
-        links = (link for link in self.links() if link.peer == view.peer)
-        link = next(links, None)
-        if link and not link.last_failure and (link.address or "").startswith(THROUGH):
-            return f"the link goes {link.address}"
-        if link and link.state == "up":
-            return link.last_failure or ""
-        return (
-            f"the last attempt to connect: {link.last_failure}"
-            if link and link.last_failure
-            else ""
-        )
+        if (link := self._link_to(view.peer)) is None:
+            return ""
+        if not link.last_failure:
+            is_relayed = (link.address or "").startswith(THROUGH)
+            return f"the link goes {link.address}" if is_relayed else ""
+        if link.state == "up":
+            return link.last_failure
+        return f"the last attempt to connect: {link.last_failure}"
 
     def _other_envelope(self, any_id: str) -> Why | None:
         """Explain the unacknowledged task result or cancellation with this id, or return None."""

@@ -63,14 +63,10 @@ class Delegation(NamedTuple):
 
 
 class Delegations:
-    """Stores delegated subtasks and their conversations.
-
-    Attributes:
-        changed: Notified when there is a new subtask to follow.
-    """
+    """Stores delegated subtasks and their conversations."""
 
     def __init__(self, node: NodeContext, talk: ConversationPort) -> None:
-        self.changed = Signal()
+        self.changed = Signal()  # notified when there is a new subtask to follow
         self._node = node
         self._talk = talk
         self._db = node.database

@@ -39,16 +39,12 @@ _TITLE_CHARS_MAX: Final = 60
 
 @dataclass(slots=True)
 class _Seen:
-    """What the watcher remembers about an attached subtask until the node stops.
-
-    Attributes:
-        running: For each relayed step that is still running, its number in the parent and its
-            content, by its number in the subtask.
-    """
+    """What the watcher remembers about an attached subtask until the node stops."""
 
     offline_since_s: float | None = None
     progress: str = ""
     progress_s: float = -math.inf
+    # Maps the subtask's number for each running step to the parent's number and the relayed step.
     running: dict[int, tuple[int, WorkStep]] = field(default_factory=dict)
 
 

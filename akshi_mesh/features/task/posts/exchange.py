@@ -63,15 +63,11 @@ class PostMessage(Record):
 
 @dataclass(eq=False, repr=False)
 class PostExchange:
-    """Sends and receives updates about posts. Implements `LinkObserver`.
-
-    Attributes:
-        send: Queues a message body for a peer, or starts connecting to the peer.
-    """
+    """Sends and receives updates about posts. Implements `LinkObserver`."""
 
     store: PostStore
     _: KW_ONLY
-    send: Callable[[bytes, bytes], object]
+    send: Callable[[bytes, bytes], object]  # queues a message for a peer, or starts connecting
     is_own_device: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:

@@ -21,7 +21,6 @@ def reporter_of(bob, *, condition=Condition.READY, asking=()):
         bob.store,
         agents,
         asking=lambda: asking,
-        is_held=lambda _: "",
         clock=lambda: bob.clock.now,
     )
 
