@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register a hook that halts payments if the node's spending records are lost."""
     hooks.on_loss.append(_halt)
 
 
