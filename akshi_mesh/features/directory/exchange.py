@@ -43,26 +43,18 @@ class _Asked:
     is_silent: bool = False
 
 
+@dataclass(eq=False, repr=False)
 class DirectoryExchange:
     """Asks peers which agents they offer, and answers the same query from peers.
 
     Implements `LinkObserver`.
-
-    Args:
-        send: queues a message body for a peer, and returns False if it cannot.
-        offered: returns the agents that a peer may use.
-        health: returns the health of all local agents.
     """
 
-    def __init__(
-        self,
-        send: Callable[[bytes, bytes], bool],
-        offered: Callable[[bytes], Awaitable[dict[str, Profile]]],
-        health: Callable[[], Mapping[str, AgentHealth]] = dict,
-    ) -> None:
-        self._health = health
-        self._send = send
-        self._offered = offered
+    send: Callable[[bytes, bytes], bool]  # queues a message for a peer, or returns False
+    offered: Callable[[bytes], Awaitable[dict[str, Profile]]]  # the agents that a peer may use
+    health: Callable[[], Mapping[str, AgentHealth]] = dict  # of all local agents
+
+    def __post_init__(self) -> None:
         self._asked: dict[bytes, _Asked] = {}  # for each peer with a link
         self._answers: dict[bytes, DirectoryAnswer] = {}  # each peer's latest response
         self._asking: set[bytes] = set()  # peers that wait for an answer
@@ -142,7 +134,7 @@ class DirectoryExchange:
         if is_due and (asked.is_silent or not asked.is_open):
             asked.asked_s = trio.current_time()
             asked.is_open = True
-            self._send(peer, QUESTION)  # on a full link it is lost, and counts as unanswered
+            self.send(peer, QUESTION)  # on a full link it is lost, and counts as unanswered
         if asked.is_open and not asked.is_silent:
             with trio.move_on_at(asked.asked_s + ANSWER_S) as waited:
                 await asked.answered.wait()
@@ -157,6 +149,6 @@ class DirectoryExchange:
         while peer in self._asking:
             self._asking.discard(peer)
             with contained("directory.not_answered"):
-                self._send(peer, pack_answer(await self._offered(peer), self._health()))
+                self.send(peer, pack_answer(await self.offered(peer), self.health()))
             await trio.sleep(PAUSE_S)
         self._answering.discard(peer)

@@ -9,7 +9,7 @@ import json
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final
 
 import trio
@@ -56,35 +56,20 @@ class _Reading:
     done: trio.Event = field(default_factory=trio.Event)
 
 
+@dataclass(eq=False, repr=False)
 class AgentProfiles:
-    """Loads and caches the profiles (description and skills) of this node's agents.
+    """Loads and caches the profiles (description and skills) of this node's agents."""
 
-    Args:
-        database: stores the agent cards.
-        agents: the currently configured agents.
-        http: fetches cards from remote servers.
-        is_stopped: returns whether an agent is stopped, in which case its card is not fetched.
-        note: audits that an agent's card is being fetched from a URL.
-        cleaned: redacts secrets from a string.
-    """
+    database: Database
+    agents: Mapping[str, AgentSpec]
+    http: HttpPort
+    _: KW_ONLY
+    is_stopped: Callable[[str], bool]  # a stopped agent's card is not fetched
+    note: Callable[[str, str], None]  # audits that an agent's card is being fetched from a URL
+    cleaned: Callable[[str], str]  # redacts secrets
 
-    def __init__(
-        self,
-        database: Database,
-        agents: Mapping[str, AgentSpec],
-        http: HttpPort,
-        *,
-        is_stopped: Callable[[str], bool],
-        note: Callable[[str, str], None],
-        cleaned: Callable[[str], str],
-    ) -> None:
-        database.create((CARDS,))
-        self._database = database
-        self._agents = agents
-        self._http = http
-        self._is_stopped = is_stopped
-        self._note = note
-        self._cleaned = cleaned
+    def __post_init__(self) -> None:
+        self.database.create((CARDS,))
         self._readings: dict[str, _Reading] = {}
         self._background = Background()
         self.run = self._background.run
@@ -95,7 +80,7 @@ class AgentProfiles:
         Stale profiles are reloaded. If that takes more than WAIT_S seconds, the cached ones are
         used.
         """
-        readings = [self._reading(spec) for name, spec in self._agents.items() if is_wanted(name)]
+        readings = [self._reading(spec) for name, spec in self.agents.items() if is_wanted(name)]
         for reading in readings:
             if reading.stale_s <= trio.current_time() and self._background.is_running:
                 reading.stale_s = math.inf
@@ -113,27 +98,27 @@ class AgentProfiles:
 
     def keep_card(self, agent: str, card: Profile) -> None:
         """Store `card`, the A2A agent card published by the server that implements `agent`."""
-        if agent not in self._agents:
+        if agent not in self.agents:
             return
-        reading = self._reading(self._agents[agent])
+        reading = self._reading(self.agents[agent])
         card = self._without_secrets(card)
         if card != reading.card:
             reading.card = card
             row = agent, _server_of(reading.spec), json.dumps(card.as_json())
-            with suppress(StorageUnavailable), self._database.transaction():
-                self._database.execute("INSERT OR REPLACE INTO agent_cards VALUES (?, ?, ?)", row)
+            with suppress(StorageUnavailable), self.database.transaction():
+                self.database.execute("INSERT OR REPLACE INTO agent_cards VALUES (?, ?, ?)", row)
 
     def _without_secrets(self, profile: Profile) -> Profile:
         text = json.dumps(profile.as_json(), ensure_ascii=False)
         try:
-            return profile if (clean := self._cleaned(text)) == text else _read(clean)
+            return profile if (clean := self.cleaned(text)) == text else _read(clean)
         except ValueError:  # redacting a secret broke the JSON syntax
             return Profile()
 
     def _reading(self, spec: AgentSpec) -> _Reading:
         reading = self._readings.get(spec.name)
         if reading is None or reading.spec is not spec:
-            stored = self._database.value(
+            stored = self.database.value(
                 "SELECT profile FROM agent_cards WHERE agent = ? AND server = ?",
                 (spec.name, _server_of(spec)),
             )
@@ -151,7 +136,7 @@ class AgentProfiles:
             elif self._may_ask_server(spec):
                 fresh_s = CARD_RETRY_S
                 card = await self._fetch_card(spec)
-                if card is not None and self._agents.get(spec.name) is spec:
+                if card is not None and self.agents.get(spec.name) is spec:
                     self.keep_card(spec.name, card)
                     fresh_s = CARD_FRESH_S
         reading.stale_s = trio.current_time() + fresh_s
@@ -163,7 +148,7 @@ class AgentProfiles:
         It may not if the agent is stopped, or the agent's HTTP requests need approval.
         """
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
-        return when in {"high", "never"} and not self._is_stopped(spec.name)
+        return when in {"high", "never"} and not self.is_stopped(spec.name)
 
     async def _fetch_card(self, spec: AgentSpec) -> Profile | None:
         """Fetch the A2A agent card from the server at `spec.url`, and return it as a `Profile`.
@@ -171,7 +156,7 @@ class AgentProfiles:
         Return None if the request is refused, or the server has no valid card.
         """
         origin = Url.parse(spec.url).origin
-        self._note(spec.name, origin)
+        self.note(spec.name, origin)
         for address in card_urls(spec.url):
             request = OutboundRequest(
                 spec.name,
@@ -181,13 +166,13 @@ class AgentProfiles:
                 b"",
                 rules=tuple(replace(rule, follows=True) for rule in spec.endpoints),
                 timeout_s=CARD_S,
-                still_allowed=lambda: None if self._agents.get(spec.name) is spec else "changed",
+                still_allowed=lambda: None if self.agents.get(spec.name) is spec else "changed",
                 hop=lambda url, _: (
                     None if url.origin == origin else "the redirect leaves the server"
                 ),
             )
             try:
-                reply = json.loads(await self._http.fetch(request))
+                reply = json.loads(await self.http.fetch(request))
             except PortRefused:
                 return None
             with suppress(MalformedInput):

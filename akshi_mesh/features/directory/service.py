@@ -41,17 +41,14 @@ BRIEF_S: Final = 0.5  # extra wait to find out why a task is still pending
 
 @dataclass(eq=False, repr=False)
 class DirectoryService:
-    """Lists the agents on this node and its peers.
-
-    `linked` holds the keys of the connected peers.
-    """
+    """Lists the agents on this node and its peers."""
 
     profiles: AgentProfiles
     exchange: DirectoryExchange
     trust: TrustedNodes
     _: KW_ONLY
     me: bytes
-    linked: set[bytes]
+    linked: set[bytes]  # the keys of the connected peers
     health: Callable[[], Mapping[str, AgentHealth]]  # of this node's agents
     links: Links
     hooks: NodeHooks
@@ -227,8 +224,6 @@ class DirectoryService:
 
 
 def build(node: NodeContext) -> DirectoryService:
-    """Create the directory service, and register its handler, hooks and tasks with `node`."""
-
     def health() -> dict[str, AgentHealth]:
         is_draining = node.hooks.is_draining()
         return {

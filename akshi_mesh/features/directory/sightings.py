@@ -25,13 +25,10 @@ KEPT_MS: Final = 366 * DAY_MS
 
 @dataclass(eq=False, repr=False)
 class Sightings:
-    """Tracks when each peer was last connected.
-
-    `release_of` returns the software version that a peer runs, or None if it is unknown.
-    """
+    """Tracks when each peer was last connected."""
 
     database: Database
-    release_of: Callable[[bytes], str | None]
+    release_of: Callable[[bytes], str | None]  # returns a peer's software version, if it is known
     now_ms: Callable[[], int]
     _linked: set[bytes] = field(default_factory=set)
     _unstored: dict[bytes, int] = field(default_factory=dict)

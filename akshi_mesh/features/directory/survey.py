@@ -105,16 +105,13 @@ class MachineSurvey:
         wanted.sort(key=lambda member: (ranks.get(member.key, _UNASKED), member.name))
         counts = Counter(ranks.get(member.key, _UNASKED) for member in wanted)
         start = max(0, offset)
+        tag_counts = Counter(tag for member in member_list for tag in member.tags)
         return MachineList(
             tuple(map(self._machine, wanted[start : start + min(max(0, limit), PAGE_MAX)])),
             total=len(wanted),
             wrong=sum(count for rank, count in counts.items() if rank < _UNASKED),
             unasked=counts[_UNASKED],
-            tags=dict(
-                Counter(tag for member in member_list for tag in member.tags).most_common(
-                    TAGS_SHOWN
-                )
-            ),
+            tags=dict(tag_counts.most_common(TAGS_SHOWN)),
             fresh_s=fresh_s,
         )
 

@@ -19,7 +19,7 @@ Spec: docs/spec/addresses.md.
 import hashlib
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import chain, filterfalse, islice
 from typing import Annotated, ClassVar, Final, NamedTuple, Protocol
@@ -118,55 +118,36 @@ class LinksForRecords(Protocol):
     def probe(self) -> None: ...
 
 
+@dataclass(eq=False, repr=False)
 class AddressRecords:
     """The address records of this node and of its trusted peers.
 
-    Args:
+    Attributes:
         is_on: the `[discovery] peers` setting. If False, no records are sent, stored or served.
-        key: the signing key of this node.
-        author: signs messages with this key.
-        network: the name of its network.
-        trust: the trusted nodes.
-        links: the links of this node.
         linked: a live view of the connected peers.
         send: queues a message for a peer; returns False if its link is full.
-        addresses: the address book, to which received addresses are added.
         reached_at: returns the addresses at which others reach this node.
-        wall_ms: returns the wall clock time.
         clock_s: returns the monotonic time that the address book uses.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        *,
-        is_on: bool,
-        key: SigningKey,
-        author: Author,
-        network: str,
-        trust: TrustedNodes,
-        links: LinksForRecords,
-        linked: Collection[bytes],
-        send: Callable[[bytes, int, bytes], bool],
-        addresses: AddressBook,
-        reached_at: Callable[[], Collection[Address]],
-        wall_ms: Callable[[], int],
-        clock_s: Callable[[], float] = trio.current_time,
-    ) -> None:
-        self._database = database
-        self._is_on = is_on
-        self._me = key.public_key
-        self._secret = key.x25519_secret()
-        self._author = author
-        self._network = network
-        self._trust = trust
-        self._links = links
-        self._linked = linked
-        self._send = send
-        self._addresses = addresses
-        self._reached_at = reached_at
-        self._wall_ms = wall_ms
-        self._clock_s = clock_s
+    database: Database
+    _: KW_ONLY
+    is_on: bool
+    key: SigningKey
+    author: Author
+    network: str
+    trust: TrustedNodes
+    links: LinksForRecords
+    linked: Collection[bytes]
+    send: Callable[[bytes, int, bytes], bool]
+    addresses: AddressBook
+    reached_at: Callable[[], Collection[Address]]
+    wall_ms: Callable[[], int]
+    clock_s: Callable[[], float] = trio.current_time
+
+    def __post_init__(self) -> None:
+        self._me = self.key.public_key
+        self._secret = self.key.x25519_secret()
         self._kept: dict[bytes, _Kept] = {}  # by author, including this node
         self._shared: dict[bytes, bytes] = {}  # the shared secret for each peer's tags
         self._asked: tuple[bytes, ...] = ()  # the tags that this node last requested
@@ -176,7 +157,7 @@ class AddressRecords:
 
     def restore(self) -> None:
         """Load the stored records and add their addresses to the address book."""
-        for author, data in self._database.rows("SELECT author, data FROM address_records"):
+        for author, data in self.database.rows("SELECT author, data FROM address_records"):
             with contained("discovery.bug", exc_info=True):
                 try:
                     self._kept[author] = self._open(data)
@@ -188,7 +169,7 @@ class AddressRecords:
     async def run(self) -> None:
         """Exchange address records until cancelled. Returns immediately if disabled."""
         self.restore()
-        while self._is_on:
+        while self.is_on:
             for peer in {*self._readers(), *self._missed()} - self._shared.keys():
                 self._secret_with(peer)  # takes 0.1 ms
                 await trio.lowlevel.checkpoint()
@@ -197,9 +178,7 @@ class AddressRecords:
             await wait_tick(POLL_S)
 
     def poll(self) -> None:
-        """Publish this node's addresses if they changed, and request unconnected peers'
-        addresses.
-        """
+        """Publish this node's addresses if they changed, and ask for those of unlinked peers."""
         self._renew()
         wanted = tuple(sorted(self._tag(peer, author=peer) for peer in self._missed()))
         if wanted != self._asked:
@@ -208,14 +187,12 @@ class AddressRecords:
                 self._send_or_queue(peer, AddressMessage(wanted=wanted))
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Delete the stored addresses of nodes that are missing from the new trust store,
-        `after`.
-        """
+        """Delete the stored addresses of nodes that are no longer in the trust store."""
         for author in self._kept.keys() - {self._me}:
             if after.get(author) is None:
                 del self._kept[author]
                 self._forget(author)
-                self._addresses.suggest(author, source=SOURCE)
+                self.addresses.suggest(author, source=SOURCE)
 
     # --- links ------------------------------------------------------------------------------------
 
@@ -225,23 +202,22 @@ class AddressRecords:
         Send it this node's address record, the list of records that this node wants, and the peer's
         IP address as seen from here.
         """
-        if not self._is_on or not self._trusts(peer):
+        if not self.is_on or not self._trusts(peer):
             return
         own = self._kept.get(self._me)
-        seen_at = _public(self._links.host_of(peer))
+        seen_at = _public(self.links.host_of(peer))
         record = own.data if own else None
         self._send_or_queue(peer, AddressMessage(record, self._asked, seen_at))
 
     def link_room(self, peer: bytes) -> None:
         """Send the messages that were queued while `peer`'s link was full."""
         waiting = self._waiting.get(peer, ())
-        while waiting and self._send(peer, ADDRESS, waiting[0]):
+        while waiting and self.send(peer, ADDRESS, waiting[0]):
             waiting.popleft()
         if not waiting:
             self._waiting.pop(peer, None)
 
     def link_down(self, peer: bytes) -> None:
-        """Discard the per-link state for `peer`."""
         for of_links in (self._wanted, self._seen, self._waiting):
             of_links.pop(peer, None)
 
@@ -251,7 +227,7 @@ class AddressRecords:
         Raises:
             IdentityError: the message or its address record is malformed, forged or expired.
         """
-        if not self._is_on or not self._trusts(peer):
+        if not self.is_on or not self._trusts(peer):
             return
         message = AddressMessage.decode(body)
         if message.seen_at is not None and _public(message.seen_at):
@@ -287,16 +263,14 @@ class AddressRecords:
         The new record must be at least GAP_MS newer. However, a stored record that is dated in the
         future came from a wrong clock, so any record replaces it.
         """
-        is_ahead = before.issued_ms > self._wall_ms() + SKEW_MS
+        is_ahead = before.issued_ms > self.wall_ms() + SKEW_MS
         return is_ahead or issued_ms >= before.issued_ms + GAP_MS
 
     def _may_dial(self, address: Address, giver: bytes) -> bool:
-        """Return whether it is safe to dial `address`, which this node got from the peer
-        `giver`.
-        """
+        """Return whether it is safe to dial `address`, which came from the peer `giver`."""
         ip = parse_ip(address.host)
         if ip is None or ip.is_loopback:  # only valid between nodes on one machine
-            host = self._links.host_of(giver)
+            host = self.links.host_of(giver)
             there = parse_ip(host) if host else None
             return ip is not None and there is not None and there.is_loopback
         return not (ip.is_link_local or ip.is_multicast or ip.is_unspecified or ip.is_reserved)
@@ -306,7 +280,7 @@ class AddressRecords:
         kept = self._kept[author]
         if author in (peer, self._me) or self._wanted[peer].isdisjoint(kept.record.readers):
             return
-        if self._trusts(author) and kept.expires_ms > self._trust.now_ms():
+        if self._trusts(author) and kept.expires_ms > self.trust.now_ms():
             self._send_or_queue(peer, AddressMessage(kept.data))
 
     def _renew(self) -> None:
@@ -316,25 +290,25 @@ class AddressRecords:
             return  # not listening, or currently offline
         readers = sorted(self._tag(peer, author=self._me) for peer in self._readers())
         record = AddressRecord(addresses, tuple(readers))
-        now_ms = self._wall_ms()
+        now_ms = self.wall_ms()
         before = self._kept.get(self._me)
         if before:
             is_valid = now_ms < before.issued_ms + RENEW_MS
             if not self._follows(now_ms, before) or (before.record == record and is_valid):
                 return
         until_ms = now_ms + ADDRESS_LIFE_MS_MAX
-        _, data = self._author.seal(
+        _, data = self.author.seal(
             Kind.ADDRESS, record.encode(), issued_ms=now_ms, expires_ms=until_ms
         )
         self._keep(self._me, _Kept(data, now_ms, until_ms, record))
         if before and before.record.addresses != record.addresses:
-            self._links.probe()  # links over the old address die silently
+            self.links.probe()  # links over the old address die silently
         for peer in self._present():
             self._send_or_queue(peer, AddressMessage(data))
 
     def _own_addresses(self) -> tuple[Address, ...]:
         """Return where this node listens, and the public addresses at which peers see it."""
-        here = [address for address in self._reached_at() if parse_ip(address.host)]
+        here = [address for address in self.reached_at() if parse_ip(address.host)]
         if here and not here[0].is_local:
             count = Counter(self._seen.values())
             seen = sorted(count, key=lambda host: (-count[host], host))[:SEEN_MAX]
@@ -344,10 +318,10 @@ class AddressRecords:
     def _open(self, data: bytes) -> _Kept:
         opened = envelope.open_envelope(
             data,
-            network=self._network,
+            network=self.network,
             me=None,
-            now_ms=self._wall_ms(),
-            clock_high_ms=self._trust.now_ms(),
+            now_ms=self.wall_ms(),
+            clock_high_ms=self.trust.now_ms(),
         )
         if opened.kind is not Kind.ADDRESS:
             raise Malformed("envelope", f"expected an address record, not kind {opened.kind.value}")
@@ -358,8 +332,8 @@ class AddressRecords:
     def _keep(self, author: bytes, new: _Kept) -> None:
         self._kept[author] = new
         try:
-            with self._database.transaction():
-                self._database.execute(
+            with self.database.transaction():
+                self.database.execute(
                     "INSERT OR REPLACE INTO address_records VALUES (?, ?)", (author, new.data)
                 )
         except StorageUnavailable as error:  # the next record will be stored instead
@@ -367,20 +341,20 @@ class AddressRecords:
 
     def _forget(self, author: bytes) -> None:
         try:
-            with self._database.transaction():
-                self._database.execute("DELETE FROM address_records WHERE author = ?", (author,))
+            with self.database.transaction():
+                self.database.execute("DELETE FROM address_records WHERE author = ?", (author,))
         except StorageUnavailable as error:  # `restore` retries the deletion
             log.warning("store.trouble", why=str(error), hint=error.hint)
 
     def _suggest(self, author: bytes) -> None:
         kept = self._kept[author]
-        if self._is_on and author != self._me:
-            life_s = (kept.expires_ms - self._trust.now_ms()) / 1_000
-            self._addresses.suggest(
+        if self.is_on and author != self._me:
+            life_s = (kept.expires_ms - self.trust.now_ms()) / 1_000
+            self.addresses.suggest(
                 author,
                 *kept.record.addresses,
                 source=SOURCE,
-                until=self._clock_s() + life_s,
+                until=self.clock_s() + life_s,
                 pause_s=DIAL_PAUSE_S,
             )
 
@@ -391,7 +365,7 @@ class AddressRecords:
 
         A peer that only has temporary access through a signed grant does not count.
         """
-        return self._trust.store.get(peer) is not None and self._trust.lookup(peer) is not None
+        return self.trust.store.get(peer) is not None and self.trust.lookup(peer) is not None
 
     def _peers(self) -> Iterator[bytes]:
         """Yield trusted peers, starting with those that have a stored address record.
@@ -399,7 +373,7 @@ class AddressRecords:
         The others come last because they may have been gone for a long time.
         """
         others = (
-            entry.public_key for entry in self._trust.store if entry.public_key not in self._kept
+            entry.public_key for entry in self.trust.store if entry.public_key not in self._kept
         )
         keys = chain(sorted(self._kept), others)
         return (key for key in keys if key != self._me and self._trusts(key))
@@ -408,15 +382,15 @@ class AddressRecords:
         return list(islice(self._peers(), TAGS_MAX))
 
     def _missed(self) -> list[bytes]:
-        return list(islice(filterfalse(self._links.is_neighbour, self._peers()), TAGS_MAX))
+        return list(islice(filterfalse(self.links.is_neighbour, self._peers()), TAGS_MAX))
 
     def _present(self) -> Iterator[bytes]:
-        return filter(self._trusts, list(self._linked))
+        return filter(self._trusts, list(self.linked))
 
     def _send_or_queue(self, peer: bytes, message: AddressMessage) -> None:
         body = message.encode()
         waiting = self._waiting.get(peer)
-        if waiting is None and self._send(peer, ADDRESS, body):
+        if waiting is None and self.send(peer, ADDRESS, body):
             return
         self._waiting.setdefault(peer, deque(maxlen=WAITING_MAX)).append(body)
 

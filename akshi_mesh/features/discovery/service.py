@@ -56,13 +56,8 @@ class Suggest(Protocol):
 class DiscoveryService:
     """Finds peers on the local network; start it with ``nursery.start_soon(discovery.run)``.
 
-    Args:
-        config: the [discovery] section of the configuration.
-        did: the DID of this node.
-        network: the name of its network.
-        reached_at: returns the addresses at which others reach this node.
-        missing: returns the trusted peers without a link.
-        suggest: stores an address of a peer.
+    `reached_at` returns the addresses at which others reach this node, and `missing` returns the
+    trusted peers without a link.
     """
 
     def __init__(
@@ -89,7 +84,6 @@ class DiscoveryService:
         return self._config.lan
 
     def use(self, config: DiscoveryConfig) -> None:
-        """Apply a reloaded [discovery] section."""
         self._config = config
         self._changed.notify()
 
@@ -236,7 +230,6 @@ def _name(did: Did) -> str:
 
 
 def build(node: NodeContext) -> DiscoveryService:
-    """Build the LAN discovery service and the address record exchange."""
     config = node.config.section(DiscoveryConfig)
     network = node.config.mesh.network
 

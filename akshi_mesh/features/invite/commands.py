@@ -180,7 +180,6 @@ def _is_on_lan(text: str) -> bool:
 
 
 def register_root(app: click.Group) -> None:
-    """Add `join`."""
     command(app, "join")(join)
 
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register hooks that delete invitations when a peer is removed or a backup is restored."""
     hooks.on_untrust.append(_forget_peer)
     hooks.on_restore.append(_withdraw_open)
 

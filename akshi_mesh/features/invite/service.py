@@ -11,7 +11,7 @@ If either node crashes midway, the invitation stays bound to the node that used 
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -125,48 +125,34 @@ def _delete(database: Database, column: str, value: bytes) -> None:
         database.execute(f"DELETE FROM invitations WHERE {column} = ?", (value,))  # noqa: S608 - trusted SQL
 
 
+@dataclass(eq=False, repr=False)
 class InviteService:
     """Implements `invite` and `join`, and verifies invitations during handshakes.
 
-    Args:
+    Attributes:
         audit: the audit log, in which each change is recorded before it is made.
-        me: this node's public key.
-        network: the network name.
         may_share: returns whether joining may share a journal without asking the owner.
         reached_at: returns the addresses at which other nodes reach this one.
         dial_once: connects once to a possibly untrusted node; see `Dialer.dial_once`.
         draw: returns random bytes.
-        ways: looks up the brokers and peers through which this node can be reached.
         hooks: used to check and join a device group, if an invitation is for one.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        trust: TrustedNodes,
-        audit: AuditLog,
-        *,
-        me: bytes,
-        network: str,
-        may_share: Callable[[str], bool],
-        reached_at: Callable[[], tuple[Address, ...]],
-        dial_once: Callable[..., Awaitable[str]],
-        draw: Callable[[int], bytes],
-        ways: Ways | None = None,
-        hooks: NodeHooks | None = None,
-    ) -> None:
-        database.create(TABLES)
-        self._database = database
-        self._trust = trust
-        self._audit = audit
-        self._me = me
-        self._network = network
-        self._may_share = may_share
-        self._reached_at = reached_at
-        self._dial_once = dial_once
-        self._draw = draw
-        self._ways = ways
-        self._hooks = hooks or NodeHooks()
+    database: Database
+    trust: TrustedNodes
+    audit: AuditLog
+    _: KW_ONLY
+    me: bytes
+    network: str
+    may_share: Callable[[str], bool]
+    reached_at: Callable[[], tuple[Address, ...]]
+    dial_once: Callable[..., Awaitable[str]]
+    draw: Callable[[int], bytes]
+    ways: Ways | None = None
+    hooks: NodeHooks = field(default_factory=NodeHooks)
+
+    def __post_init__(self) -> None:
+        self.database.create(TABLES)
         self._secrets: dict[bytes, bytes] = {}  # by inviting node, while this node joins it
 
     # --- for handshakes ---------------------------------------------------------------------------
@@ -181,14 +167,14 @@ class InviteService:
         retrying.
         """
         found = self._rows(
-            "WHERE until_ms > ? AND IFNULL(peer, ?2) = ?2", self._trust.now_ms(), peer
+            "WHERE until_ms > ? AND IFNULL(peer, ?2) = ?2", self.trust.now_ms(), peer
         )
         return not all(map(self._is_over, found))
 
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
-        store = self._trust.store
+        store = self.trust.store
         known = store.get(peer)
-        if known is not None and store.lookup(peer, self._trust.now_ms()) is None:
+        if known is not None and store.lookup(peer, self.trust.now_ms()) is None:
             return "the trust in it has ended"
         found = self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation)
         if not found:
@@ -204,7 +190,7 @@ class InviteService:
                 f" nor the invitation allows for it; to decide: akshi-node trust show {Did(peer)}"
             )
         try:
-            self._trust.check(store.add(peer))
+            self.trust.check(store.add(peer))
         except IdentityError as refusal:  # such as a revoked key, or a removed device
             return str(refusal)
         return None
@@ -221,21 +207,21 @@ class InviteService:
             log.warning("invitation.refused", did=did, why=why)
             return
         (stored,) = self._rows("WHERE id = ?", invitation)
-        known = self._trust.store.get(peer)
+        known = self.trust.store.get(peer)
         if known is not None and stored.peer == peer:
             return  # a retry: the peer missed our confirmation
         name = None if known and known.petname else stored.name
-        if name is not None and self._trust.store.by_petname(name) is not None:
+        if name is not None and self.trust.store.by_petname(name) is not None:
             name = None  # another node has taken the name since
         try:
             if stored.peer is None:
                 self._note("invitation-used", peer, invitation)
-                with self._database.transaction(fsync=True):
-                    self._database.execute(
+                with self.database.transaction(fsync=True):
+                    self.database.execute(
                         "UPDATE invitations SET peer = ?, used_ms = ? WHERE id = ?",
-                        (peer, self._trust.now_ms(), invitation),
+                        (peer, self.trust.now_ms(), invitation),
                     )
-            self._trust.add(
+            self.trust.add(
                 did,
                 name=name,
                 allow=stored.rights.split(),
@@ -255,15 +241,15 @@ class InviteService:
 
     async def wait_for_new_brokers(self) -> None:
         """Wait for newly added brokers to connect, so that an invitation works immediately."""
-        if self._ways is not None:
-            await self._ways.node.links.brokers.wait_for_attempt()
+        if self.ways is not None:
+            await self.ways.node.links.brokers.wait_for_attempt()
 
     async def use_relay(self, text: str) -> None:
         """Use an iroh relay from now on. Raises BadRequest, or Denied if it does not answer."""
         url = BrokerUrl.parse(text)
-        if not url.is_iroh or self._ways is None:
+        if not url.is_iroh or self.ways is None:
             raise BadRequest(f"{url} is not an iroh relay: expected iroh://HOST")
-        await self._ways.add_relay(url)
+        await self.ways.add_relay(url)
 
     def make(
         self,
@@ -285,10 +271,10 @@ class InviteService:
             Denied: this node is not reachable, or too many invitations are open.
             IdentityError: the name is taken, or a permission or capability is malformed.
         """
-        now_ms = self._trust.now_ms()
+        now_ms = self.trust.now_ms()
         if not now_ms < until_ms <= now_ms + LIFE_MS_MAX:
             raise BadRequest("an invitation is valid for at most 7 days", hint="--expires 7d")
-        at = tuple(map(Address.parse, addresses)) or self._reached_at()
+        at = tuple(map(Address.parse, addresses)) or self.reached_at()
         brokers, neighbours = self._other_ways(at, direct=direct)
         rights = tuple(sorted(set(map(Right.parse_portable, allow))))
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:
@@ -296,11 +282,11 @@ class InviteService:
                 f"an invitation can have at most {RIGHTS_MAX} permissions and "
                 f"{ADDRESSES_MAX} addresses"
             )
-        scope = read_scope(caps, spend, self._trust.store)
+        scope = read_scope(caps, spend, self.trust.store)
         group_id = Did.parse(group).public_key if group else b""
-        secret = self._draw(INVITATION_SECRET_BYTES)
+        secret = self.draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
-        self._trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # a dry run
+        self.trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # a dry run
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=rights)
         given = filter(None, (*scope.caps, scope.spend, approves and APPROVES))
@@ -315,14 +301,14 @@ class InviteService:
                 caps="\n".join(sorted(map(str, given))),
             )
         )
-        invitation = Invitation(self._me, secret, self._network, at, rights, brokers, neighbours)
+        invitation = Invitation(self.me, secret, self.network, at, rights, brokers, neighbours)
         line = str(replace(invitation, version=version_for(rights, group_id), group=group_id))
         places = (*at, *(url.address for url in brokers))
         is_local = not neighbours and all(place.is_local for place in places)
         through = tuple(map(str, brokers or neighbours))
         is_private = not neighbours and all(place.is_private for place in places)
         named = tuple(map(str, at))
-        errors = self._ways.relay_errors(brokers) if self._ways else ()
+        errors = self.ways.relay_errors(brokers) if self.ways else ()
         return NewInvitation(
             key.hex(), line, named, until_ms, is_local, through, is_private, errors
         )
@@ -334,7 +320,7 @@ class InviteService:
 
         With `direct` there are none, because older releases cannot parse them in an invitation.
         """
-        ways = None if direct else self._ways
+        ways = None if direct else self.ways
         brokers = ways.brokers() if ways else ()
         if relays := [url for url in brokers if url.is_iroh]:  # always include the newest relay
             brokers = (*nats_only(brokers)[: WAYS_MAX - 1], *reversed(relays))
@@ -376,14 +362,14 @@ class InviteService:
         peer = invitation.inviter
         did = str(Did(invitation.inviter))
         named = [right for right in invitation.rights if right.act == "journal"]
-        store = self._trust.store
+        store = self.trust.store
         known = store.get(peer)
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
-        journals = [right for right in exact if right in shared or self._may_share(right.glob)]
+        journals = [right for right in exact if right in shared or self.may_share(right.glob)]
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
-        if known and store.lookup(peer, self._trust.now_ms()) is None:
+        if known and store.lookup(peer, self.trust.now_ms()) is None:
             raise Denied(f"the trust in {did} has expired", hint=f"akshi-node trust remove {did}")
         if known and known.petname and name not in (None, known.petname):
             why = f"the invitation is from {did}, which is already trusted here as {known.petname}"
@@ -391,7 +377,7 @@ class InviteService:
         offered = () if direct else invitation.brokers
         left_out = () if anywhere else self._without_consent(offered)
         brokers = tuple(url for url in offered if url not in left_out)
-        with self._ways.adding(brokers) if self._ways else nullcontext():
+        with self.ways.adding(brokers) if self.ways else nullcontext():
             answered_at = await self._show(invitation, brokers, left_out=left_out)
         # Keep a known address: anyone who has the invitation could alter its address and relay the
         # connection.
@@ -400,15 +386,15 @@ class InviteService:
         self._note("invitation-joined", peer, key)
         may = tuple(map(str, invitation.rights))
         allow = tuple(map(str, journals))
-        self._keep(_Stored(key, peer, self._trust.now_ms(), None, name, " ".join(may), ""))
-        self._trust.add(did, name=name, address=address, allow=allow)
+        self._keep(_Stored(key, peer, self.trust.now_ms(), None, name, " ".join(may), ""))
+        self.trust.add(did, name=name, address=address, allow=allow)
         joined = GroupJoined("")
         if invitation.group:
-            joined = await self._hooks.join_group(peer, invitation.group)
-        trusted = self._trust.store.get(peer)
+            joined = await self.hooks.join_group(peer, invitation.group)
+        trusted = self.trust.store.get(peer)
         unshared = [right.glob for right in exact if right not in journals]
-        if self._ways:  # otherwise a broken relay would go unnoticed until it is needed
-            await self._ways.wait_for_attempt(brokers)
+        if self.ways:  # otherwise a broken relay would go unnoticed until it is needed
+            await self.ways.wait_for_attempt(brokers)
         return Joined(
             did,
             trusted.petname if trusted else None,
@@ -418,25 +404,25 @@ class InviteService:
             unshared=tuple(unshared),
             brokers=tuple(map(str, brokers)),
             relays_left_out=tuple(map(str, left_out)),
-            relay_errors=self._ways.relay_errors(brokers) if self._ways else (),
+            relay_errors=self.ways.relay_errors(brokers) if self.ways else (),
             membership=joined.message,
             notes=joined.notes,
         )
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
         """Return the iroh relays in `urls` that are not configured yet."""
-        agreed = self._ways.brokers() if self._ways else ()
+        agreed = self.ways.brokers() if self.ways else ()
         return tuple(url for url in urls if url.is_iroh and url not in agreed)
 
     def _read(self, line: str, *, as_device: bool) -> Invitation:
         invitation = Invitation.parse(line)
-        if invitation.network != self._network:
+        if invitation.network != self.network:
             raise BadRequest(
                 f"the invitation is for the network {invitation.network!r}, but this node is "
-                f"in {self._network!r}",
+                f"in {self.network!r}",
                 hint="change `network` in [mesh] of runtime.toml on one side, and start that node",
             )
-        if invitation.inviter == self._me:
+        if invitation.inviter == self.me:
             raise BadRequest("this node made the invitation itself; use it on another one")
         if invitation.group:
             if not as_device:
@@ -445,7 +431,7 @@ class InviteService:
                     "so it needs your explicit consent",
                     hint="if they are all yours: akshi-node join --accept",
                 )
-            self._hooks.check_group(invitation.group)
+            self.hooks.check_group(invitation.group)
         return invitation
 
     async def _show(
@@ -464,7 +450,7 @@ class InviteService:
             if left_out:
                 why = f"{did} cannot be reached without the relay {left_out[0]}: {failure}"
                 raise PeerSilent(why, hint=TO_AGREE) from failure
-            is_at_relay = bool(self._ways and self._ways.is_at_relay(invitation.brokers))
+            is_at_relay = bool(self.ways and self.ways.is_at_relay(invitation.brokers))
             raise _unreached(invitation, failure, is_at_relay=is_at_relay) from failure
         except Unanswered as failure:
             if not brokers and self._has_dialled_itself(invitation):
@@ -486,18 +472,18 @@ class InviteService:
 
         This happens if both nodes listen on the same loopback port, as they do by default.
         """
-        if not invitation.addresses or (self._ways and self._ways.brokers()):
+        if not invitation.addresses or (self.ways and self.ways.brokers()):
             return False
-        ports = {address.port for address in self._reached_at()}
+        ports = {address.port for address in self.reached_at()}
         return all(address.is_local and address.port in ports for address in invitation.addresses)
 
     async def _dial_inviter(self, invitation: Invitation, brokers: Sequence[BrokerUrl]) -> str:
         likely = [neighbour.public_key for neighbour in invitation.neighbours]
         # Skip our own loopback address, or our own refusal would be reported as the inviter's.
-        own = [address for address in self._reached_at() if address.is_local] if brokers else []
+        own = [address for address in self.reached_at() if address.is_local] if brokers else []
         addresses = tuple(address for address in invitation.addresses if address not in own)
-        dial = partial(self._dial_once, invitation.inviter, addresses, likely)
-        if self._trust.is_trusted(invitation.inviter):
+        dial = partial(self.dial_once, invitation.inviter, addresses, likely)
+        if self.trust.is_trusted(invitation.inviter):
             # A regular dial may be running too. It also presents the secret, and the inviter
             # silently closes the older of two connections, so retry once.
             with suppress(Unanswered):
@@ -521,11 +507,11 @@ class InviteService:
     def undo(self, invitation_id: str) -> str:
         """Withdraw an invitation and remove the resulting trust. Return a message for the user."""
         stored = self._find_by_prefix(invitation_id)
-        if stored.peer is not None and self._trust.store.get(stored.peer) is not None:
+        if stored.peer is not None and self.trust.store.get(stored.peer) is not None:
             did = str(Did(stored.peer))
-            return f"no longer trusted: {did}: {self._trust.remove(did)}"
+            return f"no longer trusted: {did}: {self.trust.remove(did)}"
         self._note("invitation-withdrawn", stored.peer, stored.id)
-        _delete(self._database, "id", stored.id)
+        _delete(self.database, "id", stored.id)
         return "withdrawn: the invitation can no longer be used"
 
     def _find_by_prefix(self, invitation_id: str) -> _Stored:
@@ -549,24 +535,24 @@ class InviteService:
             )
         for row in unused:
             if row.until_ms is not None and row.until_ms + KEPT_MS < now_ms:
-                _delete(self._database, "id", row.id)
+                _delete(self.database, "id", row.id)
 
     def _is_over(self, row: _Stored) -> bool:
         if row.until_ms is None:
             return False
         # An expiry beyond the maximum means that the clock was ahead when it was set.
-        is_ahead = row.until_ms > self._trust.now_ms() + LIFE_MS_MAX
-        return is_ahead or row.until_ms <= self._trust.now_ms()
+        is_ahead = row.until_ms > self.trust.now_ms() + LIFE_MS_MAX
+        return is_ahead or row.until_ms <= self.trust.now_ms()
 
     def _keep(self, row: _Stored) -> None:
-        with self._database.transaction(fsync=True):
-            self._database.execute(
+        with self.database.transaction(fsync=True):
+            self.database.execute(
                 "INSERT OR REPLACE INTO invitations VALUES (?, ?, ?, ?, ?, ?, ?)",
                 (row.id, row.peer, row.used_ms, row.until_ms, row.name, row.rights, row.caps),
             )
 
     def _rows(self, where: str = "", *values: Any) -> list[_Stored]:
-        rows = self._database.rows(
+        rows = self.database.rows(
             "SELECT id, peer, used_ms, until_ms, name, rights, caps"  # noqa: S608 - trusted SQL
             f" FROM invitations {where}",
             values,
@@ -579,8 +565,8 @@ class InviteService:
         facts = [("invitation", invitation.hex())]
         if rights:
             facts.append(("rights", " ".join(map(str, rights))))
-        subject = str(Did(peer or self._me))
-        self._audit.note(AuditEvent.TRUST, subject=subject, code=code, facts=facts)
+        subject = str(Did(peer or self.me))
+        self.audit.note(AuditEvent.TRUST, subject=subject, code=code, facts=facts)
 
     def _info(self, row: _Stored) -> InvitationInfo:
         state: Any = "used" if row.peer else "expired" if self._is_over(row) else "open"
@@ -597,7 +583,6 @@ class InviteService:
 
 
 def build(node: "NodeContext") -> InviteService:
-    """Create the invitation service, and register its hooks with `node`."""
     service = InviteService(
         node.database,
         node.trust,

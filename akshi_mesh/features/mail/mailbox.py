@@ -16,7 +16,7 @@ import json
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple, NoReturn
 
 import trio
@@ -71,52 +71,45 @@ class _Pulled(NamedTuple):
     status: int = 0
 
 
+@dataclass(eq=False, repr=False)
 class Mailbox:
     """Reads the mailbox of the node `me` for the lifetime of a broker session.
 
-    Args:
+    Attributes:
         take: handles a message, and returns whether to acknowledge it. Its second argument is True
             if no more messages are pending.
         made: called after a missing mailbox is recreated, which means that mail may have been lost.
         found: called when mail starts working.
         is_of_fleet: whether the fleet's registrar, rather than this node, creates the stream and
             mailboxes on this broker.
-
-    Attributes:
         error: why mail is unavailable on this broker, or None.
         denial: the permission error that prevents fetching or acknowledging mail, or None.
         tried: an event that is set after the first attempt to use the mailbox. Until then, `error`
             is not meaningful.
     """
 
-    def __init__(
-        self,
-        session: BrokerSession,
-        me: bytes,
-        *,
-        take: Callable[[BrokerMessage, bool], Awaitable[bool]],
-        made: Callable[[], None],
-        found: Callable[[], None],
-        is_of_fleet: bool,
-    ) -> None:
-        self.session = session
+    session: BrokerSession
+    me: bytes
+    _: KW_ONLY
+    take: Callable[[BrokerMessage, bool], Awaitable[bool]]
+    made: Callable[[], None]
+    found: Callable[[], None]
+    is_of_fleet: bool
+
+    def __post_init__(self) -> None:
         self.error: MailRefused | None = MailRefused("the broker has not answered yet")
         self.denial: MailRefused | None = None
         self.tried = trio.Event()
-        self._me = me
-        self._take = take
-        self._made = made
-        self._found = found
         self._was_gone = False
         self._lacks_leader = False  # then a fleet's broker would drop a pull without a status
         self._has_unacknowledged = False
         self._has_missed_mail = False  # the broker announced mail, but did not deliver it
         self._is_pulling = False
-        self._inbox = session.new_inbox()
+        self._inbox = self.session.new_inbox()
         self._put, self._deliveries = trio.open_memory_channel[BrokerMessage](2 * BATCH)
         self._share = LoopShare()
-        self._api = jetstream.FLEET_API if is_of_fleet else jetstream.API
-        self._may_make = self._may_ask = not is_of_fleet  # until the broker denies it
+        self._api = jetstream.FLEET_API if self.is_of_fleet else jetstream.API
+        self._may_make = self._may_ask = not self.is_of_fleet  # until the broker denies it
 
     async def run(self) -> NoReturn:
         """Read mail until cancelled."""
@@ -135,7 +128,7 @@ class Mailbox:
         """Wait until all mail is read and acknowledged, or the mailbox does not exist."""
         while True:
             try:
-                info = await jetstream.ask(self.session, self._info_subject(self._me))
+                info = await jetstream.ask(self.session, self._info_subject(self.me))
                 if not info.get("num_pending") and not info.get("num_ack_pending"):
                     return
             except MailRefused as refusal:
@@ -178,7 +171,7 @@ class Mailbox:
             act = "fetch mail"
         else:
             return
-        hint = _UPGRADE if self._api == jetstream.FLEET_API else jetstream.GIVE_SUBJECTS
+        hint = _UPGRADE if self.is_of_fleet else jetstream.GIVE_SUBJECTS
         self.denial = MailRefused(f"this login may not {act}", hint=hint)
 
     async def _find(self) -> None:
@@ -189,12 +182,12 @@ class Mailbox:
         else:
             if self.error is not None:
                 self.error = None
-                self._found()
+                self.found()
         self.tried.set()
 
     async def _find_or_make(self) -> None:
         try:
-            info = await jetstream.ask(self.session, self._info_subject(self._me))
+            info = await jetstream.ask(self.session, self._info_subject(self.me))
             self._lacks_leader = jetstream.lacks_leader(info)
             self._has_unacknowledged = bool(info.get("num_ack_pending"))
         except MailRefused as refusal:
@@ -204,12 +197,12 @@ class Mailbox:
             await self._make()
         if self._was_gone:
             self._was_gone = False
-            self._made()
+            self.made()
 
     async def _make(self) -> None:
         try:
             if self._may_make:
-                await jetstream.make_mailbox(self.session, self._me)
+                await jetstream.make_mailbox(self.session, self.me)
                 return
         except MailRefused as refusal:
             if refusal.code != DENIED:
@@ -242,7 +235,7 @@ class Mailbox:
 
         Return when the batch is complete, or the broker sends a status or does not respond in time.
         """
-        subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self._me)}"
+        subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self.me)}"
         self._is_pulling = True
         try:
             self.session.publish(subject, pull.encode(), self._inbox)
@@ -261,7 +254,7 @@ class Mailbox:
     async def _handle(self, message: BrokerMessage) -> None:
         is_last = message.reply.endswith(".0")  # the last token is the pending count
         with self._share.charged():
-            if await self._take(message, is_last):
+            if await self.take(message, is_last):
                 self.denial = None  # until the broker reports another denial
                 self.session.publish(message.reply, b"")
         await self._share.settle()
@@ -271,15 +264,10 @@ class Mailbox:
 
 
 class ReadWatch:
-    """Tracks whether this node has read all the mail in its mailbox on one broker.
-
-    Attributes:
-        is_wanted: whether a caller of `is_read` is waiting for the mailbox to be checked. Calling
-            `found_empty` clears it.
-    """
+    """Tracks whether this node has read all the mail in its mailbox on one broker."""
 
     def __init__(self) -> None:
-        self.is_wanted = False
+        self.is_wanted = False  # whether a caller of `is_read` waits for the mailbox to be checked
         self._asked_at = self._empty_at = -math.inf
         self._slept_s = 0.0
 

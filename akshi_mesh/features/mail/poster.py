@@ -39,7 +39,7 @@ AT_ONCE: Final = 8  # peers being mailed concurrently
 
 @dataclass(eq=False, repr=False)
 class Poster:
-    """Sends mail to offline peers. Start it with ``await nursery.start(poster.run)``.
+    """Sends mail to offline peers.
 
     Attributes:
         mailboxes: returns the mailboxes on connected brokers, in order of preference.

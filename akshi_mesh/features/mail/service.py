@@ -88,7 +88,6 @@ class MailService:
         self._mail.is_read = self.is_read
 
     async def status(self) -> MailStatus:
-        """Return the state of the mail at each connected broker."""
         found = []
         for mailbox in self._connected():
             await mailbox.tried.wait()
@@ -232,7 +231,6 @@ def _is_past(until_s: float) -> bool:
 
 
 def build(node: NodeContext) -> MailService:
-    """Create the mail service, and register its broker handler and background tasks with `node`."""
     service = MailService(
         node.mesh,
         MailCipher(node.key, network=node.network),

@@ -13,7 +13,7 @@ and §5.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Annotated, ClassVar, Final
 
@@ -21,7 +21,6 @@ import structlog
 import trio
 
 from akshi_mesh.features.trust.manager import TrustManager
-from akshi_mesh.features.trust.members import MemberBook
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import BrokerMessage, subject_name
@@ -85,60 +84,43 @@ class FleetEvent(Record):
 
 @dataclass(slots=True)
 class _Peer:
-    """The state of the exchange of fleet data with one connected peer.
+    """The state of the exchange of fleet data with one connected peer."""
 
-    Attributes:
-        is_greeted: whether our current membership and revocation list versions have been sent.
-        is_asked: False if we still have to request the same data from the peer.
-        ranks: the version of each fleet's revocation list that the peer is known to have.
-    """
-
-    is_greeted: bool = False
-    is_asked: bool = True
-    ranks: dict[bytes, tuple[int, int]] = field(default_factory=dict)  # only for trusted fleets
+    is_greeted: bool = False  # whether our current membership and list versions have been sent
+    is_asked: bool = True  # False if we still have to request the same data from the peer
+    # The version of each trusted fleet's revocation list that the peer is known to have.
+    ranks: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
 
+@dataclass(eq=False, repr=False)
 class FleetLinks:
     """Exchanges fleet memberships and revocation lists with connected peers and over brokers.
 
     Implements the transport's `MemberExchange`, and `LinkObserver`.
-
-    Args:
-        me: the key of this node.
-        trust: provides the trusted fleets and their known members.
-        send: queues a message; False if the link is full.
-        is_too_old: returns True if a peer is known to run a release without fleet support.
-        is_of_fleet: returns whether a broker uses the NATS accounts of this node's fleet.
     """
 
-    def __init__(
-        self,
-        me: bytes,
-        trust: TrustManager,
-        *,
-        send: Callable[[bytes, int, bytes], bool],
-        is_too_old: Callable[[bytes], bool],
-        is_of_fleet: Callable[[BrokerUrl], bool],
-    ) -> None:
-        self._me = me
-        self._trust = trust
-        self._book: MemberBook = trust.members
-        self._send = send
-        self._is_too_old = is_too_old
-        self._is_of_fleet = is_of_fleet
+    me: bytes
+    trust: TrustManager
+    _: KW_ONLY
+    send: Callable[[bytes, int, bytes], bool]  # returns False if the link is full
+    is_too_old: Callable[[bytes], bool]  # whether a peer's release is known to lack fleets
+    is_of_fleet: Callable[[BrokerUrl], bool]  # whether a broker uses our fleet's NATS accounts
+
+    def __post_init__(self) -> None:
+        self._book = self.trust.members
         self._peers: dict[bytes, _Peer] = {}
         self._sessions: set[BrokerSession] = set()
         self._changed = Signal()  # fires when the fleets or this node's membership change
         self._answers = TokenBucket(burst=LISTS_PER_S_MAX, per_s=LISTS_PER_S_MAX, now_s=0.0)
         self._book.on_change.append(self._members_changed)
         self._book.on_list.append(self._spread)
-        trust.listen(self._trust_changed)
+        self.trust.listen(self._trust_changed)
 
     # --- handshakes -------------------------------------------------------------------------------
 
     @property
     def has_fleets(self) -> bool:
-        return bool(self._trust.store.fleets)
+        return bool(self.trust.store.fleets)
 
     def own_chain(self) -> bytes:
         own = self._book.own if self.has_fleets else None
@@ -147,9 +129,9 @@ class FleetLinks:
     def exchanges_membership_with(self, peer: bytes) -> bool:
         if not self.has_fleets:
             return False
-        if not self._trust.has_entry(peer):
+        if not self.trust.has_entry(peer):
             return True
-        return bool(self.own_chain()) and not self._is_too_old(peer)
+        return bool(self.own_chain()) and not self.is_too_old(peer)
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
         return self._book.why_not(peer, chain)
@@ -174,13 +156,13 @@ class FleetLinks:
         if not state.is_greeted:
             ranks = tuple(map(self._rank_of, self._common_fleets(peer)))
             event = FleetEvent(self.own_chain(), ranks, asks=not state.is_asked)
-            if event != FleetEvent() and not self._send(peer, FLEET, event.encode()):
+            if event != FleetEvent() and not self.send(peer, FLEET, event.encode()):
                 return
             state.is_greeted = state.is_asked = True
         for fleet, rank in state.ranks.items():
             ours = self._book.revocations(fleet)
             if ours is not None and ours.rank > rank:
-                if not self._send(peer, FLEET, FleetEvent(revocations=ours.raw).encode()):
+                if not self.send(peer, FLEET, FleetEvent(revocations=ours.raw).encode()):
                     return
                 state.ranks[fleet] = ours.rank
 
@@ -196,7 +178,7 @@ class FleetLinks:
         if event.chain and (why := self._book.take(peer, event.chain)):
             log.debug("member.refused", did=str(Did(peer)), why=why)
         for theirs in event.has:
-            if theirs.fleet in self._trust.store.fleets:
+            if theirs.fleet in self.trust.store.fleets:
                 # The recorded rank never decreases, so each list is sent over a link at most once.
                 state.ranks[theirs.fleet] = max(
                     theirs.rank, state.ranks.get(theirs.fleet, _NO_LIST)
@@ -214,7 +196,7 @@ class FleetLinks:
         """
         memberships = (self._book.own, self._book.last_of(peer))
         return sorted(
-            {member.fleet for member in memberships if member} & self._trust.store.fleets.keys()
+            {member.fleet for member in memberships if member} & self.trust.store.fleets.keys()
         )
 
     def _rank_of(self, fleet: bytes) -> ListRank:
@@ -229,16 +211,16 @@ class FleetLinks:
                 self.link_room(peer)
 
     def _members_changed(self, keys: Sequence[bytes]) -> None:
-        if self._me in keys:
+        if self.me in keys:
             self._greet(list(self._peers))
-            self._wake()
+            self._changed.notify()
         else:
             self._greet(keys)
 
     def _trust_changed(self, before: TrustStore, after: TrustStore) -> None:
         if after.fleets.keys() != before.fleets.keys():
             self._greet(list(self._peers), asks=True)
-            self._wake()
+            self._changed.notify()
 
     def _spread(self, revoked: RevocationList) -> None:
         log.info("fleet.revoked", fleet=str(Did(revoked.fleet)), number=revoked.number)
@@ -266,11 +248,8 @@ class FleetLinks:
         """Fetch every trusted fleet's revocation list through a broker, with a short timeout."""
         with trio.move_on_after(CATCH_UP_S):
             async with trio.open_nursery() as nursery:
-                for fleet in self._trust.store.fleets.keys() - {self._registers()}:
+                for fleet in self.trust.store.fleets.keys() - {self._registers()}:
                     nursery.start_soon(self._ask_once, session, fleet)
-
-    def _wake(self) -> None:
-        self._changed.notify()
 
     async def _hear(self, session: BrokerSession) -> None:
         endings = [session.subscribe(REVOKED, self._heard)]
@@ -281,7 +260,7 @@ class FleetLinks:
         try:
             self._publish(session)
             async with trio.open_nursery() as nursery:
-                for fleet in self._trust.store.fleets.keys() - {ours}:
+                for fleet in self.trust.store.fleets.keys() - {ours}:
                     nursery.start_soon(self._ask, session, fleet)
                 await trio.sleep_forever()
         finally:
@@ -310,7 +289,7 @@ class FleetLinks:
         was_recently_unavailable = trio.Event()
 
         async def ask_registrar() -> None:
-            subject = f"{ASK}.{subject_name(self._me)}"
+            subject = f"{ASK}.{subject_name(self.me)}"
             answer = await session.request(subject, self._rank_of(fleet).encode())
             if not answer.status:
                 self._heard(answer)
@@ -321,11 +300,11 @@ class FleetLinks:
             nursery.start_soon(ask_registrar)
             with trio.move_on_after(HEAD_START_S):
                 await was_recently_unavailable.wait()
-            api = FLEET_API if self._is_of_fleet(session.url) else API
+            api = FLEET_API if self.is_of_fleet(session.url) else API
             kept = await fetch_list(session, fleet, api=api)
             self._heard(BrokerMessage("", kept))
             ours = self._book.revocations(fleet)
-            if ours is not None and ours.raw == kept and self._is_of_fleet(session.url):
+            if ours is not None and ours.raw == kept and self.is_of_fleet(session.url):
                 nursery.cancel_scope.cancel()  # on other brokers, anyone could store an old list
         return nursery.cancel_scope.cancel_called
 
@@ -354,4 +333,4 @@ class FleetLinks:
     def _registers(self) -> bytes | None:
         """Return the key of the fleet that this node is the registrar for, or None."""
         own = self._book.own
-        return own.fleet if own is not None and own.registrar == self._me else None
+        return own.fleet if own is not None and own.registrar == self.me else None

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the hook through which other features get a stopped node's trust service."""
     hooks.trusted_nodes.fill(_trusted_nodes)
 
 

@@ -9,6 +9,7 @@ import hashlib
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
+from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
@@ -81,39 +82,28 @@ _COLUMNS: Final = (
 Facts = Sequence[tuple[str, str]]
 
 
+@dataclass(eq=False, repr=False)
 class MemberBook:
     """Verifies and stores fleet memberships and revocation lists, for a running or stopped node.
 
-    Args:
-        database: the node's database; missing tables mean that no members are known.
-        trust: provides the trusted fleets and the clock.
-        me: returns this node's key.
-        network: returns the network name.
-        note: writes an audit record (code, key, fields), or raises StorageUnavailable.
-
     Attributes:
+        note: writes an audit record (code, key, fields), or raises StorageUnavailable.
         on_change: called with the keys whose membership was added, changed, expired or revoked.
         on_list: called with each new revocation list, after it has been applied.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        trust: "TrustManager",
-        *,
-        me: Callable[[], bytes],
-        network: Callable[[], str],
-        note: Callable[[str, bytes, Facts], None],
-    ) -> None:
-        self._database = database
-        self._trust = trust
-        self._me = me
-        self._network = network
-        self._note = note
+    database: Database  # missing tables mean that no members are known
+    trust: "TrustManager"
+    _: KW_ONLY
+    me: Callable[[], bytes]
+    network: Callable[[], str]
+    note: Callable[[str, bytes, Facts], None]
+
+    def __post_init__(self) -> None:
         self._cache: dict[bytes, KnownMember | None] = {}
         self._lists: dict[bytes, RevocationList | None] = {}
         self._counts: dict[bytes, int] = {}  # rows, by fleet
-        self._swept_ms = trust.now_ms()
+        self._swept_ms = self.trust.now_ms()
         self._next_end_ms: float | None = None  # None: not looked up
         self.on_change: list[Callable[[Sequence[bytes]], None]] = []
         self.on_list: list[Callable[[RevocationList], None]] = []
@@ -125,7 +115,7 @@ class MemberBook:
         """This node's fleet membership, even if it has expired or was revoked."""
         data = self._paper(_OWN)
         try:
-            return self._open(data, self._me(), _FAR_AHEAD_MS, may_be_over=True) if data else None
+            return self._open(data, self.me(), _FAR_AHEAD_MS, may_be_over=True) if data else None
         except IdentityError:  # the node's key or network changed since it joined
             return None
 
@@ -142,20 +132,20 @@ class MemberBook:
             IdentityError: the chain is not valid for this node now, or `name` is taken.
             StorageUnavailable: it could not be stored.
         """
-        joined = self._open(chain, self._me(), self._trust.now_ms())
+        joined = self._open(chain, self.me(), self.trust.now_ms())
         own = self.own
-        store = self._trust.store
+        store = self.trust.store
         fleet = store.fleets.get(joined.fleet)
         if name is None and (fleet is None or fleet.name is None):
             proposed = joined.appointment.name
             name = None if store.by_petname(proposed) or store.find_fleet(proposed) else proposed
         if fleet is None or name is not None:
-            self._trust.replace(
+            self.trust.replace(
                 store.with_fleet(Fleet(joined.fleet, name, fleet.lines if fleet else ()))
             )
         if own is None or own.raw != chain:
             if not _is_renewal(joined, own):
-                self._note("fleet-joined", joined.fleet, self._facts(joined))
+                self.note("fleet-joined", joined.fleet, self._facts(joined))
             self._keep_paper(_OWN, chain)
             self.own = joined
             self._tell([joined.key])
@@ -164,9 +154,9 @@ class MemberBook:
     def leave(self) -> None:
         """Delete this node's membership. The fleet stays in the trust file."""
         if (own := self.own) is not None:
-            self._note("fleet-left", own.fleet, ())
-            with self._database.transaction(fsync=True):
-                self._database.execute("DELETE FROM fleet_papers WHERE fleet = ?", (_OWN,))
+            self.note("fleet-left", own.fleet, ())
+            with self.database.transaction(fsync=True):
+                self.database.execute("DELETE FROM fleet_papers WHERE fleet = ?", (_OWN,))
             self.own = None
             self._tell([own.key])
 
@@ -244,7 +234,7 @@ class MemberBook:
 
     def sweep(self) -> None:
         """Notify listeners of memberships that have expired since the last call."""
-        now_ms = self._trust.now_ms()
+        now_ms = self.trust.now_ms()
         if now_ms < self._swept_ms:  # the clock was ahead and has been corrected
             self._swept_ms = now_ms
             self._next_end_ms = None
@@ -270,12 +260,12 @@ class MemberBook:
         if known is not None and chain == self.chain_of(key):
             return None
         fleet = fleet_of(chain)
-        if fleet not in self._trust.store.fleets:  # before any signature is checked
+        if fleet not in self.trust.store.fleets:  # before any signature is checked
             raise TrustRefused(f"the peer's fleet {Did(fleet)} is not trusted here")
-        if key == self._me():
+        if key == self.me():
             raise TrustRefused("the peer presented the membership of this node itself")
         try:
-            shown = self._open(chain, key, self._trust.now_ms())
+            shown = self._open(chain, key, self.trust.now_ms())
         except Expired as expired:
             raise TrustRefused("the peer's fleet membership has ended") from expired
         if self._is_revoked(_known(shown, share=0)):
@@ -290,14 +280,14 @@ class MemberBook:
         share = before.share if before and not is_new else self._make_room(shown.fleet) % SHARES
         member = _known(shown, share=share)
         if not _is_renewal(shown, before):
-            self._note("member-shown", key, self._facts(shown))
+            self.note("member-shown", key, self._facts(shown))
         row = (*member[:3], " ".join(sorted(member.tags)), *member[4:], shown.raw)
         with self._writing():
             self._delete([before] if before else [])
             marks = ", ".join("?" * len(row))
-            self._database.execute(f"INSERT INTO members VALUES ({marks})", row)  # noqa: S608 - placeholders
+            self.database.execute(f"INSERT INTO members VALUES ({marks})", row)  # noqa: S608 - placeholders
             for tag in member.tags:
-                self._database.execute("INSERT INTO member_tags VALUES (?, ?)", (tag, key))
+                self.database.execute("INSERT INTO member_tags VALUES (?, ?)", (tag, key))
         if is_new:
             self._counts[shown.fleet] += 1
         self._next_end_ms = None
@@ -317,7 +307,7 @@ class MemberBook:
         if self._count(fleet) >= MEMBERS_MAX:
             ended = self._members(
                 "INDEXED BY members_end WHERE until_ms <= ? AND fleet = ? LIMIT ?",
-                self._trust.now_ms(),
+                self.trust.now_ms(),
                 fleet,
                 _DROPPED_AT_ONCE,
             )
@@ -333,15 +323,15 @@ class MemberBook:
     def _delete(self, members: Iterable[KnownMember]) -> None:
         for member in members:
             self._cache.pop(member.key, None)
-            self._database.execute("DELETE FROM members WHERE key = ?", (member.key,))
+            self.database.execute("DELETE FROM members WHERE key = ?", (member.key,))
             for tag in member.tags:
                 sql = "DELETE FROM member_tags WHERE tag = ? AND key = ?"
-                self._database.execute(sql, (tag, member.key))
+                self.database.execute(sql, (tag, member.key))
 
     def _is_valid(self, member: KnownMember) -> bool:
-        is_current = member.until_ms > self._trust.now_ms()
+        is_current = member.until_ms > self.trust.now_ms()
         return (
-            is_current and member.fleet in self._trust.store.fleets and not self._is_revoked(member)
+            is_current and member.fleet in self.trust.store.fleets and not self._is_revoked(member)
         )
 
     # --- revocations ------------------------------------------------------------------------------
@@ -352,7 +342,7 @@ class MemberBook:
             found = None
             if data is not None:
                 with suppress(IdentityError):  # from another network, like all that it revokes
-                    found = open_revocations(data, network=self._network(), now_ms=_LONG_AGO_MS)
+                    found = open_revocations(data, network=self.network(), now_ms=_LONG_AGO_MS)
             self._lists[fleet] = found
         return self._lists[fleet]
 
@@ -362,7 +352,7 @@ class MemberBook:
         member = _known(own, share=0) if own and own.key == key else self.last_of(key)
         if member is not None:
             return self._is_revoked(member)
-        lists = map(self.revocations, self._trust.store.fleets)
+        lists = map(self.revocations, self.trust.store.fleets)
         return any(key in revoked.keys for revoked in lists if revoked is not None)
 
     def apply(self, data: bytes) -> bool:
@@ -374,21 +364,21 @@ class MemberBook:
             IdentityError: the list is not signed by its fleet's registrar.
         """
         fleet = fleet_of(data)
-        if fleet not in self._trust.store.fleets:
+        if fleet not in self.trust.store.fleets:
             return False
         before = self.revocations(fleet)
         if before is not None and before.raw == data:
             return False
-        after = open_revocations(data, network=self._network(), now_ms=self._trust.now_ms())
+        after = open_revocations(data, network=self.network(), now_ms=self.trust.now_ms())
         if before is not None and after.rank <= before.rank:
             return False
         self._lists[fleet] = after
         out = self._newly_out(before, after)
         try:
             self._keep_paper(fleet, data)
-            names = " ".join(map(self._trust.name_of, out[:_NAMED_MAX]))
+            names = " ".join(map(self.trust.name_of, out[:_NAMED_MAX]))
             facts = (("number", str(after.number)), ("count", str(len(out))), ("names", names))
-            self._note("members-revoked", fleet, facts)
+            self.note("members-revoked", fleet, facts)
         except StorageUnavailable as error:
             log.error("store.trouble", why=str(error), hint=error.hint)
         self._tell(out)
@@ -397,7 +387,7 @@ class MemberBook:
         return True
 
     def _is_revoked(self, member: KnownMember) -> bool:
-        by_owners = self._trust.store.revoked
+        by_owners = self.trust.store.revoked
         if by_owners and not by_owners.isdisjoint(
             (member.key, twin(member.key), member.registrar, twin(member.registrar))
         ):
@@ -428,16 +418,16 @@ class MemberBook:
 
     @cached_property
     def _has_tables(self) -> bool:
-        return self._database.has_table("fleet_papers")
+        return self.database.has_table("fleet_papers")
 
     def _writing(self, *, fsync: bool = False) -> AbstractContextManager[None]:
         if not self._has_tables:
-            self._database.create(TABLES)
+            self.database.create(TABLES)
             self._has_tables = True
-        return self._database.transaction(fsync=fsync)
+        return self.database.transaction(fsync=fsync)
 
     def _rows(self, sql: str, *params: object) -> Sequence[Sequence[Any]]:
-        return self._database.rows(sql, params) if self._has_tables else ()
+        return self.database.rows(sql, params) if self._has_tables else ()
 
     def _members(self, rest: str, *params: object) -> list[KnownMember]:
         rows = self._rows(f"SELECT {_COLUMNS} FROM members {rest}", *params)  # noqa: S608 - trusted SQL
@@ -452,7 +442,7 @@ class MemberBook:
 
     def _keep_paper(self, fleet: bytes, data: bytes) -> None:
         with self._writing(fsync=True):
-            self._database.execute(
+            self.database.execute(
                 "INSERT OR REPLACE INTO fleet_papers VALUES (?, ?)", (fleet, data)
             )
 
@@ -460,11 +450,11 @@ class MemberBook:
         self, chain: bytes, key: bytes, now_ms: int, *, may_be_over: bool = False
     ) -> Membership:
         return open_membership(
-            chain, network=self._network(), now_ms=now_ms, holder=key, may_be_over=may_be_over
+            chain, network=self.network(), now_ms=now_ms, holder=key, may_be_over=may_be_over
         )
 
     def _facts(self, member: Membership) -> Facts:
-        fleet = self._trust.store.fleets[member.fleet]
+        fleet = self.trust.store.fleets[member.fleet]
         return (
             ("name", fleet.name_of(member.name)),
             ("fleet", str(fleet.did)),

@@ -54,21 +54,21 @@ def test_invite_reports_new_relay_immediately(capsys):
 @pytest.mark.parametrize("brokers", [(), (RELAY,)])
 def test_join_says_if_anywhere_has_no_effect(tmp_path, monkeypatch, capsys, brokers):
     (ada,) = nodes(tmp_path, b"a")
-    ada.invite._ways = RecordedWays(*brokers)
+    ada.invite.ways = RecordedWays(*brokers)
     type_join(monkeypatch, ada.line(), JOINED, anywhere=True)
     assert ("--anywhere has no effect" in capsys.readouterr().err) is (not brokers)
 
 
 async def test_direct_join_reports_unusable_relay(tmp_path):
     ada, ben = nodes(tmp_path, b"a", b"b")
-    ada.invite._ways, ben.invite._ways = RecordedWays(RELAY), with_dead_relay(RELAY)[0]
+    ada.invite.ways, ben.invite.ways = RecordedWays(RELAY), with_dead_relay(RELAY)[0]
     joined = await ben.invite.join(ada.line(), name=None, anywhere=True)
     assert joined.relay_errors == ("no library; install it",)
 
 
 def test_invite_and_join_print_relay_errors(tmp_path, monkeypatch, capsys):
     (ada,) = nodes(tmp_path, b"a")
-    ada.invite._ways = with_dead_relay(RELAY)[0]
+    ada.invite.ways = with_dead_relay(RELAY)[0]
     made = ada.invite.make(name=None, allow=(), caps=(), addresses=(), until_ms=ada.now_ms + 1)
     commands._print_ways(made)
     type_join(
@@ -97,8 +97,8 @@ async def test_join_failure_explains_when_node_dialed_itself(tmp_path, brokers, 
         raise Unanswered("no answer")
 
     ada, ben = nodes(tmp_path, b"a", b"b")
-    ada.invite._ways, ada.invite._reached_at = RecordedWays(*brokers), lambda: (DEFAULT,)
-    ben.invite._dial_once, ben.invite._reached_at = unanswered, lambda: (own,)
+    ada.invite.ways, ada.invite.reached_at = RecordedWays(*brokers), lambda: (DEFAULT,)
+    ben.invite.dial_once, ben.invite.reached_at = unanswered, lambda: (own,)
     with pytest.raises(Denied, match=why):
         await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
 
@@ -112,8 +112,8 @@ async def test_join_through_relay_skips_own_listen_address(tmp_path, own, dialle
         return str(DEFAULT)
 
     ada, ben = nodes(tmp_path, b"a", b"b")
-    ada.invite._ways, ada.invite._reached_at = RecordedWays(RELAY), lambda: (DEFAULT,)
-    ben.invite._ways = RecordedWays()
-    ben.invite._dial_once, ben.invite._reached_at = dial, lambda: (own,)
+    ada.invite.ways, ada.invite.reached_at = RecordedWays(RELAY), lambda: (DEFAULT,)
+    ben.invite.ways = RecordedWays()
+    ben.invite.dial_once, ben.invite.reached_at = dial, lambda: (own,)
     await ben.invite.join(ada.line(), name=None, anywhere=True)
     assert seen == [dialled]

@@ -33,7 +33,7 @@ class Typed(io.StringIO):
 @pytest.fixture
 def pair(tmp_path):
     ada, ben = nodes(tmp_path, b"a", b"b")
-    ada.invite._ways, ben.invite._ways = RecordedWays(NATS, RELAY), RecordedWays()
+    ada.invite.ways, ben.invite.ways = RecordedWays(NATS, RELAY), RecordedWays()
     return ada, ben
 
 
@@ -45,7 +45,7 @@ async def nobody_answers(*_arguments):
 async def test_join_uses_invitation_relay_only_with_consent(pair, anywhere, used):
     ada, ben = pair
     joined = await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
-    assert ben.invite._ways.used == used
+    assert ben.invite.ways.used == used
     assert joined.relays_left_out == (() if anywhere else (str(RELAY),))
 
 
@@ -54,7 +54,7 @@ async def test_join_uses_invitation_relay_only_with_consent(pair, anywhere, used
 )
 async def test_failed_join_explains_role_of_relay(pair, anywhere, why):
     ada, ben = pair
-    ben.invite._dial_once = nobody_answers
+    ben.invite.dial_once = nobody_answers
     with pytest.raises(PeerSilent, match=why):
         await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
 
@@ -62,7 +62,7 @@ async def test_failed_join_explains_role_of_relay(pair, anywhere, why):
 async def test_join_succeeds_when_concurrent_dial_wins(pair):
     ada, ben = pair
     ben.trust.add(ada.did)
-    dial = ben.invite._dial_once
+    dial = ben.invite.dial_once
 
     async def overtaken(*arguments):
         is_first = not ada.trust.is_trusted(ben.pk)
@@ -71,7 +71,7 @@ async def test_join_succeeds_when_concurrent_dial_wins(pair):
             raise Unanswered("closed")
         return address
 
-    ben.invite._dial_once, line = overtaken, ada.line()
+    ben.invite.dial_once, line = overtaken, ada.line()
     assert (await ben.invite.join(line, name="ada")).name == "ada"
     ada.now_ms += HOUR_MS
     with pytest.raises(Denied, match="did not accept"):
@@ -95,7 +95,7 @@ async def test_unknown_keys_are_expected_only_while_an_invitation_is_open(pair):
 def test_invitation_keeps_relay_when_broker_list_is_trimmed(pair):
     ada, _ = pair
     servers = [BrokerUrl.parse(f"nats://broker.example:{port}") for port in (1, 2, 3)]
-    ada.invite._ways = RecordedWays(*servers, RELAY)
+    ada.invite.ways = RecordedWays(*servers, RELAY)
     assert Invitation.parse(ada.line()).brokers == (*servers[:2], RELAY)
 
 

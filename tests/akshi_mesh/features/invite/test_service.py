@@ -275,6 +275,6 @@ def test_invitation_secret_is_not_stored(ada: InvitingNode) -> None:
 
 def test_invitation_omits_loopback_broker(ada: InvitingNode) -> None:
     urls = tuple(map(BrokerUrl.parse, ("nats://localhost:4222", "nats://192.0.2.8:4222")))
-    ada.invite._ways = SimpleNamespace(brokers=lambda: urls, relay_errors=lambda _urls: ())
+    ada.invite.ways = SimpleNamespace(brokers=lambda: urls, relay_errors=lambda _urls: ())
     made = ada.invite.make(name=None, allow=(), caps=(), addresses=(), until_ms=NOW_MS + HOUR_MS)
     assert made.through == ("nats://192.0.2.8:4222",)
