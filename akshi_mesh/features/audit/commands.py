@@ -7,7 +7,7 @@ If the node is running, they ask it for a new checkpoint.
 import os
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -303,14 +303,11 @@ def _reader(session: Session) -> Iterator["AuditReader"]:
     session.require_home()
     if not session.home.database_path.exists():
         raise _nothing_signed()
-    database = Database.read_only(str(session.home.database_path))
-    try:
+    with closing(Database.read_only(str(session.home.database_path))) as database:
         reader = AuditReader(database)
         if not reader.is_there:
             raise _nothing_signed()
         yield reader
-    finally:
-        database.close()
 
 
 def _checkpoint(session: Session) -> bytes:

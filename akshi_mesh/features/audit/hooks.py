@@ -10,7 +10,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the audit log check."""
     hooks.check_audit.fill(_check)
 
 

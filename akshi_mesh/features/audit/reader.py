@@ -101,7 +101,7 @@ class AuditCheckpoint:
 
     @property
     def text(self) -> str:
-        """Return the text to sign."""
+        """The part of the signed note that the signature covers."""
         return f"{self.origin}\n{self.size}\n{base64.b64encode(self.root).decode()}\n"
 
     def signed(self, key: SigningKey) -> bytes:
@@ -288,7 +288,6 @@ class AuditReader:
 
     @property
     def size(self) -> int:
-        """Return the number of records."""
         return int(self.database.value("SELECT coalesce(max(seq), 0) FROM audit"))
 
     @property
@@ -323,13 +322,9 @@ class AuditReader:
         before: int | None = None,
         depth: int | None = None,
     ) -> list[tuple[int, AuditRecord]]:
-        """Return the newest `limit` records with their sequence numbers, oldest first.
+        """Return the newest `limit` matching records with their sequence numbers, oldest first.
 
-        Args:
-            limit: the maximum number of records.
-            wanted: an optional filter.
-            before: only return records with lower sequence numbers.
-            depth: scan at most this many records.
+        Only sequence numbers below `before` are scanned, and at most `depth` of them.
         """
         wanted = wanted or AuditFilter()
         where, texts = wanted.in_sql()
@@ -362,22 +357,15 @@ class AuditReader:
             yield StoredRecord(seq, leaf, salt + data, record)
 
     def one(self, seq: int) -> StoredRecord:
-        """Return the record `seq`.
-
-        Raises:
-            UsageError: there is no such record.
-        """
+        """Return the record `seq`. Raises UsageError if there is none."""
         for kept in self.kept(seq, seq):
             return kept
         raise UsageError(f"audit record {seq} not found: the log has {self.size} records")
 
     def of_task(self, task_id: bytes) -> list[int]:
         """Return the numbers of the records about a task. This reads the whole log."""
-        found: list[int] = []
-        for kept in self.kept(self.pruned_through + 1, self.size):
-            if kept.record is not None and kept.record.task_id == task_id:
-                found.append(kept.seq)
-        return found
+        stored = self.kept(self.pruned_through + 1, self.size)
+        return [kept.seq for kept in stored if kept.record and kept.record.task_id == task_id]
 
     def about(
         self, task_ids: Sequence[bytes], *, since_ms: int, until_ms: int, limit: int
@@ -414,7 +402,6 @@ class AuditReader:
         return [(size, note) for size, note in rows]
 
     def newest_checkpoint(self) -> bytes | None:
-        """Return the newest checkpoint, or None."""
         found: bytes | None = self.database.value(
             "SELECT note FROM audit_checkpoints ORDER BY size DESC LIMIT 1"
         )
@@ -427,9 +414,8 @@ class AuditReader:
     def check(self, public_key: bytes | None = None, *, against: bytes | None = None) -> list[str]:
         """Check every record, hash and checkpoint; return one line for each problem.
 
-        Args:
-            public_key: the key of the node, to check the signatures as well.
-            against: another checkpoint, such as a copy from another machine.
+        Signatures are only checked if the node's `public_key` is given. `against` is an additional
+        checkpoint, such as a copy from another machine.
         """
         return _Check(self, public_key).run(against)
 

@@ -47,6 +47,10 @@ QUESTION_LIFE_MS: Final = 60_000
 ASKERS_MAX: Final = 1_024
 
 
+def _malformed(why: str) -> Malformed:
+    return Malformed("malformed reconcile message", why)
+
+
 @dataclass(frozen=True, slots=True)
 class ReceiptQuestion:
     """A request sent to a peer to compare the two nodes' task receipts.
@@ -66,16 +70,14 @@ class ReceiptQuestion:
         """Decode a request. Raises Malformed."""
         found = _map(data)
         if list(found) not in ([1], [2]):
-            raise Malformed(
-                "malformed reconcile message", "expected either a page cursor or a task ID"
-            )
+            raise _malformed("expected either a page cursor or a task ID")
         after = found.get(1, b"")
         task = found.get(2, b"")
         lengths = {0, TASK_ID_BYTES} if 1 in found else {TASK_ID_BYTES}
         if type(after) is not bytes or type(task) is not bytes:
-            raise Malformed("malformed reconcile message", "the task ID must be a byte string")
+            raise _malformed("the task ID must be a byte string")
         if len(after if 1 in found else task) not in lengths:
-            raise Malformed("malformed reconcile message", "the task ID must be 32 bytes")
+            raise _malformed("the task ID must be 32 bytes")
         return cls(after, task)
 
 
@@ -111,21 +113,15 @@ class ReceiptRow:
         """Decode a row from its CBOR array. Raises Malformed."""
         kinds = (bytes, int, str, bytes, bytes, bytes, bytes, int, int)
         if type(value) is not list or [type(field) for field in value] != list(kinds):
-            raise Malformed(
-                "malformed reconcile message", "a row must have nine fields of the expected types"
-            )
+            raise _malformed("a row must have nine fields of the expected types")
         task_id, asked, state, request, answer, result, receipt, at_ms, status = value
         hashes = (request, answer, result, receipt)
         if len(task_id) != TASK_ID_BYTES or asked not in {0, 1} or at_ms < 0:
-            raise Malformed(
-                "malformed reconcile message", "a row's task ID, direction or timestamp is invalid"
-            )
+            raise _malformed("a row's task ID, direction or timestamp is invalid")
         if any(len(digest) not in {0, TASK_ID_BYTES} for digest in hashes):
-            raise Malformed("malformed reconcile message", "a hash must be 32 bytes")
+            raise _malformed("a hash must be 32 bytes")
         if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
-            raise Malformed(
-                "malformed reconcile message", "a row's receipt status or task state is invalid"
-            )
+            raise _malformed("a row's receipt status or task state is invalid")
         parsed_status = _STATUSES[status]
         return cls(
             task_id, bool(asked), state, request, answer, result, receipt, at_ms, parsed_status
@@ -162,26 +158,22 @@ class ReceiptPage:
         if list(found) == [3]:
             receipt = found[3]
             if type(receipt) is not bytes:
-                raise Malformed("malformed reconcile message", "the receipt must be a byte string")
+                raise _malformed("the receipt must be a byte string")
             return cls(receipt=receipt)
         values = found.get(1)
         following = found.get(2)
         if list(found) != [1, 2] or type(values) is not list or type(following) is not bytes:
-            raise Malformed("malformed reconcile message", "expected a page of rows")
+            raise _malformed("expected a page of rows")
         if len(values) > PAGE_ROWS:
-            raise Malformed("malformed reconcile message", "the page has too many rows")
+            raise _malformed("the page has too many rows")
         rows = tuple(ReceiptRow.from_list(value) for value in values)
         last = after
         for row in rows:
             if row.task_id <= last:
-                raise Malformed(
-                    "malformed reconcile message", "the rows are not in ascending order of task ID"
-                )
+                raise _malformed("the rows are not in ascending order of task ID")
             last = row.task_id
         if following and (not rows or following != last):
-            raise Malformed(
-                "malformed reconcile message", "the page cursor does not match the last row"
-            )
+            raise _malformed("the page cursor does not match the last row")
         return cls(rows, following)
 
 
@@ -269,9 +261,9 @@ def _map(data: bytes) -> dict[object, object]:
     try:
         found = cbor.loads(data, size_max=BODY_BYTES_MAX)
     except Malformed as failure:
-        raise Malformed("malformed reconcile message", failure.why) from failure
+        raise _malformed(failure.why) from failure
     if type(found) is not dict:
-        raise Malformed("malformed reconcile message", "expected a map")
+        raise _malformed("expected a map")
     return dict(found)
 
 

@@ -131,11 +131,8 @@ class StoredAudit:
         """Run the query function `question` in a thread with its own database connection."""
 
         def answer() -> AnswerT:
-            reader = self.database.reader()
-            try:
+            with closing(self.database.reader()) as reader:
                 return question(AuditReader(reader))
-            finally:
-                reader.close()
 
         return await trio.to_thread.run_sync(answer)
 
@@ -191,28 +188,18 @@ class AuditService(AuditLog, StoredAudit):
     async def of_tasks(
         self, task_ids: Sequence[str], *, since_ms: int, until_ms: int | None, limit: int
     ) -> list[AuditLine]:
-        """Return the first `limit` records for these tasks.
-
-        Raises:
-            BadRequest: an ID is not a full task ID.
-        """
+        """Return the first `limit` records for these tasks. Raises BadRequest for a partial ID."""
         wanted = _whole_ids(task_ids)
         until_ms = self.wall_ms() if until_ms is None else until_ms
 
-        def read() -> list[AuditLine]:
-            with closing(self.database.reader()) as reader:
-                log = AuditReader(reader)
-                found = log.about(wanted, since_ms=since_ms, until_ms=until_ms, limit=limit)
-                return [shown(*row) for row in found]
+        def read(log: AuditReader) -> list[AuditLine]:
+            found = log.about(wanted, since_ms=since_ms, until_ms=until_ms, limit=limit)
+            return [shown(*row) for row in found]
 
-        return await trio.to_thread.run_sync(read)
+        return await self._read(read)
 
     def record_past_event(self, event: AuditEvent, **record: Any) -> None:
-        """Append an audit record for an event that has already happened.
-
-        The event cannot be undone, so if the write fails, a warning is logged and nothing is
-        raised.
-        """
+        """Audit an event that has already happened. It cannot be undone, so failure only warns."""
         try:
             self.note(event, **record)
         except AuditUnavailable as unavailable:
@@ -226,12 +213,10 @@ class AuditService(AuditLog, StoredAudit):
         )
 
     def checkpoint(self) -> SignedCheckpoint:
-        """Return a signed checkpoint of the whole log."""
         note = self.signer.checkpoint()
         return {"size": checkpoint_of(note).size, "note": note.decode()}
 
     async def reconcile(self, who: str) -> ReconcileReport:
-        """Compare receipts with the node `who`."""
         peer = self.peer_of(who)
         if peer is None:
             raise BadRequest(
@@ -416,10 +401,7 @@ class AuditMaintenance:
         return False
 
     def _sign_off(self) -> None:
-        """Record the node's shutdown in the audit log, and sign the log.
-
-        Failures are only logged.
-        """
+        """Record the node's shutdown and sign the log. Failures are only logged."""
         try:
             self.audit.note(AuditEvent.NODE, subject=self.did, code="stopped")
             self.checkpoint_signer.checkpoint()

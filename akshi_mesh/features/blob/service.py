@@ -187,8 +187,6 @@ def _missing(cid: str) -> str:
 
 
 def build(node: NodeContext) -> BlobService:
-    """Create the blob service for a running node, and set up blob transfers with its peers."""
-
     async def deliver(peer: bytes, envelope: bytes) -> None:
         if peer in node.router.is_linked:
             await node.router.messages(peer, [(ENVELOPE, envelope)])

@@ -63,10 +63,7 @@ class Push:
 
 
 class PushStore:
-    """Stores API clients' webhooks, encrypted with a 32-byte `key`.
-
-    `has_task` checks that a task exists.
-    """
+    """Stores API clients' webhooks, encrypted with a 32-byte `key`."""
 
     def __init__(
         self, database: Database, key: bytes, has_task: Callable[[str], bool] = lambda _: True
@@ -114,7 +111,6 @@ class PushStore:
                     )
 
     def of_task(self, client: str, task_id: str) -> list[Push]:
-        """Return the webhooks that `client` registered for one of its tasks."""
         where = "client = ? AND task_id = ?"
         found = (
             push for table in _TABLES for _, push in self._found(table, where, client, task_id)
@@ -149,7 +145,6 @@ class PushStore:
                 raise NotFound(f"no push notification {push_id[:80]!r} for this task")
 
     def forget(self, client: str) -> None:
-        """Delete all of a client's webhooks."""
         with self._database.transaction():
             for table in _TABLES:
                 self._database.execute(f"DELETE FROM {table} WHERE client = ?", (client,))  # noqa: S608 - trusted SQL

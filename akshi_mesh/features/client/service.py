@@ -103,14 +103,11 @@ class ClientService:
     """This node's API clients and their tokens.
 
     Args:
-        database: the node's database.
         trust: resolves node names, and provides the clock for token expiry.
         audit: the audit log, in which each change is recorded before it is made.
-        config: the listener's configuration.
         me: this node's DID.
         agents: the names of this node's agents.
         push_key: encrypts the clients' webhooks.
-        has_task: returns whether the task with this ID is still stored.
         release: cancels a client's tasks and transfers them to the owner.
         settled_ms: returns the wall-clock time, but reflects a sudden clock change only after a
             delay.
@@ -515,8 +512,6 @@ class ClientService:
 
 
 def build(node: NodeContext) -> ClientService:
-    """Create the service that manages API clients, and register it with a running node."""
-
     async def serve(
         config: ClientsConfig,
         api: Api,

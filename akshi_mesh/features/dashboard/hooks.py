@@ -10,7 +10,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the hook that unpairs all browsers after a backup is restored."""
     hooks.on_restore.append(_remove_browsers)
 
 

@@ -57,7 +57,6 @@ class Pairings:
         self._requests: dict[trio.CancelScope, tuple[str, trio.lowlevel.Task]] = {}
 
     def listed(self) -> list[PairedBrowser]:
-        """Return all paired browsers, sorted by name."""
         return [_browser(*row) for row in self._database.rows(f"{_SELECT} ORDER BY name")]
 
     def find(self, cookie_hash: bytes, url: str) -> PairedBrowser | None:

@@ -32,22 +32,18 @@ class Served(Protocol):
 
     def link(self) -> DashboardLink:
         """Return a new login link."""
-        ...
 
     def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
         """Return a new link that pairs a browser."""
-        ...
 
 
 class DashboardService:
     """Run the dashboard server, either from node startup or from the first call to `open`.
 
     Args:
-        config: Where to listen.
         starts: Whether the dashboard starts with the node.
         serve: Runs the server until cancelled. Passes a `Served` to `task_status` once it has
             started.
-        pairings: The browsers that stay logged in.
         keep: Saves settings to [dashboard] and reloads the node's configuration.
     """
 
@@ -99,7 +95,6 @@ class DashboardService:
         return "" if url is None else url.origin
 
     def warnings(self) -> list[str]:
-        """Return a warning if the dashboard failed to start."""
         return [f"could not start the dashboard: {self._error}"] if self._error else []
 
     async def open(self) -> DashboardLink:
@@ -188,7 +183,6 @@ class DashboardService:
 
 
 def build(node: NodeContext) -> DashboardService:
-    """Create the dashboard service, and register its hooks and background task with `node`."""
     pairings = Pairings(node.database, node.audit, urgent=node.reserve.urgent)
 
     async def serve(

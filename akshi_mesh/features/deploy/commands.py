@@ -72,10 +72,8 @@ def follow(session: Session, agent: str, wait_s: float) -> None:
         if deployment.is_settled or time.monotonic() >= until_s:
             break
         for target in deployment.targets:
-            if states.get(target.did) != target.state and target.state in (
-                "fetching",
-                "installing",
-            ):
+            is_at_work = target.state in ("fetching", "installing")
+            if is_at_work and states.get(target.did) != target.state:
                 output.note(f"{target.node}: {target.state}")
             states[target.did] = target.state
         time.sleep(POLL_S)
@@ -109,11 +107,8 @@ def _print(session: Session, deployment: Deployment) -> None:
     for target in deployment.targets:
         if target.hint:
             purpose = _PURPOSES.get(target.state, f"to use {deployment.agent} from here")
-            purpose = (
-                "to see what the agent is missing"
-                if target.hint == show_line(deployment.agent)
-                else purpose
-            )
+            if target.hint == show_line(deployment.agent):
+                purpose = "to see what the agent is missing"
             nodes.setdefault((purpose, target.hint), []).append(target.node)
     for (purpose, hint), names in nodes.items():
         output.note(f"{purpose}, {run_on(_named(names))} {hint}")

@@ -6,11 +6,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DeployConfig:
-    """The [deploy] section of runtime.toml.
-
-    `require_labels` enables information flow labels ([agents.labels]) for every agent that another
-    node deploys here.
-    """
+    """[deploy]: `require_labels` turns on information flow labels for agents deployed here."""
 
     require_labels: bool = False
 

@@ -13,10 +13,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register hooks that revoke deploy permissions.
-
-    They run when a peer is no longer trusted, and when a database repair loses agent records.
-    """
     hooks.on_untrust.append(_end_right)
     hooks.on_loss.append(_end_all_rights)
 

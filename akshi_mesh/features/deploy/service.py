@@ -130,10 +130,7 @@ class DeployService(StoppedDeploy):
         ]
 
     def _tags(self, agent: str, to: Sequence[str]) -> list[str]:
-        """Return the node tags given as `@TAG` in `to`.
-
-        If `to` is empty, return all tags that `agent` is deployed to.
-        """
+        """Return the `@TAG`s in `to`, or all tags that `agent` is deployed to if `to` is empty."""
         return _tags_in(to) if to else list(self.sender.rollout(agent).tags)
 
     def received(self) -> list[ReceivedOrder]:
@@ -230,8 +227,6 @@ def _deployer(node: NodeContext, peer: bytes) -> str:
 
 
 def build(node: NodeContext) -> DeployService:
-    """Create the deploy service, and register its message handler and tasks with `node`."""
-
     def send(peer: bytes, message: DeployMessage) -> bool:
         return node.links.send(peer, DEPLOY, pack(message))
 
@@ -325,5 +320,4 @@ def _receiver(
 
 
 def build_offline(node: "StoppedNode") -> StoppedDeploy:
-    """Create the service that manages deploy permissions while the node is stopped."""
     return StoppedDeploy(DeployRights(node.database, node.audit, home_hooks().trusted_nodes(node)))

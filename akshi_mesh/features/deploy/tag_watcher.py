@@ -17,14 +17,11 @@ GATHER_S: Final = 2.5  # batches joins, and outlasts the member list's 2 s cache
 
 @dataclass(eq=False, repr=False)
 class TagWatcher:
-    """Extends each deployment that targets a node tag to the nodes that get that tag later.
-
-    `members_with` returns all nodes with a given tag.
-    """
+    """Extends each deployment that targets a node tag to the nodes that get that tag later."""
 
     sender: DeploySender
     me: bytes
-    members_with: Callable[[str], Awaitable[Sequence[Member]]]
+    members_with: Callable[[str], Awaitable[Sequence[Member]]]  # returns the nodes with a tag
     _changed: Signal = field(default_factory=Signal)
 
     def poll_soon(self) -> None:
@@ -33,7 +30,6 @@ class TagWatcher:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Look for newly tagged nodes and add them to their tags' deployments, until cancelled."""
         task_status.started()
         while True:
             await trio.sleep(GATHER_S)

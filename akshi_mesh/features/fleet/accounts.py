@@ -179,10 +179,8 @@ class BrokerAccounts:
     ) -> str:
         """Return the signed JWT of the NATS account that the fleet's members log in to.
 
-        Args:
-            revoked: maps each revoked login key to the expiry of its last JWT.
-            now_s: the issue time.
-            muted: the nodes whose mail is discarded.
+        `revoked` maps each revoked login key to the expiry of its last JWT. Mail from the nodes in
+        `muted` is discarded.
         """
         limits = dict.fromkeys(("conn", "leaf", "imports"), -1)
         scope = {"kind": "user_scope", "key": nkey(self._scoped.public_key, ACCOUNT)}
@@ -212,7 +210,6 @@ class BrokerAccounts:
         return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
 
     def have_same_settings(self, first: bytes, second: bytes) -> bool:
-        """Return whether two account JWTs have the same settings."""
         return self._settings_in(first) == self._settings_in(second)
 
     def _settings_in(self, jwt: bytes) -> dict[str, Any]:

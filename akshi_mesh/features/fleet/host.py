@@ -49,10 +49,6 @@ class Enrolment(Record):
     servers: Annotated[int, 3, OPTIONAL, Between(0, BROKERS_MAX)] = 0
 
 
-async def _no_feature(*_arguments: object, **_options: object) -> None:
-    raise Denied("this fleet operation needs a feature that is not available on this node")
-
-
 @dataclass(eq=False, repr=False, kw_only=True)
 class FleetHost:
     """The parts of a running or stopped node that the fleet code uses.
@@ -76,7 +72,7 @@ class FleetHost:
     now_ms: Callable[[], int]
     reached_at: Callable[[], tuple[Address, ...]]
     access: Callable[[BrokerUrl], BrokerAccess]
-    call: Callable[..., Awaitable[Any]] = _no_feature
+    call: Callable[..., Awaitable[Any]]
     running: "NodeContext | None" = None
 
     def __post_init__(self) -> None:

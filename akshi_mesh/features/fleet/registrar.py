@@ -7,6 +7,7 @@ are idempotent, so a node that missed its response can retry.
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Final, assert_never
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
@@ -60,8 +61,7 @@ NUMBERED_MAX: Final = 9  # try host-2 to host-9, then a suffix taken from the ke
 class Registrar:
     """Admits, renews and revokes the members of a fleet.
 
-    Args:
-        on_removal: called after a member leaves or is revoked, or an invitation is closed.
+    `on_removal` is called after a member leaves or is revoked, or an invitation is closed.
     """
 
     def __init__(
@@ -78,13 +78,11 @@ class Registrar:
         self._fleet = enrolment.contact.fleet
         self._appointment = appointment
         self._on_removal = on_removal
-        self._accounts: BrokerAccounts | None = None
         self._number_seen = 0
 
-    @property
+    @cached_property
     def accounts(self) -> BrokerAccounts:
-        self._accounts = self._accounts or BrokerAccounts(self._host.key(), self._fleet)
-        return self._accounts
+        return BrokerAccounts(self._host.key(), self._fleet)
 
     # --- invitations ------------------------------------------------------------------------------
 
@@ -178,9 +176,8 @@ class Registrar:
     def find_invitation(self, text: str) -> LineRow:
         """Find an invitation by its full text or ID prefix. Raises NotFound, BadRequest."""
         wanted = text.strip()
-        wanted = (
-            FleetInvitation.parse(wanted).id.hex() if wanted.startswith(LINE_PREFIX) else wanted
-        )
+        if wanted.startswith(LINE_PREFIX):
+            wanted = FleetInvitation.parse(wanted).id.hex()
         hint = "akshi-node fleet invites"
         if len(wanted) < PREFIX_DIGITS_MIN:
             raise BadRequest(

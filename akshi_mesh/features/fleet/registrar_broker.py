@@ -43,15 +43,11 @@ _STATUS_MAX: Final = 599  # JetStream error codes are higher
 
 
 class BrokerChore:
-    """A background job that runs on request, and retries with backoff until it succeeds.
-
-    Attributes:
-        error: why the last attempt failed, or empty.
-        hint: a suggested fix, if JetStream reported a cause.
-    """
+    """A background job that runs on request, and retries with backoff until it succeeds."""
 
     def __init__(self, event: str, work: Callable[[], Awaitable[None]]) -> None:
-        self.error = self.hint = ""
+        self.error = ""  # why the last attempt failed
+        self.hint = ""  # a suggested fix, if JetStream reported a cause
         self._event = event
         self._work = work
         self._due = Signal()
@@ -99,9 +95,6 @@ class RegistrarBroker:
     """Keeps a fleet's accounts, mailboxes and revocation list up to date on its NATS broker.
 
     If the fleet uses an existing broker (`fleet init --stock`), only the revocation list is stored.
-
-    Attributes:
-        muted: maps each member that exceeded its mail quota to when it may send again.
     """
 
     def __init__(
@@ -113,7 +106,7 @@ class RegistrarBroker:
         self.account = BrokerChore("fleet.account_not_sent", self._send_account)
         self.mailboxes = BrokerChore("fleet.mailboxes_not_made", self._match_mailboxes)
         self.lists = BrokerChore("fleet.list_not_stored", self._store_list)
-        self.muted: dict[bytes, int] = {}
+        self.muted: dict[bytes, int] = {}  # when each member over its mail quota may send again
         self._host = host
         self._any_registrar = registrar
         self._sessions = sessions
@@ -202,9 +195,9 @@ class RegistrarBroker:
             await store(self._session(registrar), replicas=servers, api=FLEET_API)
         elif newest is not None:
             refusals = []
-            for session in [
-                candidate for candidate in self._sessions() if candidate.url in contact.brokers
-            ]:
+            for session in self._sessions():
+                if session.url not in contact.brokers:
+                    continue
                 try:
                     await store(session, replicas=1, api=API)
                 except MailRefused as refusal:

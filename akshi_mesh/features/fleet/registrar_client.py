@@ -113,15 +113,10 @@ def _takes_no_connection(failure: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLogin:
-    """Credentials for a fleet's NATS brokers.
+    """Credentials for a fleet's NATS brokers."""
 
-    Attributes:
-        holder: the public key of the node or invitation that they were issued to.
-        text: the contents of the NATS credentials file.
-    """
-
-    holder: bytes
-    text: str
+    holder: bytes  # the public key of the node or invitation that they were issued to
+    text: str  # the contents of the NATS credentials file
 
 
 @dataclass(eq=False, repr=False)

@@ -37,17 +37,11 @@ class Certificates:
 
 @dataclass(frozen=True, slots=True)
 class BrokerServer:
-    """The addresses of one NATS server.
+    """The addresses of one NATS server."""
 
-    Attributes:
-        port: the URL for plain TCP or TLS clients, if any.
-        websocket: the URL for WebSocket clients, if any.
-        route: the address that the other servers in its cluster connect to.
-    """
-
-    port: BrokerUrl | None
+    port: BrokerUrl | None  # for plain TCP or TLS clients
     websocket: BrokerUrl | None
-    route: Address
+    route: Address  # for the other servers in its cluster
 
 
 def plan_servers(

@@ -71,7 +71,6 @@ class FleetService:
         self._error: ControlError | None = None  # why the last renewal failed
 
     def registrar(self) -> Registrar | None:
-        """Return the `Registrar` that manages the fleet's members, if this node has that role."""
         enrolment = self._host.enrolment
         own = self._host.members.own
         if enrolment is None or own is None or not self._host.is_registrar:
@@ -352,7 +351,6 @@ class FleetService:
 
 
 def build(node: "NodeContext") -> FleetService:
-    """Create the fleet service, and register its hooks and background tasks with `node`."""
     host = FleetHost(
         home=node.home,
         database=node.database,

@@ -10,7 +10,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the hook that withdraws a peer's grants."""
     hooks.withdraw_grants.fill(_withdraw)
 
 

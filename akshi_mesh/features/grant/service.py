@@ -354,11 +354,9 @@ class StoredGrants:
     audit: Callable[[], AuditLog]
 
     def listed(self) -> list[GrantInfo]:
-        """Return all grants, the next to expire first."""
         return [_info(kept) for kept in self._all()]
 
     def show(self, grant_id: str) -> GrantInfo:
-        """Return the grant whose id begins with `grant_id`."""
         return _info(self._find_by_prefix(grant_id))
 
     def drop(self, grant_id: str) -> str:

@@ -159,10 +159,7 @@ def _opened(chain: bytes, node: bytes, *, network: str) -> Membership | None:
 
 @dataclass(eq=False, repr=False)
 class Keepers:
-    """Synchronizes journals with their keepers, the fleet members that store them for others.
-
-    `members_with` returns the nodes with a tag.
-    """
+    """Synchronizes journals with their keepers, the fleet members that store them for others."""
 
     policy: KeeperPolicy
     _: KW_ONLY
@@ -170,7 +167,7 @@ class Keepers:
     links: "Links"
     database: Database
     trust: TrustedNodes
-    members_with: Callable[[str], Awaitable[Sequence[Member]]]
+    members_with: Callable[[str], Awaitable[Sequence[Member]]]  # returns the nodes with a tag
 
     def __post_init__(self) -> None:
         self._changed = Signal()

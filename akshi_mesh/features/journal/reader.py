@@ -92,10 +92,7 @@ class JournalReader:
         ]
 
     def found(self, journal: str, found: SearchResult) -> EntryPage:
-        """Convert the search result `found` to a page of entries from `journal`.
-
-        The page's notes explain any missing entries, including those that are not indexed yet.
-        """
+        """Convert a search result to a page, with a note if entries are not indexed yet."""
         notes = self.notes(journal)
         if found.waiting:
             text = (
@@ -107,9 +104,7 @@ class JournalReader:
         return {"entries": entries, "after": after, "notes": notes}
 
     def notes(self, journal: str) -> list[Note]:
-        """Return notes on why entries of `journal` are missing, using only the local database."""
-        now_ms = self.now_ms
-        return stored_notes(self.database, journal, now_ms=now_ms, name_of=self._writer)
+        return stored_notes(self.database, journal, now_ms=self.now_ms, name_of=self._writer)
 
     def verify(self, journal: str | None) -> CheckReport:
         """Verify the hashes and signatures of `journal`, or of all journals if it is None.
@@ -141,10 +136,7 @@ class JournalReader:
         return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:
-        """Convert the stored journal entry `seen` to the form that the API returns.
-
-        `score` is the entry's relevance, if it is a search result.
-        """
+        """Convert a stored entry to its API form. `score` is the relevance of a search result."""
         return {
             "id": seen.entry.nonce.hex(),
             "journal": journal,
@@ -214,11 +206,9 @@ class JournalReader:
             attestation = open_attestation(data, network=self.network, now_ms=at_ms)
         except IdentityError:  # the attestation has expired; it was checked when it arrived
             return None
-        return (
-            f"{self._node(attestation.node)}/{attestation.name}"
-            if AGENT.fullmatch(attestation.name)
-            else None
-        )
+        if not AGENT.fullmatch(attestation.name):
+            return None
+        return f"{self._node(attestation.node)}/{attestation.name}"
 
     def fork_proofs(self, journal: str) -> list[bytes]:
         rows = self.database.rows(

@@ -11,6 +11,7 @@ journal, then returns the results along with the number of entries that are stil
 import threading
 import time
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, NoReturn, TypeVar
 
@@ -122,12 +123,9 @@ class JournalSearch:
         until_s = time.monotonic() + FIND_S
 
         def answer() -> AnswerT:
-            source = self._database.reader()
-            source.stop_when(lambda: is_abandoned.is_set() or time.monotonic() >= until_s)
-            try:
+            with closing(self._database.reader()) as source:
+                source.stop_when(lambda: is_abandoned.is_set() or time.monotonic() >= until_s)
                 return ask(source)
-            finally:
-                source.close()
 
         try:
             return await trio.to_thread.run_sync(answer, abandon_on_cancel=True)

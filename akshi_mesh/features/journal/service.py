@@ -1,7 +1,7 @@
 """The service for journals: it shares and writes them, and runs readers and searches."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Literal
@@ -65,11 +65,11 @@ class JournalService:
     """The service for journals. Operations that read many entries run in a thread."""
 
     database: Database  # the node's database, with `TABLES`
-    journal_search: JournalSearch  # answers searches
-    journals: Sequence[JournalConfig]  # the configured journals
+    journal_search: JournalSearch
+    journals: Sequence[JournalConfig]
     _: KW_ONLY
-    network: str  # the name of the network, which all signatures cover
-    clock: Callable[[], Moment]  # returns the current time
+    network: str
+    clock: Callable[[], Moment]
     name_of: Callable[[bytes], str]  # returns the name of a node, in any thread
     trusted: Callable[[], TrustStore] = TrustStore  # returns the trust file
     keepers: "Keepers | None" = None  # None if the node is stopped
@@ -120,11 +120,8 @@ class JournalService:
         now_ms = self.clock().wall_ms  # read here, since the clock needs the event loop
 
         def answer() -> AnswerT:
-            database = self.database.reader()
-            try:
+            with closing(self.database.reader()) as database:
                 return question(self._reader(database, now_ms))
-            finally:
-                database.close()
 
         return await trio.to_thread.run_sync(answer)
 
@@ -538,7 +535,6 @@ def quota_warnings(
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
-    """Create the journal service, and register its hooks and background tasks with `node`."""
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
     def author_name(public_key: bytes) -> str:

@@ -37,12 +37,9 @@ _OF_PEERS: Final = (
 
 
 class MetricsService:
-    """The metrics of a running node.
+    """Renders the metrics of a running node.
 
-    Args:
-        status: returns the state of the node.
-        spent: returns whether payments are stopped, and what each agent spent today.
-        database: the node's database.
+    `spent` returns whether payments are stopped, and what each agent spent today.
     """
 
     def __init__(
@@ -82,7 +79,6 @@ class MetricsService:
 
 
 def build(node: NodeContext) -> MetricsService:
-    """Create the metrics service for a running node."""
     return MetricsService(node.status, node.hooks.spent_today, node.database)
 
 

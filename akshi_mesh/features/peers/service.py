@@ -69,7 +69,6 @@ class PeersService:
     ping: Hook[[str], Awaitable[PingAnswer]] = field(default_factory=Hook)
 
     def brokers(self) -> list[BrokerInfo]:
-        """Return the state of each broker."""
         found = []
         for url, error in self.broker_errors().items():
             hint = (error and error.hint) or ""
@@ -126,7 +125,6 @@ class PeersService:
         return sum(not is_ignored for *_, is_ignored in self._rows())
 
     def warnings(self) -> Iterator[str]:
-        """Yield a status warning while unknown nodes are waiting to be accepted or ignored."""
         if count := self.waiting:
             nodes = "1 unknown node wants" if count == 1 else f"{count} unknown nodes want"
             yield f"{nodes} to connect: akshi-node peers pending"
@@ -189,7 +187,6 @@ class PeersService:
 
 
 def build(node: NodeContext) -> PeersService:
-    """Create the peers service, register its hooks, and connect `node` to its brokers."""
     service = PeersService(
         node.database,
         node.trust,

@@ -88,11 +88,8 @@ def stored_obstacle(why: str) -> Obstacle | None:
 def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: str) -> str:
     """Return a hint for fixing `obstacle`, the reason why no pool member takes a task, or "".
 
-    Args:
-        queue: the task's queue.
-        obstacle: why no member takes the task, or None if the reason is unknown.
-        grant: the command that a member runs to give this node permission.
-        fill: the command that gives a node the tag.
+    `grant` is the command that a member runs to give this node permission, and `fill` is the
+    command that gives a node the tag.
     """
     if obstacle is None:
         return ""

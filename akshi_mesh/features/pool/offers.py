@@ -45,16 +45,13 @@ def offer_subject(tag: str, agent: str, sender: str) -> str:
 
 @dataclass(eq=False, repr=False)
 class Offers:
-    """Finds free pool members by publishing work offers at brokers, and responds to such offers.
-
-    `is_free` returns whether a local agent has capacity.
-    """
+    """Finds free pool members by publishing work offers at brokers, and responds to such offers."""
 
     me: bytes
     _: KW_ONLY
     agents: Collection[str]
     own_tags: Callable[[], Collection[str]]
-    is_free: Callable[[str], bool]
+    is_free: Callable[[str], bool]  # whether a local agent has capacity
 
     def __post_init__(self) -> None:
         self._name = subject_name(self.me)

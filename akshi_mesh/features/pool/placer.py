@@ -41,14 +41,11 @@ _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
 
 @dataclass(slots=True)
 class _Search:
-    """The state of the search for pool members that can run one queue's tasks.
-
-    `member_list` is None unless a search had to fetch the full list of members.
-    """
+    """The state of the search for pool members that can run one queue's tasks."""
 
     began_s: float | None = None  # start of the running search
     ended_s: float = -math.inf  # end of the last unsuccessful search
-    member_list: set[bytes] | None = None
+    member_list: set[bytes] | None = None  # None unless a search had to fetch all members
 
 
 @dataclass(eq=False, repr=False)
@@ -58,7 +55,6 @@ class Placer:
     Implements `LinkObserver`.
 
     Attributes:
-        linked: the currently connected nodes.
         tags_of: returns a node's tags, from its membership or assigned by the owner.
         may_join: returns whether nodes that are still unknown could turn up with a tag.
         ask: sends a capacity query to a member.

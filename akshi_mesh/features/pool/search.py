@@ -32,7 +32,6 @@ class MemberSearch:
     A node is only a candidate until the handshake confirms its membership.
 
     Attributes:
-        linked: the keys of the connected peers.
         member_list: returns all nodes that have a given tag, including those that are offline.
         reach: connects to a node, or raises DialFailed.
         start: runs a function in the background.

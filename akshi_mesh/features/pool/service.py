@@ -105,8 +105,6 @@ class PoolService:
 
 
 def build(node: NodeContext) -> PoolService:
-    """Create the task pool service, and register its message handler and tasks with `node`."""
-
     def send(peer: bytes, message: RoomMessage) -> None:
         if peer == node.me:
             take(peer, message)

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register hooks that apply the [proxy] settings, and report ignored proxy variables."""
     hooks.use_proxy.fill(_use_proxy)
     hooks.unused_proxy.fill(_unused_proxy)
 

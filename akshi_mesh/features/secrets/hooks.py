@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register hooks that open a stopped node's secrets, and export the vault for a backup."""
     hooks.portable_secrets.fill(_portable_secrets)
     hooks.secrets.fill(_secrets)
     hooks.stored_secrets_for.fill(_stored_secrets_for)

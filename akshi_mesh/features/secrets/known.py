@@ -323,7 +323,6 @@ class KnownSecrets:
         return Redactor(search).text(text) if search.watches else text
 
     def is_in(self, data: bytes) -> bool:
-        """Return whether any secret is in `data`."""
         search = self.search
         return bool(search.watches and search.found(data))
 
@@ -356,16 +355,12 @@ def open_secrets(home: Home, config: Config) -> KnownSecrets:
         UsageError: a passphrase is needed, but prompting is not possible.
     """
     return KnownSecrets(
-        _open_vault(home),
+        Vault.open(key_source(home)),
         sources=config.secrets,
         environ=os.environ,
         now_ms=settled_ms,
         passed=passed_variables(config),
     )
-
-
-def _open_vault(home: Home) -> Vault:
-    return Vault.open(key_source(home))
 
 
 def key_source(home: Home) -> KeySource:
@@ -407,14 +402,12 @@ class SecretRevocations:
     def __init__(self, database: Database) -> None:
         database.create(TABLES)
         self._database = database
-        rows = database.execute("SELECT name, agent, place, at_ms FROM secret_revocations")
-        self._rows = {Revocation(*row[:3]): int(row[3]) for row in rows}
+        self.reload()
 
     def __len__(self) -> int:
         return len(self._rows)
 
     def revoked(self, name: str, agent: str, place: str) -> bool:
-        """Return whether the secret `name` has been revoked for `agent` at the endpoint `place`."""
         return any(row.covers(name, agent, place) for row in self._rows)
 
     def of(self, name: str) -> list[Revocation]:
@@ -437,7 +430,7 @@ class SecretRevocations:
         )
 
     def reload(self) -> None:
-        """Read the revocations again after a commit or a rollback."""
+        """Read the revocations from the database. Call this after a commit or a rollback."""
         rows = self._database.execute("SELECT name, agent, place, at_ms FROM secret_revocations")
         self._rows = {Revocation(*row[:3]): int(row[3]) for row in rows}
 
@@ -471,7 +464,6 @@ class Broker:
 
     @property
     def held(self) -> tuple[Held, ...]:
-        """Return each secret's allowed endpoints, with its value or why the value is missing."""
         return tuple(self.known.held.values())
 
     def names_for(self, agent: str, url: Url, method: str) -> tuple[str, ...]:
@@ -544,7 +536,6 @@ class Broker:
                 self._audit_hit(agent, watch.name, "leak")
 
     def has_secret_for(self, url: Url) -> bool:
-        """Return whether any of this node's secrets is sent to the origin of `url`."""
         return self.known.has_secret_for(url)
 
     def redactor(self, agent: str, *urls: Url) -> Redactor:

@@ -42,8 +42,6 @@ from sync.errors import StoreFull
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from akshi_mesh.config.model import Config
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -350,7 +348,7 @@ class SecretsService:
     @contextmanager
     def _recorded(
         self, name: str, code: str, places: tuple[SecretBinding, ...] = ()
-    ) -> "Iterator[None]":
+    ) -> Iterator[None]:
         """Audit a change before the block runs, and audit the failure if the block raises."""
         self._record(name, code, detail=" ".join(binding.place for binding in places))
         try:
@@ -391,8 +389,6 @@ def _kind(key: str | None) -> KeyKind | None:
 
 
 def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
-    """Create the secrets service, and register its hooks and background task with `node`."""
-
     def use(config: "Config") -> None:
         known.change(config.secrets, passed_variables(config))
         service.sources = config.secrets

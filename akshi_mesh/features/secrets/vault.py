@@ -158,12 +158,7 @@ def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) 
 
 
 def read_lock(data: bytes) -> Lock:
-    """Parse the vault file contents `data`, and return how to obtain its encryption key.
-
-    Raises:
-        NewerFormat: the file was written by a later release.
-        Malformed: `data` is not a vault.
-    """
+    """Return how to obtain the key of the vault file `data`. Raises NewerFormat or Malformed."""
     return _read_box(data).lock
 
 

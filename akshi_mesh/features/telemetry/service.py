@@ -86,7 +86,6 @@ class SpanExporter:
         self._is_new.notify()
 
     def warnings(self) -> Iterator[str]:
-        """Yield a status warning while exports are failing."""
         if self._is_failing:
             yield f"traces do not reach [telemetry] otel_endpoint; {self._dropped} spans are lost"
 
@@ -166,7 +165,6 @@ class SpanExporter:
 
 
 def build(node: NodeContext) -> SpanExporter:
-    """Create the OpenTelemetry span exporter, and register it with `node`."""
     endpoint = node.config.telemetry.otel_endpoint
     exporter = SpanExporter(endpoint, did=str(node.did), secrets=node.secrets, cleaned=node.cleaned)
     if endpoint is not None:
