@@ -67,11 +67,7 @@ def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
 
 
 def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    """Yield (kind, start offset, end offset, content) for each section.
-
-    Raises:
-        MalformedInput: A section is truncated or of an unknown kind.
-    """
+    """Yield (kind, start offset, end offset, content) of each section. Raises MalformedInput."""
     rest = _Bytes(wasm, len(MAGIC))
     while rest.at < len(wasm):
         began = rest.at

@@ -31,11 +31,7 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan
 
 
 def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
-    """Parse `text` as strict JSON.
-
-    Raises:
-        MalformedInput: It is invalid, or longer than `chars_max`.
-    """
+    """Parse strict JSON. Raises MalformedInput if it is invalid or exceeds `chars_max`."""
     if len(text) > chars_max:
         raise MalformedInput(f"JSON exceeds {chars_max} characters")
     check_depth(text)
@@ -108,11 +104,6 @@ def check_depth(text: str) -> None:
             raise MalformedInput("JSON has an unmatched closing bracket")
 
 
-def read_parts(text: str) -> str:
-    """Parse and validate an array of A2A 1.0 parts, and return it as compact JSON."""
-    return check_parts(read(text))
-
-
 def read_answer(text: str) -> str:
     """Validate and compact an agent's result: an array of parts, or `{"parts": …}`."""
     answer = read(text)
@@ -149,11 +140,7 @@ def check_parts(parts: object) -> str:
 
 
 def check_ids(ids: object) -> tuple[str, ...]:
-    """Validate an array of task ids (64 lowercase hex digits each), and remove duplicates.
-
-    Raises:
-        MalformedInput: `ids` is not an array of at most IDS_MAX task ids.
-    """
+    """Validate an array of task ids, and remove duplicates. Raises MalformedInput."""
     if not isinstance(ids, list) or len(ids) > IDS_MAX:
         raise MalformedInput(f"expected an array of at most {IDS_MAX} task ids")
     for id in ids:

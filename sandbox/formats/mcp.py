@@ -57,7 +57,6 @@ class RpcError(Exception):
         self.data = data
 
     def answer(self, request_id: object) -> Json:
-        """Return the JSON-RPC message with this error."""
         error: Json = {"code": self.code, "message": str(self)}
         if self.data is not None:
             error["data"] = self.data
@@ -66,17 +65,11 @@ class RpcError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ToolServer:
-    """Handles one MCP client's messages. Both callbacks may raise `RpcError`.
+    """Handles one MCP client's messages. Both callbacks may raise `RpcError`."""
 
-    Attributes:
-        instructions: Usage instructions for the client's model.
-        list_tools: Returns the tool definitions.
-        call_tool: Takes the `params` of a call and returns its result.
-    """
-
-    instructions: str
+    instructions: str  # for the client's model
     list_tools: Callable[[], Awaitable[list[Json]]]
-    call_tool: Callable[[Json], Awaitable[Json]]
+    call_tool: Callable[[Json], Awaitable[Json]]  # takes the `params` of a call
 
     async def answer(self, message: object, headers: Mapping[str, str]) -> tuple[int, Json | None]:
         """Handle `message`, and return the HTTP status and the response body, if any."""
@@ -178,10 +171,7 @@ def progress_note(token: str | int, step: int, text: str) -> Json:
 
 
 def request_meta() -> Json:
-    """Return the `_meta` field that the newest MCP revision expects in each client request.
-
-    It holds the protocol version, and this client's name, version and capabilities.
-    """
+    """Return the `_meta` field that the newest MCP revision expects in each client request."""
     about = {"protocolVersion": NEWEST, "clientInfo": program_info(), "clientCapabilities": {}}
     return {f"{META}{key}": value for key, value in about.items()}
 

@@ -19,7 +19,6 @@ class PassedRequest:
     """An API client's model request, sanitized so that it can be forwarded without translation.
 
     Attributes:
-        headers: The headers to forward.
         left_out: The names of the fields, tools and betas that were removed.
         max_tokens: The requested output limit, if any.
         size: An upper bound on the input tokens.

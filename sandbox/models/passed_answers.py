@@ -203,9 +203,8 @@ class _Chat(Assembly):
         if type(index) is int:
             place = self._places.get(index)
         else:
-            place = (
-                len(self._calls) - 1 if self._calls and (id or not function.get("name")) else None
-            )
+            may_continue = self._calls and (id or not function.get("name"))
+            place = len(self._calls) - 1 if may_continue else None
         if place is None or (id and id != self._calls[place]["id"]):
             place = len(self._calls)
             if place == CALLS_MAX:
@@ -251,11 +250,9 @@ class _Chat(Assembly):
         Clients send tool calls back in their next request, so the state returns with them. Return
         None if the response has no such state or no tool calls.
         """
-        return (
-            {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}
-            if (self._details and self._calls)
-            else None
-        )
+        if not (self._details and self._calls):
+            return None
+        return {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}
 
     def _chunk(self, delta: Json) -> Json:
         head = {key: self._whole[key] for key in ("id", "object", "created", "model")}

@@ -38,10 +38,7 @@ class ProgramRequest:
     """One model request from an API client, with methods to format its response.
 
     Args:
-        protocol: The client's API.
-        body: The parsed JSON body.
         id: An alphanumeric ID for a translated response.
-        created_s: The Unix time in seconds.
         headers: The request headers, with lowercase names.
         routes: The known route names. If given, any other model selects the default route.
 

@@ -41,8 +41,6 @@ class ModelRequest:
     """A client's request, translated for `inference.prompt`.
 
     Attributes:
-        prompt: The argument for `inference.prompt`.
-        is_streamed: Whether to stream the response.
         has_usage: Whether the last event should include token counts.
         custom_tools: The names of tools that take a single free-form string.
         grouped_tools: The client's `namespace` and `name` for each flattened tool name.
@@ -90,13 +88,7 @@ class ModelRefusal:
 
 
 class ModelWriter(ABC):
-    """Formats one response. To stream it, call `text` for each chunk, then `end`.
-
-    Args:
-        id: An alphanumeric response ID.
-        created_s: The Unix time in seconds.
-        request: The request being answered.
-    """
+    """Formats one response with an alphanumeric `id`. To stream it, call `text`, then `end`."""
 
     def __init__(self, id: str, created_s: int, request: ModelRequest) -> None:
         self._id = id
@@ -117,10 +109,7 @@ class ModelWriter(ABC):
         yield self._text(part)
 
     def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - used by subclasses
-        """Yield stream events that show the status note `text` separately from the model's reply.
-
-        The default yields nothing, for model APIs that have no suitable event type.
-        """
+        """Yield events that show a status note apart from the reply, if the API has such events."""
         return iter(())
 
     def end(self, answer: Answer) -> Iterator[Event]:
@@ -147,19 +136,12 @@ class ModelWriter(ABC):
 
 @dataclass(frozen=True, slots=True)
 class ModelProtocol:
-    """A model API that the node serves to clients.
-
-    Attributes:
-        api: Its name.
-        read: Parses a request body. Raises `MalformedInput`.
-        write: Creates a response writer.
-        refuse: Builds an error body.
-    """
+    """A model API that the node serves to clients."""
 
     api: ModelApi
-    read: Callable[[object], ModelRequest]
+    read: Callable[[object], ModelRequest]  # parses a request body; raises MalformedInput
     write: Callable[[str, int, ModelRequest], ModelWriter]
-    refuse: Callable[[ModelRefusal], Json]
+    refuse: Callable[[ModelRefusal], Json]  # builds an error body
 
 
 def line_of(event: Event, encode: Callable[[object], bytes]) -> bytes:
@@ -282,10 +264,7 @@ def state_of(answer: Answer) -> str:
 
 
 def restore_state(message: Json, text: object, reader: ArgumentReader) -> None:
-    """Decode the model's reasoning state from `text`, and add it to `message`.
-
-    Text that is not in the format of `state_of` is ignored.
-    """
+    """Add the reasoning state in `text` to `message`, if `text` came from `state_of`."""
     if not isinstance(text, str) or not text.startswith(STATE):
         return
     state = table_of(reader.read(text.removeprefix(STATE)), "reasoning")

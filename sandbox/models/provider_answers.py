@@ -54,8 +54,6 @@ class PartialAnswer:
         declined: Fragments of the model's refusal message.
         places: Maps each tool call index in the provider's stream to the call being assembled for
             it.
-        finish: The provider's finish reason.
-        is_done: Whether the stream has ended.
         vectors_wanted: The expected number of embeddings, or 0 for a text response.
         vectors: The embeddings, in the format for `answer_of_vectors`.
         passed: The complete, redacted response to a passthrough request.
@@ -69,8 +67,8 @@ class PartialAnswer:
     state: dict[str, Any] = field(default_factory=dict)
     declined: list[str] = field(default_factory=list)
     counts: TokenCounts = field(default_factory=TokenCounts)
-    finish: str = ""
-    is_done: bool = False
+    finish: str = ""  # the provider's finish reason
+    is_done: bool = False  # the stream has ended
     vectors_wanted: int = 0
     vectors: list[str] = field(default_factory=list)
     passed: dict[str, Any] | None = None

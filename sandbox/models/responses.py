@@ -41,7 +41,6 @@ from sandbox.models.protocol import (
 )
 
 _TEXTS: Final = ("input_text", "output_text", "text")  # not a set: a type may be unhashable
-# Codex includes these tools by default, but works without them.
 _OPTIONAL: Final = ("web_search", "tool_search", "image_generation")
 _NAME_CHARS_MAX: Final = 64  # the tool name limit that all providers accept
 _ADDED: Final = "additional_tools"
@@ -111,10 +110,7 @@ def _offered(body: Json) -> list[Json]:
 
 
 def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
-    """Flatten OpenAI's tool namespaces.
-
-    Return the tools, and a map back to their original names.
-    """
+    """Flatten OpenAI's tool namespaces. Return the tools, and a map to their original names."""
     tools = []
     grouped = {}
     for entry in offered:
@@ -182,11 +178,7 @@ def _message(role: object, content: object) -> Json:
 
 
 def _add(messages: list[Json], message: Json) -> None:
-    """Append `message` to a conversation.
-
-    Assistant text that directly follows a message with only tool calls is merged into that message
-    instead.
-    """
+    """Append `message`, or merge assistant text into a preceding message with only tool calls."""
     last = messages[-1] if messages else {}
     if message["role"] == "assistant" and "tool_calls" in last and not last["content"]:
         last["content"] = message["content"]

@@ -18,7 +18,6 @@ class ModelTraits:
     Attributes:
         context_tokens: The context window, for input and output combined.
         answer_tokens: The output limit that the client should request and reserve space for.
-        takes_images: Whether prompts may contain images.
     """
 
     context_tokens: int

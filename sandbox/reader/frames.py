@@ -38,7 +38,6 @@ class ReadRequest(NamedTuple):
     Attributes:
         name: The file's name, which may be empty.
         media_type: The file's declared MIME type, which may be empty.
-        size: The file's size in bytes.
         stamp: An opaque ID of the file and its version.
         start: The number of pages or sections to skip, because earlier calls returned them.
         broken: The numbers of the pages that crashed an earlier reader process.
@@ -49,7 +48,7 @@ class ReadRequest(NamedTuple):
 
     name: str
     media_type: str
-    size: int
+    size: int  # in bytes
     stamp: str
     start: int
     broken: tuple[int, ...] = ()

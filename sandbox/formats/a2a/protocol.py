@@ -64,10 +64,8 @@ def rpc_request(method: str, params: Json) -> Json:
 
 
 def rpc_result(request_id: object, result: object) -> Json:
-    """Build a JSON-RPC success response."""
     return {"jsonrpc": "2.0", "id": request_id, "result": result}
 
 
 def rpc_error(request_id: object, error: Json) -> Json:
-    """Build a JSON-RPC error response."""
     return {"jsonrpc": "2.0", "id": request_id, "error": error}

@@ -16,6 +16,10 @@ values = st.recursive(
 )
 
 
+def read_parts(text: str) -> str:
+    return guest_json.check_parts(guest_json.read(text))
+
+
 @given(values)
 def test_json_read_returns_what_was_written(value: object) -> None:
     assert guest_json.read(guest_json.write(value)) == value
@@ -23,7 +27,7 @@ def test_json_read_returns_what_was_written(value: object) -> None:
 
 @given(st.text() | st.text('[]{}":,\\u0123456789abcdefnulltre.-', max_size=60))
 def test_json_read_raises_only_malformed_for_arbitrary_text(text: str) -> None:
-    for read in (guest_json.read, guest_json.read_parts):
+    for read in (guest_json.read, read_parts):
         try:
             read(text)
         except MalformedInput:
@@ -85,7 +89,7 @@ def test_json_write_refuses_nan_and_surrogates() -> None:
     ],
 )
 def test_parts_of_every_kind_are_read(part: dict[str, object]) -> None:
-    assert json.loads(guest_json.read_parts(json.dumps([part, part]))) == [part, part]
+    assert json.loads(read_parts(json.dumps([part, part]))) == [part, part]
 
 
 @pytest.mark.parametrize(
@@ -99,17 +103,17 @@ def test_parts_of_every_kind_are_read(part: dict[str, object]) -> None:
 )
 def test_invalid_parts_are_refused(parts: object) -> None:
     with pytest.raises(MalformedInput):
-        guest_json.read_parts(json.dumps(parts))
+        read_parts(json.dumps(parts))
 
 
 def test_parts_have_a_limit_in_bytes_and_not_in_characters() -> None:
     limit = guest_json.PARTS_BYTES_MAX
     fitting = json.dumps([{"text": "x" * (limit - 20)}])
-    assert guest_json.read_parts(fitting)
+    assert read_parts(fitting)
     with pytest.raises(MalformedInput, match="exceed"):
-        guest_json.read_parts('[{"text":"' + "ä" * (limit - 20) + '"}]')
+        read_parts('[{"text":"' + "ä" * (limit - 20) + '"}]')
     with pytest.raises(MalformedInput):
-        guest_json.read_parts('[{"data":1e999}]')
+        read_parts('[{"data":1e999}]')
 
 
 def test_task_ids_are_64_hex_digits() -> None:
