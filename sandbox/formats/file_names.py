@@ -1,16 +1,18 @@
-"""Make file names safe without losing their letters."""
+"""Sanitize file names while keeping the letters of every script."""
 
 import re
 import unicodedata
 from typing import Final
 
-# Persian, Indian scripts and emoji need joiners. Between ASCII letters, they only hide something.
+# A zero-width joiner or non-joiner next to a non-ASCII character, as Persian, Indic scripts and
+# emoji need. Between ASCII letters, it could only make two different names look the same.
 JOINER: Final = re.compile(r"(?<=[^\x00-\x7f])[\u200c\u200d]|[\u200c\u200d](?=[^\x00-\x7f])")
+# The device names that Windows reserves, even with a suffix.
 _DEVICE: Final = re.compile(r"(?i)^(con|prn|aux|nul|com\d|lpt\d)(?= *(?:\.|$))")
 
 
 def with_letters_only(name: str, punctuation: str, filler: str = "_") -> str:
-    """Compose `name`, and put `filler` in place of all but letters, digits and `punctuation`.
+    """Return `name` in NFC, with `filler` replacing all but letters, digits and `punctuation`.
 
     >>> with_letters_only("Ka\u0308se: किराया", " ")
     'Käse_ किराया'
@@ -18,7 +20,7 @@ def with_letters_only(name: str, punctuation: str, filler: str = "_") -> str:
     name = unicodedata.normalize("NFC", name)
     return "".join(
         letter
-        if unicodedata.category(letter)[0] in "LMN"
+        if unicodedata.category(letter)[0] in "LMN"  # letters, combining marks and numbers
         or letter in punctuation
         or JOINER.match(name, at)
         else filler

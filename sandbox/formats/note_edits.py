@@ -1,6 +1,7 @@
-"""Work out changes to a note from its structure. An ambiguous or partial match is refused.
+"""Compute edits to a Markdown note that follow its headings and lists.
 
-Functions raise MalformedInput with advice for a model, which never quotes the note.
+An ambiguous or partial match is refused. Functions then raise MalformedInput with advice for the
+model, which never quotes the note, because its content may be private.
 """
 
 import operator
@@ -11,34 +12,43 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_outline import Item, NoteSection, sections_of, visible_lines
 from sandbox.formats.note_text import LIST_ITEM, NoteText, Splice, bare, indent_of, item_like
 
-SPLICES_MAX: Final = 100  # of one change; undo searches the note for each
-_MATCHES_MAX: Final = 200  # of `old` that are examined
-_LABEL_LEVEL: Final = 7  # below that of any heading
+SPLICES_MAX: Final = 100  # per edit, because undoing it searches the note for each splice
+_MATCHES_MAX: Final = 200  # occurrences of `old` that are examined
+_LABEL_LEVEL: Final = 7  # a list's label acts as a heading below Markdown's six levels
+# Curly quotes, non-breaking spaces, and letters whose lowercase form has another length or varies.
 _LOOKALIKES: Final = str.maketrans(
     "\u2018\u2019\u02bc\u201c\u201d\u201e\u00a0\u202f\u0130\u03c2", "'''\"\"\"  i\u03c3"
 )
 _BOX: Final = re.compile(r"\[.\](?:[ \t]+|$)")  # note apps have more states than [ ] and [x]
 _MARKUP: Final = re.compile(r"[\s*_~`\[\]]+")
 _NOT_AN_ITEM: Final = re.compile(r"$|[\s>|]|#+\s|```|~~~|---")
-_RULE: Final = re.compile(r"[-*_ ]*")  # or a blank line
+_RULE: Final = re.compile(r"[-*_ ]*")  # a horizontal rule or a blank line
 _TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new table
 _FOOTER_RULE: Final = re.compile(r"[-*_]{3,} *")
-_FOOTER_LINES_MAX: Final = 4  # below that rule
+_FOOTER_LINES_MAX: Final = 4  # more lines below a horizontal rule are content, not a footer
 _TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")
 _LINK: Final = re.compile(r"\[\[[^\[\]]*\]\] *|\[[^\[\]]*\]\([^\s\[\]()]*\) *")
 _SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
 _NAME_A_HEADING: Final = "read the note, and set `heading` to the title above the right list"
 
 
+class _LineParts(NamedTuple):
+    """A line split into its list marker (with indentation), checkbox and text."""
+
+    marker: str
+    box: str
+    words: str
+
+
 @dataclass(frozen=True, slots=True)
 class Outline:
-    """A note, its lines without their ends, and its sections."""
+    """A parsed note, whose methods compute edits without applying them. `lines` have no endings."""
 
     note: NoteText
     lines: Sequence[str]
@@ -56,7 +66,7 @@ class Outline:
     def appending(self, text: str, heading: str) -> tuple[Splice, str]:
         """Return the change that adds `text` below `heading`, and the heading that it ends up in.
 
-        `heading` may be empty if the note has only one place, or if `text` starts a new section.
+        `heading` may be empty if only one section could be meant, or if `text` has its own heading.
         """
         added = self.note.in_same_form(text).split("\n")
         if re.match(r"#{1,6} ", text):
@@ -84,7 +94,7 @@ class Outline:
         for section in self._with_subsections(heading):
             for item in section.items:
                 by_name.setdefault(name_of(self.lines[item.start]), []).append(item)
-        changed: dict[int, str | None] = {}
+        changed: dict[int, str | None] = {}  # new lines by index; None removes the line
         for name in tick:
             item = self._item(by_name, name, prefers_open=True)
             if not _is_ticked(self.lines[item.start]):
@@ -105,6 +115,7 @@ class Outline:
         new = self.note.in_same_form(new).strip("\n")
         at = _only_match(text, old, needs_whole_lines=not new.strip())
         end = at + len(old)
+        # Widen the match to whole lines.
         first = text.rfind("\n", 0, at) + 1
         last = text.index("\n", end)
         start = offset + text.count("\n", 0, first)
@@ -117,21 +128,27 @@ class Outline:
         if len(added) == len(removed):
             pairs = enumerate(zip(removed, added, strict=True), start)
             return self._splices({line: to for line, (was, to) in pairs if was != to})
+        items = [item for section in sections for item in section.items]
+        return [self._smallest_splice(start, removed, added, items)]
+
+    def _smallest_splice(
+        self, start: int, removed: list[str], added: list[str], items: Sequence[Item]
+    ) -> Splice:
+        """Replace the lines `removed` at `start` with `added`, keeping their common lines."""
         same = same_start(removed, added)
         same_end = same_start(removed[same:][::-1], added[same:][::-1])
         stop = start + len(removed) - same_end
         start += same
         added = added[same : len(added) - same_end]
-        items = [item for section in sections for item in section.items]
-        if not added:  # children go with their item
+        if not added:  # removing an item also removes its children
             stop = max([stop, *(item.end for item in items if start <= item.start < stop)])
         elif start == stop and indent_of(added[0]) <= indent_of(self.lines[start - 1]):
             # A new item comes after the children of the item above it.
             start = stop = next((item.end for item in items if item.start == start - 1), start)
-        return [Splice(start, self.note.lines[start:stop], self.note.ended(added))]
+        return Splice(start, self.note.lines[start:stop], self.note.ended(added))
 
     def _named(self, heading: str) -> NoteSection:
-        """Return the section with the title `heading`, or else the list below such a line."""
+        """Return the section titled `heading`, or else the list whose label is `heading`."""
         labeled = []
         for section in self.sections:
             starts = [item.start for item in section.items]
@@ -141,6 +158,7 @@ class Outline:
                     end = outer[-1].end
                     items = section.items[bisect_left(starts, start) : bisect_left(starts, end)]
                     labeled.append(NoteSection(label, _LABEL_LEVEL, start, start, end, items))
+        # Prefer headings to labels, and then the exact title to a similar title.
         for sections in (self.sections[1:], labeled):
             for key in (_bare_title, _title_key):
                 found = [section for section in sections if key(section.title) == key(heading)]
@@ -153,6 +171,7 @@ class Outline:
         )
 
     def _with_subsections(self, heading: str) -> Sequence[NoteSection]:
+        """Return the section `heading` and its subsections, or all sections if it is empty."""
         if not heading:
             return self.sections
         found = [self._named(heading)]
@@ -164,10 +183,11 @@ class Outline:
         return found
 
     def _only_place(self) -> NoteSection:
+        """Return the section to add to if no heading is given. Refuse if there are several."""
         top, *headed = self.sections
         if top.items or not headed:  # no heading could name this list
             return top
-        # A heading that only introduces subheadings, such as a title, is not a place.
+        # A heading that only introduces subheadings, such as a title, is not a candidate.
         places = [
             section
             for section, following in zip(headed, [*headed[1:], top], strict=True)
@@ -178,12 +198,13 @@ class Outline:
         return places[0]
 
     def _lists(self, section: NoteSection) -> list[list[Item]]:
-        """Return the outer items of each list in `section`."""
+        """Return the top-level items of each list in `section`."""
         lists: list[list[Item]] = []
         for item in section.items:
             last = lists[-1][-1] if lists else None
             if last and item.start < last.end:
-                continue
+                continue  # a nested item
+            # A new list starts after other text, or at a clearly smaller indentation.
             if (
                 last is None
                 or "".join(self.lines[last.end : item.start]).strip()
@@ -197,6 +218,7 @@ class Outline:
         """Return the line of text above a list, such as "Dairy:", or ""."""
         above = self.lines[max(section.body, items[0].start - 2) : items[0].start]
         label = next((line for line in reversed(above) if line.strip()), "")
+        # A line with "::" is a Logseq or Dataview property.
         is_label = not (LIST_ITEM.fullmatch(label) or _RULE.fullmatch(label) or "::" in label)
         return label.strip() if is_label else ""
 
@@ -206,7 +228,7 @@ class Outline:
         title = LIST_ITEM.fullmatch(self.lines[section.start]) if section.level else None
         others = [self.lines[other.items[0].start] for other in self.sections if other.items]
         has_prose = any(line[:1].isalnum() for line in self.lines[section.body : end])
-        if title:
+        if title:  # in Logseq, a heading is itself an item, and its list is indented below it
             added = _as_items(added, f"{title['indent']}\t-")
         elif others and not has_prose and not others[0].lstrip()[0].isdigit():
             added = _as_items(added, others[0])
@@ -229,9 +251,10 @@ class Outline:
         return Splice(end, (), self.note.ended(added))
 
     def _without_footer(self, section: NoteSection) -> NoteSection:
-        """Shorten the last section by the note's footer.
+        """Return `section` without the note's footer, if it is the last section.
 
-        A footer is tags, links after a list, or the note's only rule with a few lines below it.
+        A footer consists of lines of tags, of links that follow a list, or of the note's only
+        horizontal rule and a few lines below it.
         """
         if section is not self.sections[-1]:
             return section
@@ -256,9 +279,11 @@ class Outline:
         for end in range(section.end, section.body, -1):
             if not _RULE.fullmatch(visible[end - 1]):
                 return end
-        return section.body if section.level else section.end  # which is below any front matter
+        # The section is empty. Above the first heading, its end is safely below any front matter.
+        return section.body if section.level else section.end
 
     def _item(self, by_name: dict[str, list[Item]], name: str, *, prefers_open: bool) -> Item:
+        """Return the only item called `name`. With `prefers_open`, unticked items come first."""
         items = by_name.get(name_of(name), []) if name_of(name) else []
         if not items:
             raise MalformedInput(
@@ -274,7 +299,7 @@ class Outline:
         return (exact or items)[0]
 
     def _splices(self, changed: dict[int, str | None]) -> list[Splice]:
-        """Turn new lines by number, with None for a removed one, into a splice for each run."""
+        """Group the `changed` lines into one splice for each run of consecutive lines."""
         runs: list[tuple[int, list[str], list[str]]] = []
         for at, line in sorted(changed.items()):
             if at - 1 not in changed:
@@ -282,51 +307,53 @@ class Outline:
             _, removed, added = runs[-1]
             removed.append(self.note.lines[at])
             if line is not None:
-                added.append(line + self.note.lines[at][len(self.lines[at]) :])
+                ending = self.note.lines[at][len(self.lines[at]) :]
+                added.append(line + ending)
         if len(runs) > SPLICES_MAX:
             raise MalformedInput(f"that changes over {SPLICES_MAX} passages; do it in parts")
         return [Splice(*run) for run in runs]
 
 
 def name_of(line: str) -> str:
-    """Return what identifies an item or a line, whatever its marker, box, case and markup.
+    """Return a line's text for matching, without its marker, checkbox, case and markup.
 
     >>> name_of("  * [x] **Mum\u2019s**  gift"), name_of("mum's gift")
     ("mum's gift", "mum's gift")
     """
-    words = _split(line.strip())[2]
+    words = _split(line.strip()).words
     return _MARKUP.sub(" ", _folded(unicodedata.normalize("NFC", words))).strip()
 
 
 def summary_of_ticks(removed: Sequence[str], added: Sequence[str]) -> str:
     """Describe a change that only ticks off and removes several lines. Return "" for any other."""
     ticked = Counter(added)
-    if len(removed) < 2 or ticked - Counter(
-        _ticked(line) for line in removed if line not in ticked
-    ):
+    tickable = Counter(_ticked(line) for line in removed if line not in ticked)
+    adds_other_lines = bool(ticked - tickable)
+    if len(removed) < 2 or adds_other_lines:
         return ""
     words: dict[str, list[str]] = {"removed": [], "ticked off": []}
     for line in filter(str.strip, removed):
         ticked[_ticked(line)] -= 1
         verb = "ticked off" if ticked[_ticked(line)] >= 0 else "removed"
-        words[verb].append(_split(line)[2].strip())
-    return ", and ".join(f"{verb} {len(of)}: {'; '.join(of)}" for verb, of in words.items() if of)
+        words[verb].append(_split(line).words.strip())
+    return ", and ".join(
+        f"{verb} {len(names)}: {'; '.join(names)}" for verb, names in words.items() if names
+    )
 
 
-def _split(line: str) -> tuple[str, str, str]:
-    """Return a line's list marker, box and words. The first two may be empty."""
+def _split(line: str) -> _LineParts:
     item = LIST_ITEM.fullmatch(line)
     marker = line[: item.start("box" if item["box"] else "words")] if item else ""
     box = _BOX.match(line, len(marker))
-    return marker, box[0] if box else "", line[box.end() if box else len(marker) :]
+    return _LineParts(marker, box[0] if box else "", line[box.end() if box else len(marker) :])
 
 
 def _is_marker(text: str) -> bool:
-    return not _split(text)[2].strip()
+    return not _split(text).words.strip()
 
 
 def _is_ticked(line: str) -> bool:
-    return _split(line)[1].lower().startswith("[x]")
+    return _split(line).box.lower().startswith("[x]")
 
 
 def _ticked(line: str) -> str:
@@ -335,7 +362,7 @@ def _ticked(line: str) -> str:
 
 
 def _folded(text: str) -> str:
-    """Ignore letter case and the shape of quotes, without moving any character."""
+    """Normalize letter case and quotes. Every character keeps its offset."""
     return text.translate(_LOOKALIKES).lower().replace("\u03c2", "\u03c3")
 
 
@@ -350,7 +377,7 @@ def _title_key(title: str) -> str:
 
 
 def _is_sentence(text: str) -> bool:
-    return text.rstrip().endswith(_SENTENCE_ENDS) and _split(text.partition("\n")[0])[0] == ""
+    return text.rstrip().endswith(_SENTENCE_ENDS) and not _split(text.partition("\n")[0]).marker
 
 
 def _are_items(lines: Sequence[str]) -> bool:
@@ -360,6 +387,7 @@ def _are_items(lines: Sequence[str]) -> bool:
 
 
 def _as_items(lines: Sequence[str], model_line: str) -> list[str]:
+    """Format `lines` as items that continue the list item `model_line`."""
     model = LIST_ITEM.fullmatch(model_line)
     assert model is not None, "only list items are used as models"
     items = []
@@ -374,7 +402,10 @@ def _as_items(lines: Sequence[str], model_line: str) -> list[str]:
 
 
 def _only_match(text: str, old: str, *, needs_whole_lines: bool) -> int:
-    """Return where `old` is in `text`. Whole lines come first, and then the exact spelling."""
+    """Return the offset of the single best match for `old` in `text`.
+
+    A match of whole lines beats a partial match, and then an exact spelling beats a similar one.
+    """
     folded = _folded(text)
     wanted = _folded(old)
     by_rank: dict[tuple[bool, bool], list[int]] = {}
@@ -385,15 +416,17 @@ def _only_match(text: str, old: str, *, needs_whole_lines: bool) -> int:
         after = text[end : text.index("\n", end)]
         is_whole_start = _is_marker(before)
         is_whole_end = not after.strip()
-        cuts_item = (not is_whole_start and _split(before)[0]) or (
-            not is_whole_end and _split(text[text.rfind("\n", 0, end) + 1 : end + 1])[0]
-        )
+        last_line = text[text.rfind("\n", 0, end) + 1 : end + 1]
+        starts_within_item = not is_whole_start and _split(before).marker
+        ends_within_item = not is_whole_end and _split(last_line).marker
+        cuts_item = starts_within_item or ends_within_item
         cuts_word = _is_one_word(before[-1:] + old[0]) or _is_one_word(old[-1] + after[:1])
         is_partial = not (is_whole_start and is_whole_end)
         if cuts_item or cuts_word or (is_partial and needs_whole_lines):
             problem = "`old` is only a part of an item or word; give its whole line"
         else:
-            by_rank.setdefault((is_partial, text[at:end] != old), []).append(at)
+            is_respelled = text[at:end] != old
+            by_rank.setdefault((is_partial, is_respelled), []).append(at)
     if not by_rank:
         raise MalformedInput(problem)
     best, *others = by_rank[min(by_rank)]
@@ -426,7 +459,7 @@ def same_start(first: Sequence[str], second: Sequence[str]) -> int:
 
 
 def _respelled(new: str, old: str, found: str) -> str:
-    """Return `new`, with the note's spelling `found` where `new` repeats words of `old`."""
+    """Return `new`, but where it repeats `old`, use the note's own spelling of it, `found`."""
     size = len(old) if old in new else same_start(old[::-1], new[::-1])
     start = new.rfind(old[len(old) - size :])
     end = start + size

@@ -19,7 +19,7 @@ from sandbox.formats.note_text import LIST_ITEM, indent_of
 # The node parses notes itself, in a thread. These limits keep the worst note to a second or two.
 LINES_MAX: Final = 10_000
 BLOCKS_MAX: Final = 20_000
-_DEPTH_MAX: Final = 20  # of lists, each of which takes two of the parser's levels
+_DEPTH_MAX: Final = 20  # nested lists; each takes two of the parser's nesting levels
 _FRONT_MATTER: Final = re.compile(r"---[ \t]*\n\s*+[^\n:]++:(?s:.*?)\n---[ \t]*\n")
 
 
@@ -40,11 +40,12 @@ class Item:
 
 @dataclass(slots=True)
 class NoteSection:
-    """A heading, and the lines up to the next one. The text above all headings has the level 0.
+    """A heading and the lines up to the next heading. The text above all headings has level 0.
 
     Attributes:
-        start, body, end: The lines where the heading starts, where it ends, and where the next
-            one starts.
+        start: The index of the heading's first line.
+        body: The index of the first line below the heading.
+        end: The index of the next heading's first line, or the number of lines.
         items: The list items at every depth, in order.
     """
 
@@ -64,9 +65,9 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
     # An empty item could otherwise be taken for the underline of a heading.
     source = [f"{line} ." if line.strip() == "-" else line for line in visible]
     tokens = _PARSER.parse("\n".join(source), {"blocks": 0})
-    sections = [NoteSection("", 0, 0, 0, len(lines))]
+    sections = [NoteSection("", level=0, start=0, body=0, end=len(lines))]
     indents = [indent_of(line) if line.strip() else None for line in visible]
-    parents: list[Item] = []
+    parents: list[Item] = []  # the list items that enclose the current token
     for at, token in enumerate(tokens):
         start, end = token.map or (0, 0)
         parents = [item for item in parents if start < item.end or not token.map]
@@ -79,7 +80,7 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
             if is_outer and tokens[at + 1].markup.startswith("#"):
                 continue  # Logseq writes a heading as an item, whose children are its list
             items = sections[-1].items
-            if not items or items[-1].start != start:  # `- - a` opens two
+            if not items or items[-1].start != start:  # `- - a` opens two items on one line
                 items.append(Item(start, _item_end(indents, start, end)))
                 parents.append(items[-1])
             if len(parents) > _DEPTH_MAX:
@@ -88,7 +89,7 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
 
 
 def visible_lines(lines: Sequence[str]) -> Iterator[str]:
-    """Yield `lines`, with empty ones in place of front matter and unindented comments."""
+    """Yield `lines`, but blank out front matter and unindented multi-line `%%` comments."""
     front_matter = _FRONT_MATTER.match("\n".join([*lines, ""]))
     body = front_matter[0].count("\n") if front_matter else 0
     last_mark = max((at for at, line in enumerate(lines) if "%%" in line), default=0)
@@ -97,16 +98,17 @@ def visible_lines(lines: Sequence[str]) -> Iterator[str]:
         is_hidden = at < body or is_in_comment
         if is_in_comment:
             is_in_comment = "%%" not in line
-        elif at >= body and at < last_mark and line.startswith("%%") and line.count("%%") == 1:
+        # A `%%` opens a comment only if a later line can close it.
+        elif body <= at < last_mark and line.startswith("%%") and line.count("%%") == 1:
             is_hidden = is_in_comment = True
         yield "" if is_hidden else line
 
 
 def _item_end(indents: Sequence[int | None], start: int, end: int) -> int:
-    """Adjust the parser's `end` of an item: add lines that are indented below it, but no blanks."""
+    """Correct the parser's `end` of an item: include indented lines, but not trailing blanks."""
     while indents[end - 1] is None:
         end -= 1
-    child_indent = (indents[start] or 0) + 2  # CommonMark wants three below `1.`
+    child_indent = (indents[start] or 0) + 2  # CommonMark would require three spaces below `1.`
     for at in range(end, len(indents)):
         if (indent := indents[at]) is not None:
             if indent < child_indent:
@@ -116,6 +118,7 @@ def _item_end(indents: Sequence[int | None], start: int, end: int) -> int:
 
 
 def _count_block(state: StateBlock, _start: int, _end: int, _silent: bool) -> bool:
+    """A parser rule that matches nothing, and only enforces the limits. Raises TooComplex."""
     state.env["blocks"] += 1
     if state.env["blocks"] > BLOCKS_MAX or state.level > 2 * _DEPTH_MAX:
         raise TooComplex

@@ -1,4 +1,4 @@
-"""Change the lines of a note, and keep its encoding, line ends and all other lines as they are.
+"""Edit the lines of a note, preserving its encoding, its line endings and all other lines.
 
 `appending` and `replacing` treat a note as plain text. `note_edits.py` follows its structure.
 """
@@ -13,6 +13,7 @@ from typing import Final, Self
 
 from sandbox.errors import MalformedInput
 
+# A Markdown list item: its indentation, a bullet or number, an optional checkbox, and its text.
 LIST_ITEM: Final = re.compile(
     r"(?P<indent>[ \t]*)(?:(?P<bullet>[-*+])|(?P<number>\d{1,9})(?P<dot>[.)]))"
     r"(?:[ \t]+|$)(?P<box>\[[ xX]\](?:[ \t]+|$))?(?P<words>(?:[^ \t].*)?)"
@@ -40,7 +41,7 @@ class Splice:
 
 @dataclass(frozen=True, slots=True)
 class NoteText:
-    r"""A decoded note. Every line has its line end, even if the file lacks the last one.
+    r"""A decoded note. Every line ends with a newline, even if the file's last line does not.
 
     >>> note = NoteText.decode(b"* [x] tea\r\n* [ ] eggs")
     >>> note.spliced(note.appending("- milk")).encode()
@@ -72,9 +73,10 @@ class NoteText:
         return cls(tuple(lines), mark, encoding, newline, has_final_newline)
 
     def encode(self) -> bytes:
-        """Raises MalformedInput if the note's encoding lacks one of its characters."""
+        """Return the file's bytes. Raises MalformedInput if its encoding cannot hold the text."""
         lines = self.lines
-        if any(bare(lines[-1:])) and not self.has_final_newline:
+        ends_with_text = any(bare(lines[-1:]))
+        if ends_with_text and not self.has_final_newline:  # remove the newline that `decode` added
             lines = (*lines[:-1], *bare(lines[-1:]))
         try:
             return self.mark + "".join(lines).encode(self.encoding, "surrogateescape")
@@ -115,7 +117,7 @@ class NoteText:
         return Splice(len(lines), (), self.ended(added))
 
     def replacing(self, old: str, new: str) -> Splice:
-        """Return the change that replaces the only `old`. Raises MalformedInput."""
+        """Return the change that replaces `old`. Raises MalformedInput unless it occurs once."""
         text = self.text
         forms = (old, unicodedata.normalize("NFC", old), unicodedata.normalize("NFD", old))
         old = next((form for form in forms if form in text), "")
@@ -139,6 +141,7 @@ class NoteText:
         return Splice(start, removed, self.ended(added))
 
     def ended(self, lines: Sequence[str]) -> tuple[str, ...]:
+        """Return `lines` with this note's line ending appended to each."""
         return tuple(line + self.newline for line in lines)
 
     def in_same_form(self, text: str) -> str:
@@ -164,10 +167,11 @@ def _encoding_of(data: bytes) -> str:
     text = data.decode(errors="surrogateescape")
     invalid = len(re.findall(r"[\udc80-\udcff]", text))
     valid = len(text) - len(text.encode("ascii", "ignore")) - invalid
-    if valid >= 5 * invalid:
+    if valid >= 5 * invalid:  # UTF-8, perhaps with a few corrupt bytes
         return "utf-8"
-    # Western text has few accents in a row. Any other legacy encoding, such as GBK, is valid UTF-8
-    # in places by chance. Its bytes are kept, and only ASCII can be added to it.
+    # Western text (cp1252) has few non-ASCII bytes in a row. Other legacy encodings, such as GBK,
+    # have long runs or are partly valid UTF-8 by chance. Treating such a file as ASCII preserves
+    # its bytes, but allows only ASCII to be added.
     return "ascii" if valid or re.search(rb"[\x80-\xff]{4}", data) else "cp1252"
 
 

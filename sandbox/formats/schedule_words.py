@@ -23,7 +23,9 @@ CRON_MACROS: Final = {
 SHORTEST_MONTH_DAYS: Final = 28
 LISTED_MAX: Final = 6  # more times or days are easier to read as a cron expression
 _UNITS: Final = {"mo": "month", "w": "week", "d": "day", "h": "hour", "m": "minute", "s": "second"}
+# One term of a duration, such as the "30m" in "1h30m".
 _PART: Final = re.compile(r"([0-9]{1,9})(mo|[wdhms])")
+# "every DURATION [from START]" or "[cron] EXPRESSION", followed by an optional time zone.
 _RULE: Final = re.compile(
     r"(?:every (?P<span>(?:[0-9]{1,9}(?:mo|[wdhms]))+)(?: from (?P<start>[-0-9]{10}T\d\d:\d\d))?"
     r"|(?:cron )?(?P<cron>@\w+|[\d*]\S* [\d*]\S*(?: \S+){3}))(?P<zone> \S+)?"
@@ -49,7 +51,8 @@ def describe_rule(rule: str) -> str:
         with suppress(ValueError):
             end = datetime.fromisoformat(ending["until"])
             day = f"{WEEKDAYS[end.weekday()]} {end.day} {MONTHS[end.month - 1]} {end.year}"
-            clock = "" if (end.hour, end.minute) == (23, 59) else f" at {end.hour}:{end.minute:02}"
+            is_end_of_day = (end.hour, end.minute) == (23, 59)
+            clock = "" if is_end_of_day else f" at {end.hour}:{end.minute:02}"
             return f"{describe_rule(ending['rule'])}, until {day}{clock}{ending['zone'] or ''}"
     if found := _RULE.fullmatch(rule):
         with suppress(ValueError):
@@ -60,6 +63,7 @@ def describe_rule(rule: str) -> str:
             else:
                 words = _every(found["span"])
             return words + (found["zone"] or "")
+    # The rule may already be in words, such as "every 1 hour".
     return re.sub(r"^every 1 (?=[a-z]+$)", "every ", rule)
 
 
@@ -72,6 +76,7 @@ def _every(span: str) -> str:
 
 
 def _with_start(span: str, start: datetime) -> str:
+    """Describe a rule that repeats after each duration `span`, beginning at `start`."""
     weekday = WEEKDAYS[start.weekday()]
     clock = f"at {start.hour}:{start.minute:02}"
     starting = f"starting {start.day} {MONTHS[start.month - 1]} {start.year}"
@@ -93,7 +98,7 @@ def _cron(*fields: str) -> str:
     hours = _values(hour, range(24))
     if len(minutes) * len(hours) <= LISTED_MAX:
         return f"{days} at {_joined([f'{h}:{m:02}' for h in hours for m in minutes])}"
-    # Too many times to list. They need consecutive hours and evenly spaced minutes.
+    # Too many times to list, so describe a range. That needs consecutive hours and even spacing.
     step = 60 // len(minutes)
     if hours != list(range(hours[0], hours[-1] + 1)) or 60 % len(minutes):
         raise ValueError(hour)
@@ -107,6 +112,7 @@ def _cron(*fields: str) -> str:
 
 def _days(day: str, month: str, weekday: str) -> str:
     """Describe the last three cron fields. Raises ValueError if they have no plain form."""
+    # "5l" is the month's last Friday, and "5#2" is its second Friday.
     if (day, month) == ("*", "*") and (nth := re.fullmatch(r"([0-7])(?:l|#([1-4]))", weekday)):
         position = _ordinal(int(nth[2])) if nth[2] else "last"
         return f"every month on the {position} {WEEKDAYS[int(nth[1]) - 1]}"
@@ -115,6 +121,7 @@ def _days(day: str, month: str, weekday: str) -> str:
         names = tuple(WEEKDAYS[index] for index in sorted({(n - 1) % 7 for n in numbers}))
         groups: dict[tuple[str, ...], str] = {WEEKDAYS: "day", WEEKDAYS[:5]: "weekday"}
         return f"every {groups.get(names) or _joined(names)}"
+    # "l" is the month's last day, and "lw" is its last weekday.
     if day in ("l", "lw") and (month, weekday) == ("*", "*"):
         return f"every month on the last {'day' if day == 'l' else 'weekday'}"
     days = _values(day, range(1, 32))
@@ -131,7 +138,10 @@ def _days(day: str, month: str, weekday: str) -> str:
 
 
 def _values(field: str, allowed: range, names: Sequence[str] = ()) -> list[int]:
-    """Return the numbers that a cron field matches. Raises ValueError for the rarer forms."""
+    """Return the numbers that a cron field matches, given the `names` of the `allowed` numbers.
+
+    Raises ValueError unless the field is a list of values and ranges, with optional steps.
+    """
     for number, name in zip(allowed, names, strict=False):
         field = field.replace(name.lower(), str(number)).replace(name[:3].lower(), str(number))
     values: set[int] = set()
@@ -153,4 +163,5 @@ def _ordinal(day: int) -> str:
 
 
 def _joined(words: Sequence[str]) -> str:
+    """Join words as in "a, b and c"."""
     return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))

@@ -11,11 +11,11 @@ from collections.abc import Container
 from typing import Final
 
 TEXT_CHARS_MAX: Final = 64 << 10  # a longer reply is not parsed, since that would block the loop
-_START_CHARS_MAX: Final = 64  # of the tags before the JSON
+_START_CHARS_MAX: Final = 64  # after this much text, the opening tags must have given way to JSON
 _TAG: Final = re.compile(r"<[|/]?\w{1,20}\|?>|\[TOOL_CALLS\]|```json|```")
 # An unclosed string runs to the end of the text, which keeps the search linear.
 _STRING_LITERAL: Final = re.compile(r"""(?s)"(?:[^"\\]|\\.)*"?|'((?:[^'\\]|\\.)*)'?""")
-_TAGS_MAX: Final = 3  # on each side
+_TAGS_MAX: Final = 3  # before the JSON, and again after it
 
 
 def may_become_calls(text: str) -> bool:
@@ -42,11 +42,13 @@ def calls_in(text: str, offered: Container[str]) -> list[tuple[str, str]]:
         calls = [_read_call(call) for call in (value if isinstance(value, list) else [value])]
     except (ValueError, RecursionError):
         return []
+    # Only closing tags and one surplus brace may follow the JSON.
     is_whole = not _after_tags(text[end:].removeprefix("}"))
     return calls if is_whole and all(name in offered for name, _ in calls) else []
 
 
 def _after_tags(text: str) -> str:
+    """Strip the leading tags, code fences and whitespace from `text`."""
     for _ in range(_TAGS_MAX):
         text = text.lstrip()
         if tag := _TAG.match(text):
@@ -55,7 +57,8 @@ def _after_tags(text: str) -> str:
 
 
 def _double_quoted(string: re.Match[str]) -> str:
-    if string[1] is None:
+    """Convert a single-quoted match of `_STRING_LITERAL` to a JSON string."""
+    if string[1] is None:  # it already has double quotes
         return string[0]
     return '"' + string[1].replace("\\'", "'").replace('"', '\\"') + '"'
 

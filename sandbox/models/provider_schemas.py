@@ -17,11 +17,15 @@ Rewrite = Callable[[dict[str, Any]], None]  # changes one subschema in place
 _GEMINI_MODEL: Final = re.compile(r"(^|[/:])gemini\b")
 _GEMINI_HOST: Final = "generativelanguage.googleapis.com"
 _KIMI: Final = re.compile("kimi|moonshot")
+# Gemini would require `items` again for a nested array, so the fallback allows every other type.
 _NOT_ARRAYS: Final = ("string", "number", "boolean", "object", "null")
 
 
 def with_accepted_schemas(prompt: Prompt, model: str, host: str) -> Prompt:
-    """Return `prompt` with schemas that `model` accepts. A gateway is known by the model's name."""
+    """Return `prompt` with schemas that `model` accepts.
+
+    The model's name is checked as well as `host`, because a gateway may forward the request.
+    """
     if host == _GEMINI_HOST or _GEMINI_MODEL.search(model.lower()):
         rewrite = _for_gemini
     elif _KIMI.search(f"{model.lower()} {host}"):
@@ -33,7 +37,7 @@ def with_accepted_schemas(prompt: Prompt, model: str, host: str) -> Prompt:
 
 
 def _rewritten(schema: Any, rewrite: Rewrite) -> Any:
-    """Return a copy of `schema` with `rewrite` applied to each subschema, however malformed."""
+    """Return a copy of `schema` with `rewrite` applied to each subschema. Never raises."""
     if isinstance(schema, list):
         return [_rewritten(option, rewrite) for option in schema]
     if not isinstance(schema, dict):
@@ -49,18 +53,19 @@ def _rewritten(schema: Any, rewrite: Rewrite) -> Any:
 
 
 def _for_kimi(schema: dict[str, Any]) -> None:
-    """Omit an empty `items`, which allows anything either way."""
+    """Remove an empty `items`, which means the same as no `items`."""
     if schema.get("items") == {}:
         del schema["items"]
 
 
 def _for_gemini(schema: dict[str, Any]) -> None:
-    """Give `items` a type, and describe choices unless they are all non-empty strings."""
+    """Give an empty `items` a type, and move an `enum` that Gemini rejects to the description."""
     if schema.get("items") == {}:
         schema["items"] = {"anyOf": [{"type": kind} for kind in _NOT_ARRAYS]}
     choices = schema.get("enum")
     if "type" not in schema or not isinstance(choices, list):
         return
+    # Gemini accepts only non-empty strings in an enum.
     if any(choice == "" or isinstance(choice, int | float) for choice in choices):
         del schema["enum"]
         listed = f"one of {', '.join(map(guest_json.write, choices))}"

@@ -1,29 +1,35 @@
-"""What a spreadsheet knows about a cell besides its text: its type, currency and merged range."""
+"""Describe a spreadsheet cell beyond its text: its type, currency and merged range."""
 
 import re
 import unicodedata
 from typing import Final, Self
 
-_FORMULA_CHARS_MAX: Final = 1_000  # no sum is longer
+_CURRENCY_CHARS_MAX: Final = 9  # the file controls this text, which is repeated in every row
+_FORMULA_CHARS_MAX: Final = 1_000  # bounds the regex work; real sums are much shorter
 # In a number format: a currency with its locale, other brackets, padding, and literal text.
 _FORMAT_PART: Final = re.compile(
     r'\[\$([^-\]]{0,9})[^\]]{0,40}\]|\[[^\]]{0,40}\]|[_*].|"([^"]{0,255})"|\\?(.)'
 )
+# Currency codes, and the abbreviations that Unicode does not classify as currency symbols.
 _CODE: Final = re.compile(r"[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元")
 _REFERENCE_SYNTAX: Final = re.compile(r"^of:=|\$|\[\.|(?<=:)\.")  # `$`, and OpenDocument's notation
 _NOT_A_SUM: Final = re.compile(r"[*/!]|^-|\.[A-Z]{1,3}\d")  # other arithmetic, or another sheet
+# The formula in the total row of an Excel table, such as SUBTOTAL(109,Costs[Amount]).
 _TABLE_TOTAL: Final = re.compile(r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)")
 
 
 class Number(str):
-    """The text of a numeric cell. Its `type` is described in docs/spec/reader.md."""
+    """The text of a numeric cell, with a `type` such as "sum €" (docs/spec/reader.md).
+
+    It is a `str`, so that code which ignores types handles it like any other cell.
+    """
 
     __slots__ = ("type",)
     type: str
 
     def __new__(cls, text: str, currency: str = "", *, is_sum: bool = False) -> Self:
         number = super().__new__(cls, text)
-        number.type = f"{'sum' if is_sum else 'number'} {currency[:9]}"
+        number.type = f"{'sum' if is_sum else 'number'} {currency[:_CURRENCY_CHARS_MAX]}"
         return number
 
 
@@ -35,12 +41,17 @@ class Merges:
         self._open: dict[int, tuple[str, int]] = {}  # (text, last row), by column
 
     def add(self, column: int, first_row: int, last_row: int) -> None:
+        """Record a merged range by its top left cell and its last row."""
         if last_row > first_row:
             self._starts.setdefault(first_row, []).append((column, last_row))
 
     def filled(self, row: int, cells: dict[int, str]) -> dict[int, str]:
-        """Return the `cells` of the next row, together with those that reach into it."""
-        self._open = {column: cell for column, cell in self._open.items() if cell[1] >= row}
+        """Return the row's `cells`, plus the merged cells that cover it. Pass rows in order."""
+        self._open = {
+            column: (text, last_row)
+            for column, (text, last_row) in self._open.items()
+            if last_row >= row
+        }
         cells = cells | {column: text for column, (text, _) in self._open.items()}
         for column, last_row in self._starts.pop(row, ()):
             # A repeated amount would be counted twice.
@@ -67,9 +78,9 @@ def currency_around(number: str) -> str:
 
 
 def is_column_sum(formula: str, column: str) -> bool:
-    """Return whether a formula in the column with these letters adds up other cells of it.
+    """Return whether `formula` adds up other cells of its own `column`, such as "C".
 
-    A tax on such a sum, or a copy of one cell, is an amount in its own right.
+    A tax on such a sum, or a copy of one cell, does not count, because it is a separate amount.
 
     >>> [is_column_sum(text, "C") for text in ("SUM(C2:C9)", "C5+$C$9", "of:=SUM([.C2:.C9])")]
     [True, True, True]
@@ -81,7 +92,8 @@ def is_column_sum(formula: str, column: str) -> bool:
         return False
     if _TABLE_TOTAL.fullmatch(text):
         return True
-    if (column, column) in re.findall(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b", text):
+    range_columns = re.findall(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b", text)
+    if (column, column) in range_columns:
         return bool(re.search("SUM|SUBTOTAL|AGGREGATE|AVERAGE", text))
     references = re.findall(r"\b([A-Z]{1,3})(\d{1,7})\b", text)
     return len({row for letters, row in references if letters == column}) > 1

@@ -18,13 +18,13 @@ from sandbox.reader.outline import Remark, one_line
 MENUS_HEADING: Final = "Menus and other parts of the page"
 LINKS_HEADING: Final = "More links"
 LINKS_MAX: Final = 5_000  # a long Wikipedia article has 3,000
-ADDRESS_CHARS_MAX: Final = 1_000  # a model cannot copy a longer one
+ADDRESS_CHARS_MAX: Final = 1_000  # a model cannot copy a longer URL reliably
 HEADLINE_CHARS: Final = 25  # a link with this much text is content, not a menu item
 INLINE_CHARS_MAX: Final = 1_500  # for all inline addresses of shorter links; the rest are listed
-_HEADLINE_ADDRESS_MAX: Final = 200  # a longer one is mostly tracking parameters
+_HEADLINE_ADDRESS_MAX: Final = 200  # a longer URL is mostly tracking parameters
 _TABLE_DEPTH_MAX: Final = 12  # layout tables of the 1990s reach about 8
-_LABEL_CHARS_MAX: Final = 200
-_LABEL_ELEMENTS_MAX: Final = 30
+_LABEL_CHARS_MAX: Final = 200  # of a link's text in the list of links
+_LABEL_ELEMENTS_MAX: Final = 30  # read per link, because nested links would take quadratic time
 _MENU_ROLES: Final = frozenset({"navigation", "complementary", "contentinfo", "search", "dialog"})
 _MENU_NAME: Final = re.compile(r"(?<![a-z])(nav|navbar|navigation|menu|sidebar|footer)(?![a-z])")
 _SECTIONS: Final = frozenset({"article", "main", "section", "blockquote", "figure"})
@@ -60,7 +60,7 @@ class PageLayout:
     def __init__(self, root: Element, dialect: Dialect) -> None:
         self._root = root
         self._dialect = dialect
-        self._chars: dict[Element, int] = {}  # the length of its text, without menu items
+        self._chars: dict[Element, int] = {}  # each element's text length, without menu items
         self._titled: set[Element] = set()  # the elements that contain the page's main heading
 
     def put_content_first(self) -> int:
@@ -87,7 +87,7 @@ class PageLayout:
         return content_chars
 
     def add_addresses(self, url: str) -> Iterator[Remark]:
-        """Write each link's address once, behind the link or in a list at the end of the page."""
+        """Write each link's URL once, after the link or in a list at the end of the page."""
         root = self._root
         shown = list(_walk(root, self._is_skipped))
         bases = (element for element in shown if element.tag == "base" and element.get("href"))
@@ -108,7 +108,8 @@ class PageLayout:
                 break
             seen.add(address)
             is_headline = len(label) >= HEADLINE_CHARS and len(address) <= _HEADLINE_ADDRESS_MAX
-            if link in in_code or not (is_headline or len(address) <= room):
+            fits_inline = is_headline or len(address) <= room
+            if link in in_code or not fits_inline:  # an inline URL would corrupt a code sample
                 listed.append(f"{label} <{address}>")
                 continue
             if not is_headline:
@@ -138,6 +139,7 @@ class PageLayout:
         is_menu_item = element.tag == "a" and chars < HEADLINE_CHARS
         is_content = not is_menu_item and element.tag not in ("title", "noscript", "select")
         self._chars[element] = chars if is_content else 0
+        # An h1 with a link is usually the site's logo, not the page's title.
         is_title = element.tag == "h1" and element.find("a") is None
         if is_title or (element.tag != "a" and not self._titled.isdisjoint(element)):
             self._titled.add(element)
@@ -160,7 +162,8 @@ class PageLayout:
         if tag == "footer":
             return not is_in_section
         # Some sites wrap their article in a form, or in a box with the class "has-sidebar".
-        if element in self._titled or 2 * self._chars[element] > self._chars[self._root]:
+        has_most_text = 2 * self._chars[element] > self._chars[self._root]
+        if element in self._titled or has_most_text:
             return False
         if tag in ("div", "ul"):
             names = f"{element.get('id', '')} {element.get('class', '')}".lower()
@@ -174,6 +177,7 @@ class PageLayout:
         for element in islice(link.iter(), _LABEL_ELEMENTS_MAX):
             texts.append(None if self._is_skipped(element) else element.get("alt", element.text))
             texts.append(None if element is link else element.tail)
+        # Leave room for whitespace, which `one_line` collapses.
         label = " ".join(text[: 5 * _LABEL_CHARS_MAX] for text in texts if text)
         return one_line(label)[:_LABEL_CHARS_MAX]
 

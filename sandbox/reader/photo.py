@@ -18,8 +18,9 @@ from sandbox.reader.outline import NotReadable, TextSection
 EDGE_PIXELS_MAX: Final = 1_568  # providers scale larger images down themselves
 PNG_BYTES_MAX: Final = 2 << 20  # several fit into an agent's memory; Anthropic accepts 5 MB
 _SECTION_CHARS: Final = 512 << 10  # half of what a host call may return
-_HEADER_BYTES: Final = 128 << 10
-# The low bits of a photo are mostly sensor noise, which does not compress.
+_HEADER_BYTES: Final = 128 << 10  # searched for Exif data, which is at most 64 KiB near the start
+# The low bits of a photo are mostly sensor noise, which does not compress. This table keeps
+# the top five bits of each byte, and repeats the top three so that white stays white.
 _HIGH_BITS: Final = bytes(value & 0xF8 | value >> 5 for value in range(256))
 # The Exif entry "Orientation", in either byte order. Phones store portraits sideways.
 _ORIENTATION: Final = re.compile(
@@ -53,6 +54,7 @@ def scaled_photo(file: IO[bytes]) -> Iterator[TextSection]:
 
 
 def _rendered(jpeg: bytes, edge_pixels: int) -> pypdfium2.PdfBitmap:
+    """Decode a JPEG into an upright RGB bitmap whose longer edge is at most `edge_pixels`."""
     found = _ORIENTATION.search(jpeg, 0, _HEADER_BYTES)
     orientation = ord(found[1] or found[2]) if found else 1
     matrix = pypdfium2.PdfMatrix(*_UPRIGHT[orientation])
@@ -67,7 +69,7 @@ def _rendered(jpeg: bytes, edge_pixels: int) -> pypdfium2.PdfBitmap:
         image.set_matrix(matrix.scale(width, height))
         page = pdf.new_page(width, height)
         page.insert_obj(image)
-        return page.render(rev_byteorder=True)
+        return page.render(rev_byteorder=True)  # RGB instead of PDFium's BGR
 
 
 def _png(bitmap: pypdfium2.PdfBitmap) -> bytes:
@@ -79,6 +81,7 @@ def _png(bitmap: pypdfium2.PdfBitmap) -> bytes:
     # 8 bits per channel, color type 2 (RGB), and the default compression, filter and interlacing.
     header = struct.pack(">II5B", bitmap.width, bitmap.height, 8, 2, 0, 0, 0)
     chunks = (b"IHDR" + header, b"IDAT" + zlib.compress(rows), b"IEND")
+    # A chunk is framed by the length of its data (without the 4-byte type) and its CRC.
     return b"\x89PNG\r\n\x1a\n" + b"".join(
         (len(chunk) - 4).to_bytes(4) + chunk + zlib.crc32(chunk).to_bytes(4) for chunk in chunks
     )

@@ -1,7 +1,8 @@
-"""Read a watcher's page before the first prompt, so that an unchanged page needs no model.
+"""Fetch a watched page before prompting, so that an unchanged page costs no model call.
 
-A run has no memory, so a quiet run ends its answer with the page's digest, and the node passes that
-line to the next run. Spec: "Runs" in docs/spec/schedules.md.
+A watcher is a scheduled task that only reports news. Its runs share no memory, so a run with
+nothing to report ends its answer with the page's digest, and the node passes that line to the next
+run. See "Runs" in docs/spec/schedules.md.
 """
 
 import hashlib
@@ -19,7 +20,7 @@ _DIGEST = "Page digest: "
 
 
 class WatchedPage:
-    """The page that the task of a watcher names, if any.
+    """The page that a watcher's task refers to, if any. The constructor fetches it.
 
     Attributes:
         task: The task for the model, with the page's text if it could be read.
@@ -33,16 +34,19 @@ class WatchedPage:
         text = _read(task.parts[0].get("text", ""), tools)
         if not text:
             return
-        if len(text) < PART_CHARS:  # otherwise a later part may have changed
+        # Only the first part of a long page was read, so its digest could miss a change.
+        if len(text) < PART_CHARS:
             self._digest = _DIGEST + hashlib.sha256(text.encode(errors="replace")).hexdigest()[:16]
+            # The node appends the previous run's digest as the task's last part.
             self.is_unchanged = task.parts[-1].get("text") == self._digest
         parts = [part for part in task.parts if not part.get("text", "").startswith(_DIGEST)]
         page = f"\nYou have just read that page:\n{marked('read_page', text)}"
         self.task = replace(task, parts=[*parts, {"text": page}])
 
     def ending(self, answer: str = _QUIET) -> str:
-        """Return the text to append to the run's `answer`."""
-        is_quiet = answer.strip().rpartition("\n")[2].strip("*`'\". ") == _QUIET
+        """Return the digest lines to append to `answer`, or "" unless it reports nothing."""
+        last_line = answer.strip().rpartition("\n")[2]
+        is_quiet = last_line.strip("*`'\". ") == _QUIET  # models add emphasis and quotes
         return f"\n{self._digest}\n{_QUIET}" if self._digest and is_quiet else ""
 
 
@@ -60,6 +64,6 @@ def _read(request: str, tools: Sequence[Tool]) -> str:
         return ""
     except (NotCalled, ValueError):
         return ""
-    # Only the text of a page that was read says whether the page has changed.
+    # The tool also reports HTTP errors and redirects as text, which must not count as the page.
     is_page = isinstance(text, str) and not text.startswith(("Not read:", "The page has moved"))
     return str(text) if is_page else ""

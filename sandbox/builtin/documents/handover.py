@@ -50,7 +50,7 @@ def answer(request: FileRequest) -> akshi.Parts:
 
 
 def _find(query: str, paths: list[str], corpus: Documents) -> akshi.Parts:
-    """List the files whose names match `query`, and then those whose contents do."""
+    """List the files whose names match `query`, and then the files whose contents do."""
     from akshi_assistant.files import names
 
     words = names.words_of(query)

@@ -11,16 +11,20 @@ from akshi_attachments import EARLIER_MAX
 from akshi_values import Fault, Json, Parts
 
 TURNS_MAX = 5  # an image costs about 1,000 tokens in every prompt, so it does not stay for long
-BYTES_MAX = 5_000_000  # of all images from the user; agents have little memory
+BYTES_MAX = 5_000_000  # for all of the user's images together, since agents have little memory
 
 
 def load_earlier_images(turns: Sequence[Turn], new_files: Parts) -> None:
-    """Give `turns` their images, newest first, as far as the limits allow after `new_files`."""
+    """Load the images of `turns` into `Turn.images`, newest first, within the limits.
+
+    The images in `new_files`, which belong to the current request, count toward the limits. A turn
+    whose image does not fit or is gone is marked with `has_lost_images`.
+    """
     shown = list(filter(is_image, new_files))
     for age, turn in enumerate(reversed(turns)):
         for part in filter(is_image, reversed(turn.files)):
             if any(_content(part) == _content(other) for other in shown):
-                continue
+                continue  # the prompt already has this image
             has_room = len(shown) < EARLIER_MAX and sum(map(_size, [*shown, part])) <= BYTES_MAX
             image = _load(part) if has_room and age < TURNS_MAX else None
             if image is None:
@@ -31,11 +35,12 @@ def load_earlier_images(turns: Sequence[Turn], new_files: Parts) -> None:
 
 
 def _content(part: Json) -> str:
+    """Return what identifies an image: its inline data or its blob URL."""
     return str(part.get("raw", part.get("url")))
 
 
 def _size(part: Json) -> int:
-    """Return the most bytes that an image takes once it is loaded. A large JPEG is scaled down."""
+    """Return an upper bound on an image's loaded size in bytes. A large JPEG is scaled down."""
     if "raw" in part:
         return len(part["raw"]) * 3 // 4  # base64
     size_bytes = int(part["url"].rpartition("/")[2])  # a blob's URL ends with its size
@@ -46,8 +51,9 @@ def _load(part: Json) -> Json | None:
     """Return an image in the format for prompts, or None if the node no longer has it."""
     try:
         if "raw" not in part:
+            # A task may read only the blobs that it holds.
             call_node("hold-earlier-file", part["url"])
-            if _size(part) == LARGE_BYTES:  # `_size` has counted on a smaller copy
+            if _size(part) == LARGE_BYTES:  # a large JPEG, which `_size` assumed to be scaled down
                 return smaller_copy(part)
         return akshi.files.image(part)
     except Fault as fault:

@@ -1,7 +1,7 @@
-"""What the node adds in front of each of the user's messages: its time, and new facts.
+"""Build the lines that precede each of the user's messages: its time, and newly stored facts.
 
-A model server reads a prompt again from the first byte that has changed, which takes a small model
-a minute. So the system prompt is fixed, and each earlier message keeps the preamble that it had.
+A model server must reprocess a prompt from its first changed byte, which can take a small model a
+minute. So the system prompt never changes, and each earlier message keeps its original preamble.
 """
 
 from collections.abc import Sequence
@@ -28,6 +28,7 @@ class Preambles:
     """The preambles of one task's prompts."""
 
     def __init__(self, reporter: Reporter, *, has_facts: bool) -> None:
+        # Maps a message's number, or "current", to its time in milliseconds and as text.
         self._times = ask_node("message-times", "") or {}
         facts = ask_node("ordinary-facts", "", purpose="read the memory") if has_facts else []
         if facts is None:
@@ -35,7 +36,7 @@ class Preambles:
         self._facts = [Fact(**fact) for fact in facts or ()]
 
     def before(self, turns: Sequence[Turn]) -> list[str]:
-        """Return the preamble of each turn's request, and then that of the current request.
+        """Return one preamble for each of `turns`, followed by one for the current request.
 
         Each fact appears once, with the first message that was sent after it was stored.
         """

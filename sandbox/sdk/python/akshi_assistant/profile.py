@@ -15,8 +15,8 @@ class Profile:
             it. The time and the remembered facts precede the user's messages instead.
         has_legacy_tools: The tools for files, the web and schedules are those in
             `tools/release_0_6.py`.
-        has_note_tools: A writable folder gives the tools in `tools/notes.py`.
-        has_memory_tools: Memory gives the tools in `tools/memory.py` and `tools/recall.py`.
+        has_note_tools: A grant for a writable folder adds the tools in `tools/notes.py`.
+        has_memory_tools: Memory access adds the tools in `tools/memory.py` and `tools/recall.py`.
         orders_actions: A tool call that takes an action never overlaps another call.
         asks_for_retry: After a call with invalid arguments, the model is told to correct it.
         names_tools: After an empty reply, the model is told the names of its tools.

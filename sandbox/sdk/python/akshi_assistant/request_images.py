@@ -1,7 +1,7 @@
-"""The images of a request, and what becomes of those that a model rejects.
+"""Load the images of a request, and shrink or drop the images that a model rejects.
 
-An image is first sent as it is. After a rejection, a large photo is replaced by a smaller copy from
-the node's reader. Only if that does not help is it left out, and the user is told.
+An image is first sent unchanged. After a rejection, a large photo is replaced by a smaller copy
+from the node's reader. If that does not help either, it is left out, and the user is told.
 """
 
 import json
@@ -24,9 +24,9 @@ _ABOUT_SIZE = re.compile(r"too.large|returned 413|into memory|image.* exceed", r
 @dataclass
 class _Image:
     part: Json
-    shown: Json | None = None  # in the format of prompts
+    shown: Json | None = None  # the image in the format for prompts, or None if it is left out
     is_large: bool = False
-    may_shrink: bool = False
+    may_shrink: bool = False  # it is a large JPEG, and scaling it down was not tried yet
     problem: str = ""  # what the user is told if the image is left out
 
 
@@ -75,8 +75,8 @@ class RequestImages:
     def drop(self, why: str, *, only_if_blamed: bool) -> bool:
         """Leave out images after a prompt was rejected for `why`. Return whether there were any.
 
-        With `only_if_blamed`, they stay unless `why` points to them. Providers have no error code
-        for that, so their wording is matched.
+        With `only_if_blamed`, the images stay unless `why` mentions images or their size.
+        Providers have no error code for either, so the wording of `why` is matched.
         """
         images = [image for image in self._images if image.shown and self._may_drop]
         is_about_size = bool(_ABOUT_SIZE.search(why))
@@ -90,6 +90,7 @@ class RequestImages:
         return bool(images)
 
     def _add(self, part: Json) -> None:
+        # An inline image is always small. A blob's URL ends with its size.
         is_large = "raw" not in part and int(part["url"].rpartition("/")[2]) > LARGE_BYTES
         may_shrink = is_large and part["mediaType"] == "image/jpeg"
         image = _Image(part, is_large=is_large, may_shrink=may_shrink, problem=_TOO_LARGE)

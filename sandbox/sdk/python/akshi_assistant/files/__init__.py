@@ -1,5 +1,8 @@
-"""The work behind the file tools. Start with `akshi_assistant.tools.files`, which offers them.
+"""The implementation of the file tools, which `akshi_assistant.tools.files` offers to a model.
 
-`search` looks in the granted folders, and `remote` asks the documents agents. Both match with
-`names`. The package `tables` totals a column, whose amounts and dates `cells` parses.
+search.py   searches the granted folders
+remote.py   asks documents agents for files
+names.py    matches file names and queries, for both kinds of search
+tables/     totals a column of a spreadsheet
+cells.py    parses the amounts and dates in a spreadsheet's cells
 """

@@ -1,4 +1,8 @@
-"""Read amounts, dates and periods as people and banks write them, without guessing."""
+"""Parse the amounts, dates and periods in spreadsheet cells, in the formats of many countries.
+
+A cell such as "1,234" or "03/04/2026" is ambiguous. The parsers do not guess, but return every
+*reading*, keyed by the convention that it assumes. The cell's column then decides.
+"""
 
 import re
 from collections.abc import Iterable
@@ -21,17 +25,20 @@ _CODES = frozenset(
         "SEK SGD THB TND TRY TWD TZS UAH UGX USD UYU VND XAF XOF ZAR",
     )
 )
+# Digits with an optional currency and sign on either side: "-$5", "$(5.00)", "5,- €", "5.00 DR".
 _AMOUNT = re.compile(
     rf"(?P<before>[-+(]?) ?(?P<unit>{_UNIT})? ?(?P<inner>[-+(]?) ?"
     r"(?P<digits>[.,]?\d(?:[\d.,' ]*\d)?)(?P<power>[eE][-+]?\d\d?)?(?:[.,]--?)?"
     rf"(?P<close>\)?) ?(?P<late_unit>{_UNIT})? ?(?P<after>[-+)]|DR|CR|S|H)?"
 )
 _PLAIN_AMOUNT = re.compile(r"-?[0-9]{1,20}(?:([.,])[0-9]{1,2})?")
+# Banks also mark credits and debits with CR and DR, or in German with H (Haben) and S (Soll).
 _SIGNS = {"": 1, "+": 1, "CR": 1, "H": 1, "-": -1, "()": -1, "DR": -1, "S": -1}
 _SYMBOLS = {"€": "EUR", "£": "GBP"}
 _FULL_WIDTH = {code + 0xFEE0: code for code in range(0x21, 0x7F)}
+# Maps typographic minus signs, apostrophes and full-width characters to their plain forms.
 _PLAIN = str.maketrans("\u2212\u2013\u2019\uffe5", "--'¥") | _FULL_WIDTH
-# By decimal mark. Digits may be grouped in threes, or as in India.
+# A pattern for each decimal mark. Digits may be grouped as in 1,234,567, or in India 12,34,567.
 _NUMBERS = {
     mark: re.compile(
         rf"(\d*|[1-9]\d{{0,2}}(?:(?:{group}\d\d)*|(?:{group}\d{{3}})*){group}\d{{3}})(?:[{mark}](\d+))?"
@@ -42,27 +49,32 @@ _MONTH_NAMES = (
     "january januar,february februar,march marz mrz,april,may mai,june juni,july juli,august,"
     "september,october oktober,november,december dezember"
 )
+# Month numbers by English and German name, and by each prefix of three or more letters.
 _MONTHS = {
     name[:length]: number
     for number, spellings in enumerate(_MONTH_NAMES.split(","), 1)
     for name in spellings.split()
     for length in range(3, len(name) + 1)
 }
+# What may surround a date: a time of day, a weekday, and an ordinal suffix.
 _TIME = re.compile(
     r"(?:t|,? )\d\d?:\d\d.*|^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*|(?<=\d)(?:st|nd|rd|th)\b"
 )
 
 
 def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
-    """Return a cell's value for each decimal mark with which it is a number, and its currency."""
+    """Return a cell's possible values, keyed by decimal mark, and its currency.
+
+    For example, "1,234" is 1234 for the mark ".", and 1.234 for the mark ",".
+    """
     if plain := _PLAIN_AMOUNT.fullmatch(cell):  # most cells, at a fraction of the cost
         value = Decimal(cell.replace(",", "."))
         return dict.fromkeys(plain[1] or ".,", value), ""
     found = _AMOUNT.fullmatch(cell.translate(_PLAIN)) if len(cell) <= _CELL_CHARS_MAX else None
-    signs = (
-        "".join(found[key] or "" for key in ("before", "inner", "close", "after")) if found else "?"
-    )
-    if found is None or signs not in _SIGNS:
+    if found is None:
+        return {}, ""
+    signs = "".join(found[key] or "" for key in ("before", "inner", "close", "after"))
+    if signs not in _SIGNS:  # several signs, or an unmatched parenthesis
         return {}, ""
     readings = {}
     for mark, pattern in _NUMBERS.items():
@@ -86,12 +98,12 @@ def is_currency(cell: str) -> bool:
 
 def is_value(cell: str) -> bool:
     """Return whether a cell is an amount or a date, and so not a name."""
-    is_year = re.fullmatch(r"(19|20)\d\d", cell)  # a budget has a column for each
+    is_year = re.fullmatch(r"(19|20)\d\d", cell)  # a header, as in a budget with a column per year
     return not is_year and bool(amount_readings(cell)[0] or date_readings(cell))
 
 
 def date_readings(cell: str) -> dict[str, date]:
-    """Return a cell's date for each of the orders "dmy" and "mdy" with which it is a date."""
+    """Return a cell's possible dates, keyed by field order: "dmy" or "mdy"."""
     text = _TIME.sub("", folded(cell)) if len(cell) <= _CELL_CHARS_MAX else ""
     text = re.sub(r"^((?:19|20)\d\d)(\d\d)(\d\d)$", r"\1-\2-\3", text)
     fields = re.findall(r"[0-9]+|[a-z]+", text)
@@ -119,7 +131,7 @@ def date_readings(cell: str) -> dict[str, date]:
 
 
 def conventions(readings: Iterable[dict[str, Decimal] | dict[str, date]]) -> set[str]:
-    """Return the decimal marks or date orders that some cell of a column requires."""
+    """Return the decimal marks or date orders that a column's unambiguous cells use."""
     return {key for reading in readings if len(reading) == 1 for key in reading}
 
 
@@ -134,11 +146,15 @@ def period_of(text: str) -> tuple[str, str] | None:
         return None
     first = ends[0].replace("????", ends[-1][:4])
     last = ends[-1].replace("????", first[:4])
+    # The ends may differ in precision, as in "2026-03 to 2026".
     return (first, last) if first[: len(last)] <= last else None
 
 
 def _point(text: str, quarter_month: int) -> str:
-    """Return a day, month or year in ISO form, or "". A quarter stands for one of its months."""
+    """Return one end of a period as an ISO day, month or year, or "" if it is not understood.
+
+    A quarter is replaced by its month number `quarter_month`, from 1 to 3.
+    """
     text = re.sub(r"q([1-4])\b", lambda found: f" {3 * int(found[1]) - 3 + quarter_month}", text)
     if days := set(date_readings(text).values()):
         return str(days.pop()) if len(days) == 1 else ""

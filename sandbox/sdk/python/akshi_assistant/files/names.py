@@ -1,4 +1,7 @@
-"""Match files against the name or query that a model wrote. The documents agent does too."""
+"""Match files against the name or query that a model wrote.
+
+Both the assistant's file tools and the built-in documents agent use this module.
+"""
 
 import io
 import mimetypes
@@ -11,10 +14,10 @@ from akshi_values import Json
 
 FOUND_MAX = 10  # paths in a result
 FILE_BYTES_MAX = 32 << 20  # the node's limit on a blob
-_WORDS_MAX = 16  # of a query; each is looked for in every file
+_WORDS_MAX = 16  # per query, since each word is searched for in every file
 _EXCERPT_CHARS = 120
 _ACCENTS = re.compile("[\u0300-\u036f]")
-# This lists the separators, because `\w` lacks the vowel signs of Indian scripts.
+# This lists the separators, because `\w` does not match the vowel signs of Indic scripts.
 _WORD = re.compile(r"\d+|[^\s\d!-/:-@\[-`{-~“”„«»、。]+")
 _FILLERS = frozenset({"a", "the", "my", "of", "file"})
 _SUFFIX = re.compile(r"\.[A-Za-z]{2,4}$")
@@ -30,7 +33,7 @@ def folded(text: str) -> str:
 
 
 def words_of(query: str) -> list[str]:
-    """Return the distinct folded words of `query`, without fillers unless it has only those."""
+    """Split `query` into distinct folded words. Stop words are dropped if other words remain."""
     words = _WORD.findall(folded(query))
     keywords = [word for word in words if word not in _FILLERS] or words
     return list(dict.fromkeys(keywords))[:_WORDS_MAX]
@@ -52,7 +55,7 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
     end = folded(exact)
     words = set(words_of(exact))
     paths = list(paths)
-    by_rank: dict[int, list[str]] = {}
+    by_rank: dict[int, list[str]] = {}  # keyed by position in `fits`, so lower is better
     for path in paths:
         whole = folded(path)
         if words and all(word in whole for word in words):
@@ -71,9 +74,9 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
 
 
 def score(words: list[str], path: str, in_text: Iterable[str] = ()) -> int:
-    """Rate a file by the total length of the `words` that it has. Those in its path count twice.
+    """Score a file by the total length of the `words` that it has. Words in its path count twice.
 
-    `in_text` are the words that were found in its text. The granted folder's name does not count.
+    `in_text` lists the words that were found in its text. The granted folder's name does not count.
     """
     below_folder = folded(path.split("/", 2)[-1])
     in_path = [word for word in words if word in below_folder]
@@ -82,14 +85,14 @@ def score(words: list[str], path: str, in_text: Iterable[str] = ()) -> int:
 
 
 def ranked(scores: Mapping[str, int], words: list[str]) -> list[str]:
-    """Return the best paths first. Unless `words` is empty, each has half the top score or more."""
+    """Return the best paths first, dropping any below half the top score if there are `words`."""
     least = max([1, *scores.values()]) / 2 if words else 0
     good = [path for path in scores if scores[path] >= least]
     return sorted(good, key=lambda path: -scores[path])[:FOUND_MAX]
 
 
 def excerpt(words: list[str], text: str) -> str:
-    """Return the passage of `text` around the longest of `words` that it has."""
+    """Return the passage around the longest of `words` that occurs in `text`, or ""."""
     for word in sorted(words, key=len, reverse=True):
         for line in text.splitlines():
             if (at := folded(line).find(word)) >= 0:

@@ -10,7 +10,9 @@ from akshi_attachments import marked
 from akshi_values import Fault, Json, Task
 
 WAIT_MS = 300_000  # the node ends the wait after seconds if the other device is offline
+# An agent that does not understand the request's metadata reads this text as a question.
 _TEXTS = {"find": "Find files about: ", "send": "Send me this file: "}
+_PROBLEM_CHARS_MAX = 500  # the other agent controls this text
 _REFUSED = (
     "gives only excerpts, through ask_agent. For whole files, its device needs release 0.7, and"
     " must have this one in its device group without restrictions."
@@ -26,7 +28,7 @@ class Answer(NamedTuple):
 
 
 def split(typed: str, agents: list[str]) -> tuple[str, str]:
-    """Return the agent that `typed` starts with, or "", and the rest of `typed`."""
+    """Split `ADDRESS:PATH` into its parts. The address is "" unless it is one of `agents`."""
     path = typed.strip().lstrip("/")
     for address in agents:
         if path.startswith((f"{address}:", f"{address}/")):
@@ -35,7 +37,7 @@ def split(typed: str, agents: list[str]) -> tuple[str, str]:
 
 
 class Request:
-    """A request that is sent at once, so that other work can go on until `answer` is called.
+    """A request to a documents agent. The constructor sends it, and `answer` waits for it.
 
     `action` is "find" for a query, or "send" for the name of a file.
     """
@@ -66,8 +68,9 @@ class Request:
         match ended.parts:
             case [{"data": {"documents": {"files": dict(files), "problem": str(problem)}}}, *_]:
                 found = {f"{address}:{path}": str(text) for path, text in files.items()}
-                notes = [f"{address} reports:\n{marked('files', problem[:500])}"] if problem else []
-                attached = Task("", "", ended.parts).files
+                quoted = marked("files", problem[:_PROBLEM_CHARS_MAX])
+                notes = [f"{address} reports:\n{quoted}"] if problem else []
+                attached = Task("", "", ended.parts).files  # selects the parts that are files
                 return Answer(found, notes, attached[0] if attached else None)
         # The agent answered in prose, as it does for any sender that may not get whole files.
         return Answer({}, [f"{address} {_REFUSED}"])

@@ -26,7 +26,7 @@ _LIST_BYTES_MAX = 4_000  # a longer note is more than a list
 
 
 def named(folders: list[str], typed: str) -> tuple[list[str], list[str]]:
-    """Return the paths that `typed` names most closely, and notes. This reads no other file."""
+    """Return the paths that best match the name `typed`, and notes. No other file is read."""
     path = names.absolute(typed)
     inside = [folder for folder in folders if path.startswith(f"{folder}/")]
     try:
@@ -55,7 +55,9 @@ def note_text(path: str) -> str | None:
         data = akshi.filesystem.read_file(path)
         text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
     except UnicodeError:
-        if re.search(rb"[\x80-\xff]{4}", data):  # the node does not take that for Western text
+        # Guess the encoding as the node does when it edits a note: a long run of non-ASCII bytes
+        # rules out cp1252.
+        if re.search(rb"[\x80-\xff]{4}", data):
             return None
         text = data.decode("cp1252", "replace")
     except Fault as fault:
@@ -66,7 +68,10 @@ def note_text(path: str) -> str | None:
 
 
 def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
-    """Return the path and text of the one short list whose name is `query`. Read no other file."""
+    """Return the path and text of the only short Markdown list named `query`, or None.
+
+    No other file is read, so the task's data flow label gains nothing else.
+    """
     wanted = set(names.words_of(query)) - {"list", "md"}
     files, _ = _walk(folders)
     paths = [path for path in files if path.endswith(".md") and _name_words(path) == wanted]
@@ -87,20 +92,22 @@ def _name_words(path: str) -> set[str]:
 
 
 def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
-    """Return the best matches for `query`, as an excerpt or "" for each path, and notes.
+    """Search names and text for `query`. Return the best paths with their excerpts, and notes.
 
-    An excerpt has the best matching lines, and counts the others.
+    An excerpt has the best matching lines and counts the others. It is empty if only the name
+    matches.
     """
     words = names.words_of(query)
     files, notes = _walk(folders)
     newest = sorted(files, key=lambda path: -files[path].modified_ms)
     scores = {path: names.score(words, path) for path in newest}
     readable = [path for path in newest if words and not path.lower().endswith(_MEDIA)]
+    # The search may hit its limits, so read the most promising and the cheapest files first.
     readable.sort(key=lambda path: (-scores[path], not path.lower().endswith(_PLAIN_TEXT)))
     # Each entry is a path and a cursor. The rest of a long file waits for the other files' turns.
     waiting = deque((path, "") for path in readable)
-    in_text: dict[str, set[str]] = {}
-    matching: dict[str, list[tuple[int, str]]] = {}
+    in_text: dict[str, set[str]] = {}  # the query's words that each file contains
+    matching: dict[str, list[tuple[int, str]]] = {}  # each file's result of `_matching_lines`
     unread = set()
     end_ms = akshi.task.now() + READING_MS
     for _ in range(READS_MAX):
@@ -134,13 +141,14 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
 
 
 def _matching_lines(words: list[str], text: str) -> list[tuple[int, str]]:
-    """Return the lines that have any of `words`, each after the total length of those."""
+    """Return (score, line) for each line with any of `words`. The score is their total length."""
     lines = zip(names.folded(text).split("\n"), text.split("\n"), strict=True)
     rated = ((sum(len(word) for word in words if word in folded), line) for folded, line in lines)
     return [(score, line) for score, line in rated if score]
 
 
 def _best_lines(words: list[str], matching: list[tuple[int, str]]) -> str:
+    """Format the highest-scoring of the `matching` lines, in their original order."""
     best = sorted(range(len(matching)), key=lambda at: -matching[at][0])[:_LINES_MAX]
     shown = []
     for at in sorted(best):

@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
 ATTACHED_MAX = 32  # half of the parts that a message may have
 ATTACHED_BYTES_MAX = 128 << 20  # the node's limit for one message
-_TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")  # but not <ann@example.org>
+# The start of an HTML tag, but not of an email address such as <ann@example.org>.
+_TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")
 _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|ics|png|jpe?g)$")
 
 
@@ -55,7 +56,7 @@ def tools(grants: "Grants") -> list[Tool]:
 def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     """Read a text, PDF or office file."""
     address, _ = remote.split(path, grants.documents)
-    if address:
+    if address:  # the file is on another device
         _, file = _locate(grants, path)
         return document_part(file, part)
     full_path = absolute(path)
@@ -68,7 +69,7 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
         matches, _ = search.named(grants.folders, path)
     if len(matches) == 1 and matches[0] != full_path:
         return f"File {matches[0]}\n{_text_of(grants, matches[0], part)}"
-    if grants.documents and not (matches or is_inside):
+    if grants.documents and not (matches or is_inside):  # a documents agent may have it
         found, file = _locate(grants, path)
         return f"File {found}\n{document_part(file, part)}"
     if not (matches or is_inside or "/" in path):
@@ -91,11 +92,11 @@ def _text_of(grants: "Grants", path: str, part: int) -> str:
 
 def _find_files(grants: "Grants", query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
-    # Reading any other file or asking an agent would add to the task's label, and then ticking off
-    # an item of this list would need approval.
+    # If the query names a list, stop there. Reading other files or asking an agent would add to the
+    # task's data flow label, and ticking off an item of the list would then need approval.
     if grants.has_documents_rules and (listed := search.list_named(grants.writable, query)):
         return f"{_listed(list(listed))}\nThis list has that name, so nothing else was searched."
-    # The agents are asked first, because the folders' label could make that need approval.
+    # Ask the agents first. After reading the private folders, asking could need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
     found, notes = search.find(grants.folders, query)
     for request in requests:
@@ -131,8 +132,8 @@ def send_draft(name: str, text: str) -> str:
     stem = re.sub(r'[\x00-\x1f:*?"<>|]', "_", stem)[:60].strip(". ") or "draft"
     is_plain = name.strip().lower().endswith(".txt")
     filename = f"{stem}.txt" if is_plain else f"{stem}.md"
-    # Viewers load images unasked, which would send their URLs' content to a website. Every form of
-    # Markdown image starts with `![`.
+    # Viewers load images automatically, so an image URL could exfiltrate data. Disable HTML tags
+    # and Markdown images, all forms of which start with `![`.
     inert = _TAG.sub("&lt;", text.replace("![", "! ["))
     media_type = "text/plain" if is_plain else "text/markdown"
     _attach(akshi.files.part(inert.encode(errors="replace"), filename, media_type))
@@ -177,6 +178,7 @@ def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
 def _attach(file: Json) -> None:
     """Attach a file to the answer, unless the node would then refuse the whole answer."""
     urls = [part.get("url", "") for part in (*akshi._attached, file)]
+    # A blob's URL ends with its size.
     size = sum(int(url.rpartition("/")[2]) for url in urls if url.startswith("akshi-blob:"))
     if len(urls) > ATTACHED_MAX or size > ATTACHED_BYTES_MAX:
         raise NotCalled("this answer cannot carry more files; the user must ask again for the rest")
@@ -195,7 +197,7 @@ def _with_grants(
     """Like `tool_of`, for a function whose first parameter is the grants of a task.
 
     The signature is read once, and the result builds the tool for a task. A call's title is `verb`
-    and its first argument. With `is_trusted`, the function itself marks what others wrote.
+    and its first argument. `is_trusted` means that `function` marks untrusted text itself.
     """
     name = function.__name__.lstrip("_")
     parameters = list(inspect.signature(function).parameters.values())[1:]

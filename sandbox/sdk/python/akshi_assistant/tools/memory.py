@@ -28,6 +28,7 @@ def tools(grants: "Grants") -> list[Tool]:
 
 
 def _offer_fact(offers: Offers, arguments: Json, reply: int) -> str:
+    """Intercept a call to `remember`. See `Offers.instead_of`."""
     fact = " ".join(arguments["fact"].split())
     whole = {"fact": fact, "private": arguments.get("private", False)}
     return offers.instead_of({"fact": fact}, reply, whole)

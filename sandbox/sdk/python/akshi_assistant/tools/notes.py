@@ -16,9 +16,13 @@ from akshi_values import Fault
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
-_NOT_GIVEN = "\0"  # a forgotten `new` must not remove `old`
-_NO_ITEMS: list[str] = []
-_IDLE = "nothing to change: "  # starts the refusal of a call that needs no correction
+# The default for `new`. An empty string would delete `old` whenever the model forgot `new`, and
+# None would make the tool's schema nullable.
+_NOT_GIVEN = "\0"
+_NO_ITEMS: list[str] = []  # never modified
+# The prefix of the node's refusal if the note is already as requested. That is reported as a
+# result, so that the model does not try to correct its call.
+_IDLE = "nothing to change: "
 
 
 def tools(grants: "Grants") -> list[Tool]:
@@ -74,6 +78,7 @@ def _write(function: str, **arguments: str | list[str]) -> None:
 
 
 def _tool(function: Callable[..., str], verb: str, key: str) -> Tool:
+    """Build a tool whose calls are titled with `verb` and the argument named `key`."""
     tool = tool_of(function, title=lambda arguments: f"{verb} {arguments[key]}", is_atomic=True)
     return replace(tool, is_trusted=True)
 

@@ -1,6 +1,8 @@
-"""Before a call that needs approval, tell the model of a similar call that needs none.
+"""Before a call that needs approval, tell the model about similar calls that need none.
 
-The node has such an *offer* written from the user's own words; see docs/spec/labels.md.
+Once a task has read private or untrusted data, text that its model writes may need approval. The
+node can instead prepare a call from the user's own message alone, which is called an *offer*. See
+docs/spec/labels.md.
 """
 
 import json
@@ -25,7 +27,9 @@ class Offers:
         self._made: list[Json] = []  # the offers that the model wrote without having seen them
 
     def instead_of(self, call: Json, reply: int, arguments: Json | None = None) -> str:
-        """Return a result that shows the offers in place of a call, or "" if it should be made.
+        """Return a tool result that lists the offers instead of making a call, or "" to make it.
+
+        Offers are shown for only one of the model's replies, so repeating a call makes it.
 
         Args:
             call: The call, in the form that the node's `would-ask` takes.
@@ -33,22 +37,27 @@ class Offers:
             arguments: The call's arguments, if it is a call to this tool.
         """
         if self._shown_in is not None and self._shown_in != reply:
-            # An offer may have been shown for one call just before another call used it.
-            return _MADE if reply == self._shown_in + 1 and arguments in self._made else ""
+            # In the previous reply, one call may have been shown an offer that another call then
+            # made. The model now follows that advice, which would make the same call twice.
+            is_duplicate = reply == self._shown_in + 1 and arguments in self._made
+            return _MADE if is_duplicate else ""
         if not ask_node("would-ask", json.dumps(call)):
             return ""
-        # The node still lists an offer whose call is about to start beside this one.
+        # The node still lists the offers that other calls in this reply are about to make.
         unused = ask_node("offers", self._name, purpose="get offers") or ()
         offers = [offer for offer in unused if offer not in self._made]
         if arguments is not None and arguments in offers:
             self._made.append(arguments)
             return ""
         if arguments is not None and arguments.get("private"):
+            # Never suggest storing a private fact as an ordinary fact.
             offers = [offer for offer in offers if offer.get("private")]
         if not offers:
             return ""
         self._shown_in = reply
-        lines = "\n".join(f"{self._name} {json.dumps(it, ensure_ascii=False)}" for it in offers)
+        lines = "\n".join(
+            f"{self._name} {json.dumps(offer, ensure_ascii=False)}" for offer in offers
+        )
         if len(offers) == 1:
             return _HELD.format("This call needs", lines, "it")
         return _HELD.format("These calls need", lines, "each one")

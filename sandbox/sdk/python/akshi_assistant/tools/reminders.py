@@ -1,4 +1,4 @@
-"""The tools for reminders, scheduled tasks and watchers, which have one job each.
+"""The tools for reminders, scheduled tasks and watchers.
 
 The docstrings of the tool functions are sent to the model. They contain no example values, because
 small models copy them.
@@ -48,8 +48,10 @@ def watch(
         task = f"{task}\nTell me only if: {condition}"
     if page.strip():
         task = f"{task}\n{WATCHED_PAGE}{page.strip()}"
+    # Models write "2h" for "every 2h". A cron expression also starts with a digit, but has a "*".
     is_duration = how_often.strip()[:1].isdecimal() and not re.search(r"\*|every|each", how_often)
     when = f"every {how_often}" if is_duration else how_often
+    # With a baseline, the first run may post the current state silently, since it is not news.
     has_baseline = not condition.strip() if news_only is None else news_only
     return _add("add-watcher", task, when, baseline=has_baseline)
 
@@ -89,7 +91,7 @@ def _body(**fields: object) -> str:
 
 
 def _call(function: str, body: str, advice: str = "") -> str:
-    """Call the node, and return its words, followed by any stored text in untrusted markers.
+    """Call the node, and return its message, followed by any stored text marked as untrusted.
 
     `advice` follows the reason if the node refuses the arguments.
     """
@@ -112,6 +114,7 @@ def _tool(function: Callable[..., str], title: str) -> Tool:
 
 def _deferred(tool: Tool) -> Tool:
     """Make a tool wait for the reply's other calls, one of which may set the time zone."""
+    # If a call returns a function, the assistant runs it once all calls of the reply have started.
     return replace(tool, call=lambda arguments: lambda: str(tool.call(arguments)))
 
 

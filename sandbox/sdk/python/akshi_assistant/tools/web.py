@@ -1,6 +1,6 @@
 """The tools for web grants: `read_page` and `research`.
 
-After a task has read private data, every URL could carry it out, so each `read_page` needs
+After a task has read private data, any URL could exfiltrate that data, so each `read_page` needs
 approval. `research` sends one question to a separate agent instead, which needs a single approval
 for any number of pages. The docstrings of the tool functions are sent to the model.
 """
@@ -36,9 +36,9 @@ from akshi_values import Document, Json, Response
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
-ERROR_CHARS_MAX = 600  # of an error response's text; its cause comes first
+ERROR_CHARS_MAX = 600  # an error page's text is cut here; it usually starts with the cause
 REQUESTS_MAX = 4  # per page, for the redirects that the node leaves to the agent
-_CONTENT_CHARS_MIN = 1_000  # with less, the menus are probably what the model needs
+_CONTENT_CHARS_MIN = 1_000  # with less content than this, the model probably needs the menus
 _END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"  # the reader's headings
 _RESEARCH = (
     "Search the web, only for current information that you cannot know. Any website may see the "
@@ -50,7 +50,7 @@ def tools(grants: "Grants") -> list[Tool]:
     """Return the web tools that the task may use."""
     if grants.profile.has_legacy_tools:
         return release_0_6.web_tools(grants)
-    # With the whole web, the node follows all redirects but those to or from a private endpoint.
+    # With a grant for the whole web, the node itself follows redirects between public hosts.
     reader = LinkedPageReader(() if grants.has_web else grants.hosts)
     offered = release_0_6.page_tools(grants, _READ_PAGE, reader)
     if not grants.research:
@@ -75,7 +75,7 @@ def tools(grants: "Grants") -> list[Tool]:
 class LinkedPageReader(PageReader):
     """Reads web pages with their content first, and with their links.
 
-    `hosts` are the granted URL prefixes, to which it follows a redirect with a new request.
+    `hosts` are the granted URL prefixes. A redirect to one of them is followed with a new request.
     """
 
     def __init__(self, hosts: Sequence[str] = ()) -> None:
@@ -98,7 +98,7 @@ class LinkedPageReader(PageReader):
         return document_part(self._files[url], part, self._readers[url], _page_part)
 
     def has_read(self, url: str) -> bool:
-        """Return whether the page at the sendable `url` is kept, and so needs no request."""
+        """Return whether a page is cached, and so needs no request. `url` is from `sendable`."""
         return url in self._files
 
     def _fetch(self, url: str) -> Response:
@@ -135,9 +135,10 @@ def _page_text(page_url: str, file: Json, *, after: str = "") -> Document:
 
 
 def _page_part(text: str, part: int) -> str:
-    """Like `text_part`, but if a page needs several parts, its menus do not fill up the first."""
+    """Like `text_part`, but a long page's first part ends where its menus start."""
     end = re.search(_END_OF_CONTENT, text)
-    if end is None or not _CONTENT_CHARS_MIN <= end.start() <= PART_CHARS < len(text):
+    is_long = len(text) > PART_CHARS
+    if end is None or not (is_long and _CONTENT_CHARS_MIN <= end.start() <= PART_CHARS):
         return text_part(text, part)
     if part == 1:
         return f"{text[: end.start()]}\n(The page's menus and more links are in part 2.)"

@@ -1,8 +1,12 @@
 """Total a column of a table exactly, and say which rows were left out or are in doubt.
 
-`sheets` reads a file and finds its tables, and `table` turns rows into entries. Among those,
-`summaries` finds the totals and balances, `matching` finds the rows that were asked for, and
-`splits` finds what must not be added together. Start with `report`, which combines these steps.
+Start with `report.py`, which combines the other modules:
+
+    sheets.py     reads a file, and finds its tables and headers
+    table.py      turns rows into entries, each with an amount and a date
+    summaries.py  finds the entries that are totals or balances
+    matching.py   selects the entries that the question asks for
+    splits.py     finds the currencies and directions that must not be added together
 """
 
 # ruff: noqa: F401  # some names are imported only because earlier releases had them here
@@ -20,12 +24,14 @@ from akshi_values import Json
 
 Rows = list[list[str]]
 _DIGITS = 300  # more than any sum of cells has, so that nothing is rounded
+_SAMPLE_TABLES = 5
+_SAMPLE_ROWS = 4  # including the header
 
 
 def total(file: str | Json, question: Question) -> str:
     """Return the total of each table that has the column. Raises NotCalled if there is none.
 
-    If the column is empty, return the first rows instead.
+    If the question names no column, return the first rows instead, so that the model can choose.
     """
     tables, warnings = sheets.read(file)
     if not question.column.strip():
@@ -41,7 +47,7 @@ def total(file: str | Json, question: Question) -> str:
             with localcontext(prec=_DIGITS):
                 lines += report(Table(rows[start], rows[start + 1 :], question.column), question)
             has_total = True
-        except NotCalled as problem:  # a summary beside the data has no dates, for example
+        except NotCalled as problem:  # one table may fail, such as a summary without dates
             problems.append(problem)
             lines.append(f"It has no total, because {problem}")
     if has_total:
@@ -52,7 +58,7 @@ def total(file: str | Json, question: Question) -> str:
 
 def _first_rows(tables: dict[str, list[sheets.Row]]) -> str:
     samples = []
-    for rows in list(tables.values())[:5]:
+    for rows in list(tables.values())[:_SAMPLE_TABLES]:
         start = sheets.header_in(rows, "") or 0
-        samples.append(sheets.shown(row.cells for row in rows[start : start + 4]))
+        samples.append(sheets.shown(row.cells for row in rows[start : start + _SAMPLE_ROWS]))
     return "\n\n".join(samples)

@@ -10,9 +10,9 @@ from akshi_assistant.files.tables.summaries import LEFT_OUT, Verdict
 from akshi_assistant.files.tables.table import Entry, Table
 
 GROUPS_MAX = 50
-_SAMPLE_ROWS = 3
-_MARK_COLUMNS_MAX = 2
-_NAME_CHARS = 80  # of a group
+_SAMPLE_ROWS = 3  # quoted for each reason why rows are in doubt or not counted
+_MARK_COLUMNS_MAX = 2  # each adds alternative totals to the answer; see `splits.Marks`
+_NAME_CHARS = 80  # a group's name is truncated to this length
 
 
 class Question(NamedTuple):
@@ -29,8 +29,9 @@ def report(table: Table, question: Question) -> list[str]:
     currency_column = splits.apply_currency_column(table)
     verdicts = summaries.verdicts(table, splits.direction_column(table, table.entries))
     judged: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
-    for entry in filter(verdicts.__contains__, table.entries):
-        judged[verdicts[entry]].append(entry)
+    for entry in table.entries:
+        if entry in verdicts:
+            judged[verdicts[entry]].append(entry)
     left_out = {entry for verdict in LEFT_OUT for entry in judged[verdict]}
     entries = [entry for entry in table.entries if entry not in left_out]
     selection = _Selection(table, entries, question)
@@ -46,15 +47,19 @@ def report(table: Table, question: Question) -> list[str]:
     sums = _Sums(table, entries)
     lines += sums.totals(counted, question.group_by) if counted else ["There is no total."]
 
+    # Name the counted rows that may not belong, and give the total without them.
     doubts = {verdict.value: judged[verdict] for verdict in Verdict if verdict not in LEFT_OUT}
     doubts["have the text in another column than the rest"] = selection.elsewhere
-    is_counted = set(counted).__contains__
-    doubts = {why: list(filter(is_counted, some)) for why, some in doubts.items()}
+    counted_set = set(counted)
+    doubts = {
+        why: [entry for entry in some if entry in counted_set] for why, some in doubts.items()
+    }
     lines += _listed("In doubt, but counted", doubts)
     if doubtful := {entry for some in doubts.values() for entry in some}:
         rest = [entry for entry in counted if entry not in doubtful]
         lines += sums.of("Without the rows in doubt", rest)
 
+    # Name the rows that were left out, and give the total with the uncertain ones among them.
     reasons = selection.left_out | {verdict.value: judged[verdict] for verdict in LEFT_OUT}
     lines += _listed("Not counted", reasons)
     if unsure := judged[Verdict.LIKELY_TOTAL]:
@@ -66,7 +71,15 @@ def report(table: Table, question: Question) -> list[str]:
 
 
 class _Selection:
-    """The entries that match a question, and by reason those that were wanted but do not count."""
+    """The entries that match a question.
+
+    Attributes:
+        matched: The matching entries, including any without a readable amount.
+        elsewhere: The entries that matched in an unusual column.
+        days: The dates of the matched entries, if the question has a period.
+        left_out: The entries that may be meant but are not counted, keyed by a phrase that
+            completes "rows that".
+    """
 
     def __init__(self, table: Table, entries: list[Entry], question: Question) -> None:
         aligned = [entry for entry in entries if entry not in table.shifted]
@@ -101,7 +114,7 @@ class _Sums:
         self._direction = next((marks.column for marks in self._marks if marks.is_direction), None)
 
     def totals(self, counted: list[Entry], group_by: str) -> list[str]:
-        """Describe the total and its groups, and the other way to read each column of two marks."""
+        """Describe the total, its alternatives for each column of marks, and its groups."""
         lines = self.of(f"Total of {self._table.header[self._table.amount_column]}", counted)
         for column, _ in self._marks:
             if len({entry.cells[column] for entry in counted}) > 1:
@@ -112,9 +125,11 @@ class _Sums:
         return lines
 
     def of(self, title: str, entries: list[Entry]) -> list[str]:
+        """Describe the sum of `entries`, with a line for each direction and currency."""
         return _described(entries, lambda entry: title + self._mark(entry))
 
     def _other_reading(self, counted: list[Entry], column: int, group_by: str) -> list[str]:
+        """Describe the totals in case we misjudged whether `column` gives the direction."""
         name = self._table.header[column] or "the unnamed column"
         if column == self._direction:
             title = f"Only if {name} does not tell money in from money out, together"
@@ -131,6 +146,7 @@ class _Sums:
         return f" marked {entry.cells[self._direction] or '(empty)'}"
 
     def _grouping(self, group_by: str) -> Callable[[Entry], str]:
+        # A year or month is a prefix of an ISO date. A column with that name takes precedence.
         length = {"year": 4, "month": 7}.get(group_by.strip().lower())
         if length and column_in(self._table.header, group_by) is None:
             return lambda entry: self._table.day(entry)[:length] or "(no date)"
@@ -141,6 +157,7 @@ class _Sums:
 def _described(entries: list[Entry], name_of: Callable[[Entry], str]) -> list[str]:
     """Return a line with the sum for each name and currency."""
     currencies = {entry.currency for entry in entries} - {""}
+    # If the entries name just one currency, it also applies to the entries that name none.
     only = min(currencies) if len(currencies) == 1 else ""
     groups: dict[tuple[str, str], list[Decimal]] = {}
     for entry in entries:
@@ -170,7 +187,7 @@ def _listed(title: str, reasons: dict[str, list[Entry]]) -> list[str]:
 
 
 def _overview(table: Table, counted: list[Entry]) -> list[str]:
-    """Show the rows in which a model can notice a total or a balance that no rule has found."""
+    """Quote the first, last and largest rows, so that the model can spot a missed total."""
     entries = counted or table.entries
     ends = dict.fromkeys([*entries[:1], *entries[-2:]])
     title = f"The header, and the first and last {'counted rows' if counted else 'rows'}:"

@@ -17,7 +17,7 @@ CHARS_MAX = 4_000_000
 TOP_ROWS = 50  # enough to see the layout of a table
 _CELL_CHARS = 40  # so that a long description does not hide the amount after it
 _ROW_CHARS = 300
-# The reader's warnings with these remedies do not mean that rows are missing.
+# The reader's warnings have no codes. A warning with one of these hints means no rows are missing.
 _HARMLESS = ("save it as UTF-8", "save it as PDF", "save it as xlsx", "open it in a spreadsheet")
 
 
@@ -25,7 +25,7 @@ class Row(NamedTuple):
     """A row of a file.
 
     Attributes:
-        cells: The texts, up to the last that is not empty.
+        cells: The text of each cell, up to the last non-empty cell.
         types: The types of the cells, as in docs/spec/reader.md.
         fields: The number of fields in a line of delimited text, or 0 in a workbook.
     """
@@ -39,7 +39,7 @@ def read(file: str | Json) -> tuple[dict[str, list[Row]], list[str]]:
     """Return the rows of each table by its name, and the reader's warnings."""
     sheets: dict[str, list[Row]] = {}
     warnings: dict[str, None] = {}
-    shared: dict[str, list[str]] = {}  # most rows have the same types
+    shared: dict[str, list[str]] = {}  # saves memory, since most rows have the same types
     after: str | None = ""
     chars = 0
     while after is not None:
@@ -76,6 +76,7 @@ def _side_by_side(rows: list[Row]) -> list[list[Row]]:
     """Split a sheet at each empty column that has both names and amounts on either side."""
     top = [row.cells for row in rows[:TOP_ROWS]]
     used = {at for cells in top for at, cell in enumerate(cells) if cell}
+    # The first column of each run of used columns.
     edges = [*sorted(at for at in used if at - 1 not in used), None]
     starts = [
         start
@@ -92,11 +93,12 @@ def _side_by_side(rows: list[Row]) -> list[list[Row]]:
         ]
         for start, end in pairwise([0, *starts[1:], None])
     ]
-    # An empty column may also be a spacer within one table, whose sides then have the same rows.
-    # A summary can be just as long, but it repeats names from the data.
+    # An empty column may just be a spacer within one table, and then both sides have equally many
+    # rows. A separate summary can be equally long too, but it repeats names from the data.
     left, right = ({cell for row in part[:TOP_ROWS] for cell in row.cells} for part in parts[:2])
     shares_names = any(cell and not is_value(cell) for cell in left & right)
-    return parts if shares_names or len(set(map(len, parts))) > 1 else [rows]
+    lengths_differ = len(set(map(len, parts))) > 1
+    return parts if shares_names or lengths_differ else [rows]
 
 
 def _has_name_and_amount(cells: list[str]) -> bool:
@@ -105,25 +107,24 @@ def _has_name_and_amount(cells: list[str]) -> bool:
 
 
 def header_in(rows: list[Row], column: str) -> int | None:
-    """Return the index of the header that has `column`, or of any header if that is empty.
+    """Return the index of the header row that has `column`, or of any header if `column` is empty.
 
-    A header has no numbers or dates, and is not much shorter than the rows, as a title is.
+    A header has no numbers or dates. Unlike a title, it is not much shorter than the other rows.
     """
     top = [row.cells for row in rows[:TOP_ROWS]]
-    width = max(sum(map(bool, row)) for row in top)
-    headers = [
-        at
-        for at, row in enumerate(top)
-        if 2 * sum(map(bool, row)) > width
-        or (at + 1 < len(top) and 1 < len(row) >= len(top[at + 1]))
-        if not any(map(is_value, row))
-    ]
+    filled = [sum(map(bool, row)) for row in top]
+    headers = []
+    for at, row in enumerate(top):
+        is_wide = 2 * filled[at] > max(filled)
+        spans_next_row = at + 1 < len(top) and len(row) > 1 and len(row) >= len(top[at + 1])
+        if (is_wide or spans_next_row) and not any(map(is_value, row)):
+            headers.append(at)
     named = [at for at in headers if not column or column_in(top[at], column) is not None]
-    return max(named, key=lambda at: sum(map(bool, top[at])), default=None)
+    return max(named, key=lambda at: filled[at], default=None)
 
 
 def column_in(header: list[str], typed: str) -> int | None:
-    """Return the one column that has the name `typed`, or else the one whose name contains it."""
+    """Return the only column named `typed`, or else the only column whose name contains it."""
     wanted = folded(typed).strip(" \"'`")
     same = [at for at, name in enumerate(header) if folded(name) == wanted]
     found = same or [at for at, name in enumerate(header) if wanted in folded(name)]

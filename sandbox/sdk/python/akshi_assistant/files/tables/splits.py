@@ -1,4 +1,8 @@
-"""Find the columns that divide amounts which must not be added: currencies and directions."""
+"""Find the columns that separate amounts which must not be added: currencies and directions.
+
+Some bank exports have only unsigned amounts. Another column then gives each amount's *direction*
+(money in or out) with one of two *marks*, such as "CR" and "DR".
+"""
 
 import re
 from typing import NamedTuple
@@ -8,13 +12,15 @@ from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.sheets import TOP_ROWS
 from akshi_assistant.files.tables.table import Entry, Table
 
-_KINDS_MAX = 60  # a column with more different texts holds neither currencies nor marks
+_KINDS_MAX = 60  # a column with more distinct values holds neither currencies nor marks
 _MARK_CHARS_MAX = 15  # a longer text is a description
-# Any column of codes is found by its content. Its name is only needed for "Euro" or "BTC".
+# A column of currency codes is recognized by its content. Its name, in English or German, matters
+# only for other values, such as "Euro" or "BTC".
 _CURRENCY = re.compile("currency|wahrung")
-_FOREIGN = re.compile("original|foreign|local|fremd|ursprung")  # the amount before its conversion
-# Nothing in a table tells "debit" and "credit" from "Ann" and "Bob", so any two marks get their own
-# totals. These pairs only decide that those totals come first.
+# Names the columns for an amount and currency before their conversion.
+_FOREIGN = re.compile("original|foreign|local|fremd|ursprung")
+# The known pairs of direction marks, sorted and joined by "/". An unknown pair may be directions
+# too, or just names such as "Ann" and "Bob". Its separate totals are reported as an alternative.
 _DIRECTIONS = re.compile(r"(c|cr|credit|crdt)?/(d|dr|debit|dbit)|/cr|h/s|haben/soll|af/bij|\+/-")
 
 
@@ -22,13 +28,14 @@ class Marks(NamedTuple):
     """A column with two marks, which may say whether an unsigned amount came in or went out."""
 
     column: int
-    is_direction: bool
+    is_direction: bool  # the marks are a known pair of directions
 
 
 def apply_currency_column(table: Table) -> int | None:
-    """Give each entry the currency that its row states, and return the column, if there is one.
+    """Set each entry's currency from the table's currency column. Return that column, or None.
 
-    A column is more precise than a symbol such as $, and a cell's format is often just inherited.
+    The column overrides a symbol such as $, which is ambiguous, and a cell's format, which is often
+    just inherited. It does not override a currency code in the amount itself.
     """
     column = _currency_column(table)
     if column is not None:
@@ -41,13 +48,15 @@ def apply_currency_column(table: Table) -> int | None:
 
 
 def _currency_column(table: Table) -> int | None:
+    """Return the column that most likely gives the currency of the amount column, or None."""
     names = list(map(folded, table.header))
     amount = table.amount_column
     own_words = _stems(names[amount])
     amount_tokens = re.findall(r"\w+|\W", names[amount])
     fitting = []
     for column, name in enumerate(names):
-        if column == amount or bool(_FOREIGN.search(name)) != bool(_FOREIGN.search(names[amount])):
+        is_foreign = bool(_FOREIGN.search(name))
+        if column == amount or is_foreign != bool(_FOREIGN.search(names[amount])):
             continue
         texts = {entry.cells[column] for entry in table.entries} - {""}
         is_named = _CURRENCY.search(name) and not _has_amounts(table, column)
@@ -66,6 +75,7 @@ def _currency_column(table: Table) -> int | None:
             fitting.append(column)
 
     def distance(column: int) -> tuple[int, int, int]:
+        """Prefer a name like the amount column's, then a nearby column, then the right side."""
         return -len(own_words & _stems(names[column])), abs(column - amount), -column
 
     return min(fitting, key=distance, default=None)
@@ -96,7 +106,7 @@ def direction_column(table: Table, entries: list[Entry]) -> int | None:
 
 
 def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
-    """Return the columns of two marks, likeliest first. Amounts with a sign need no direction."""
+    """Return the columns with two marks, likeliest first, or none if any amount is negative."""
     if any(entry.value and entry.value < 0 for entry in entries):
         return []
     found = []

@@ -1,10 +1,15 @@
 """Find the rows that summarize others: totals, subtotals, balances, and the lines below a total.
 
 A row that equals the sum of the rows above it may be a total, or an expense that happens to have
-that amount. So each row has a weight of evidence: a point if it has no date, a point if it lacks a
-cell that most rows have, and a point if its label says "total". It loses one if it merely repeats a
-single row. Two points make a total. Fewer do only if that explains the table to its end, and
-otherwise the row is counted and reported as doubtful.
+that amount. So each such row gets points as evidence:
+
+    +1  it has no date
+    +1  it is missing a cell that most rows have
+    +1  its label says "total"
+    -1  it merely repeats the amount of a single row
+
+A row with two points is a total. With fewer, it is a total only if the table then adds up to its
+last row. Otherwise the row is counted, and reported as doubtful.
 """
 
 import re
@@ -16,8 +21,8 @@ from akshi_assistant.files.cells import is_value
 from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.table import Entry, Table
 
-_SURE = 2  # points
-_FOOTER_ROWS_MAX = 8  # such as a budget, what remains of it, and an average
+_SURE = 2  # the points that make a row a total
+_FOOTER_ROWS_MAX = 8  # rows below the total, such as a budget, its remainder and an average
 # Arithmetic finds totals in any language. These words are for what it cannot find: a total that is
 # out of date, and a balance.
 _LABEL = re.compile(
@@ -44,9 +49,10 @@ LEFT_OUT = (Verdict.TOTAL, Verdict.LIKELY_TOTAL, Verdict.BALANCE, Verdict.FOOTER
 
 
 def verdicts(table: Table, direction: int | None) -> dict[Entry, Verdict]:
-    """Return a verdict for each entry that is not plainly an ordinary one.
+    """Return a verdict for each entry that is, or may be, a summary of other entries.
 
-    Each currency has its own totals, and so has each mark in the column `direction`.
+    Totals are searched for separately in each currency, and for each mark in the column
+    `direction` (see `splits.py`).
     """
     evidence = _Evidence(table)
     found = dict.fromkeys(evidence.balances, Verdict.BALANCE)
@@ -68,7 +74,15 @@ def verdicts(table: Table, direction: int | None) -> dict[Entry, Verdict]:
 
 
 class _Evidence:
-    """What sets rows apart from the ordinary ones of their table, other than their amounts."""
+    """The signs, other than amounts, that an entry is not an ordinary row of its table.
+
+    Attributes:
+        incomplete: The entries with an empty cell in a column that most rows fill.
+        headings: The entries with a single cell and no amount, which start a section.
+        balances: The entries labeled as an opening or closing balance.
+        labeled: The entries that contain a word such as "total".
+        declared: The entries that are totals whatever their amount, such as sum formulas.
+    """
 
     def __init__(self, table: Table) -> None:
         self.has_dates = table.date_column is not None
@@ -83,13 +97,13 @@ class _Evidence:
         self.headings: set[Entry] = set()
         self.balances: set[Entry] = set()
         self.labeled: set[Entry] = set()
-        self.declared: set[Entry] = set()  # totals, whatever their amount
+        self.declared: set[Entry] = set()
         for entry in table.entries:
             if entry.is_formula:
                 self.declared.add(entry)
             elif entry.value is None and sum(map(bool, entry.cells)) == 1:
                 self.headings.add(entry)
-            elif _LABEL.search(folded(" ".join(entry.cells))):  # spares most rows the rest
+            elif _LABEL.search(folded(" ".join(entry.cells))):  # a cheap test that most rows fail
                 self._read_label(entry)
 
     def _read_label(self, entry: Entry) -> None:
@@ -99,7 +113,7 @@ class _Evidence:
             self.balances.add(entry)
         elif any(_LABEL.match(word) for text in labels for word in text.split()):
             self.labeled.add(entry)
-            # With a date or a category, Total is a filling station.
+            # In a row with a date or a category, "Total" may be a payee, such as the fuel company.
             if label and not entry.has_date and (self.has_dates or len(labels) == 1):
                 self.declared.add(entry)
 
@@ -107,22 +121,24 @@ class _Evidence:
         return sum((not entry.has_date, entry in self.incomplete, entry in self.labeled))
 
     def points_as_sum(self, entry: Entry, rows: int) -> int:
-        """Return the points of an entry that equals the sum of a number of `rows`."""
+        """Return the points of an entry whose amount is the sum of `rows` other entries."""
         if entry in self.declared:
             return _SURE
         is_repetition = rows == 1 and (entry.has_date or entry not in self.labeled)
         return self.points(entry) - 1 if is_repetition else self.points(entry)
 
     def stands_out(self, entry: Entry) -> bool:
-        return entry.is_formula or self.points(entry) > (0 if self.has_dates else 1)
+        """Return whether an entry has more points than an ordinary row of its table."""
+        ordinary_points = 0 if self.has_dates else 1  # without dates, every row has one point
+        return entry.is_formula or self.points(entry) > ordinary_points
 
 
 class _Scan:
-    """One reading of a table, in which a sum with at least `points_min` is taken for a total.
+    """One pass over a table that treats each sum with at least `points_min` points as a total.
 
     Attributes:
         totals: The totals, each with the number of rows that it was found to add up.
-        suspects: The other entries that equal a sum, likewise.
+        suspects: The same for the entries that equal a sum, but have too few points.
         footer: The entries below the last total that are not part of the table.
         is_complete: The table ends with a correct total, which leaves no suspect unexplained.
     """
@@ -132,9 +148,11 @@ class _Scan:
         self.suspects: dict[Entry, int] = {}
         self.footer: list[Entry] = []
         self.is_complete = False
-        running = Decimal(0)
-        count = 0
-        starts = {running: count}  # the sum and count of the entries before each section
+        running = Decimal(0)  # the sum of the ordinary entries so far
+        count = 0  # the number of those entries
+        # Maps `running` to `count` at the start of each section. An entry is the sum of the rows
+        # since such a start if subtracting it from `running` gives that start's key.
+        starts = {running: count}
         for at, entry in enumerate(entries, 1):
             if entry in evidence.headings:
                 starts[running] = count
@@ -149,7 +167,8 @@ class _Scan:
                     and len(entries) - at <= _FOOTER_ROWS_MAX
                     and _is_footer(rest, running, evidence)
                 )
-                if points >= points_min or (is_last and points > 0 and value == running):
+                is_grand_total = is_last and points > 0 and value == running
+                if points >= points_min or is_grand_total:
                     self.totals[entry] = rows
                     starts[running] = count
                     if is_last:
@@ -164,6 +183,7 @@ class _Scan:
 
 
 def _totals(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
+    """Return the verdicts that follow from the sums in one group of entries."""
     scan, suspects = _best_scan(entries, evidence)
     if not scan.totals and not suspects:  # totals may also be above their rows
         backward, _ = _best_scan(entries[::-1], evidence)
@@ -194,14 +214,15 @@ def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
     if dated := [at for at, entry in enumerate(entries, 1) if entry.has_date]:
         undated = {entry for entry in entries if not entry.has_date}
         # Some people date only the first row of each day.
-        if dated[-1] - len(dated) > max(2, dated[-1] / 3):
+        gaps = dated[-1] - len(dated)  # undated rows above the last dated row
+        if gaps > max(2, dated[-1] / 3):
             undated &= incomplete
         found |= dict.fromkeys(undated, Verdict.UNDATED)
     return found
 
 
 def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[Entry]]:
-    """Return the most cautious reading that explains the table, and the entries in doubt."""
+    """Return the strictest scan in which the table adds up, and the entries in doubt."""
     cautious = _Scan(entries, evidence, _SURE)
     if cautious.is_complete or not cautious.suspects:
         return cautious, []
@@ -210,8 +231,9 @@ def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[E
     ]
     for points_min in (1, 0):
         scan = _Scan(entries, evidence, points_min)
+        # One or two totals of a single row each are probably just repeated amounts.
         if len(scan.totals) > 2 or any(rows > 1 for rows in scan.totals.values()):
-            # One ordinary row can equal a sum by chance, but several hardly do.
+            # One ordinary row can equal a sum by chance, but several are unlikely to.
             ordinary = [entry for entry in scan.totals if not evidence.points(entry)]
             if scan.is_complete and len(ordinary) != 1:
                 return scan, []
@@ -225,6 +247,7 @@ def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
         return False
     values = [entry.value or Decimal(0) for entry in rest]
     stand_out = all(map(evidence.stands_out, rest))
+    # A common footer is a budget, followed by what remains of it after the total.
     if len(values) == 2 or (stand_out and len(values) > 2):
         budget, remaining, *_ = values
         if budget > 0 and abs(remaining) == abs(budget - abs(total)):

@@ -1,4 +1,8 @@
-"""Read the amount and the date of each row, by the conventions of its column."""
+"""Parse the amount and the date of each row, using the conventions of their columns.
+
+A column's unambiguous cells determine the decimal mark or date order for its other cells. If they
+do not, the ambiguity is an error only once such a cell is needed for the answer.
+"""
 
 import re
 from datetime import date
@@ -16,7 +20,7 @@ class Entry:
     """A row with its amount.
 
     Attributes:
-        cells: The texts, with at least one for each column of the table.
+        cells: The text of each cell, padded to at least the table's width.
         value: The amount, or None if there is none or it cannot be read.
         currency: The amount's currency, or "".
         is_formula: The amount is a formula that adds up other cells of its column.
@@ -34,10 +38,15 @@ class Entry:
 
 
 class Table:
-    """The entries below a header, with the amounts of the column named `column`."""
+    """The entries below a header, with the amounts of the column named `column`.
+
+    Attributes:
+        shifted: The entries whose cells may be in the wrong columns. They have no amount.
+        date_column: The first column that mostly contains dates, or None.
+    """
 
     def __init__(self, header: Row, rows: list[Row], column: str) -> None:
-        rows = [row for row in rows if row.cells != header.cells]  # long exports repeat it
+        rows = [row for row in rows if row.cells != header.cells]  # exports may repeat the header
         # Some banks give their last column no name.
         lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
         usual_length = lengths[len(lengths) // 2]
@@ -53,16 +62,16 @@ class Table:
         }
         self.amount_column = self.column(column, "column")
         self.date_column = next(filter(self._has_dates, range(width)), None)
-        self._dates: dict[str, dict[str, date]] = {}
+        self._dates: dict[str, dict[str, date]] = {}  # the readings of each date cell
         self._days: dict[str, str] = {}  # a cache for `day`
-        self._orders: set[str] = set()
+        self._orders: set[str] = set()  # the date orders that the column uses: "dmy", "mdy"
         self._ambiguous: dict[Entry, dict[str, Decimal]] = {}
         self._read_amounts(rows)
         if self.date_column is not None:
             self._read_dates(self.date_column)
 
     def column(self, typed: str, argument: str) -> int:
-        """Return the column named `typed`. Raises NotCalled, which names the `argument`."""
+        """Return the column named `typed`. Raises NotCalled, citing the tool's `argument`."""
         if (column := column_in(self.header, typed)) is None:
             raise problem(f"{argument} must name exactly one of these columns", self._beginning())
         return column
@@ -91,7 +100,7 @@ class Table:
         amounts = {text: cells.amount_readings(text) for text in texts}
         types = [row.types[column] if column < len(row.types) else "" for row in rows]
         typed = list(zip(self.entries, types, strict=True))
-        # The reader writes numeric cells with a point, which says nothing about the text cells.
+        # The reader formats numeric cells with ".", so only text cells reveal the decimal mark.
         marks = cells.conventions(
             amounts[entry.cells[column]][0] for entry, kind in typed if not kind
         )
@@ -128,7 +137,7 @@ def _padded(texts: list[str], width: int) -> list[str]:
 
 
 def _meanings(readings: dict[str, _ValueT], required: set[str]) -> list[_ValueT]:
-    """Return a cell's possible values. Its column decides, if that requires one convention."""
+    """Return a cell's distinct values, or just one if its column uses a single convention."""
     values = list(readings.values())
     if len(values) < 2 or values[0] == values[1]:
         return values[:1]
