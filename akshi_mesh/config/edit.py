@@ -33,9 +33,6 @@ from identity.files import replace_file
 class ConfigEdit:
     """Changes to one configuration file, which need not exist. Only `write` touches the disk.
 
-    Attributes:
-        values: the file's contents as plain Python values, including the changes made so far.
-
     Raises:
         UsageError: the file cannot be read, or is not TOML.
     """
@@ -44,7 +41,7 @@ class ConfigEdit:
         self.path = path
         self._data = self._original = self._read()
         text = decode_text(self._data, file=path.name)
-        self.values: dict[str, Any] = parse_toml(text, file=path.name)[0]
+        self.values: dict[str, Any] = parse_toml(text, file=path.name)[0]  # with the changes
         self._values_read = self.values  # no copy needed: edits replace `values`
         self._line_end = "\r\n" if "\r\n" in text else "\n"
         self._text = text.replace("\r\n", "\n")

@@ -11,7 +11,7 @@ import base64
 import json
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -39,14 +39,16 @@ INLINE_BYTES_MAX: Final = 16 << 10  # larger message contents become blobs
 ANSWER_BYTES_MAX: Final = 1 << 20  # total size of the text blobs inlined into one response
 
 
+@dataclass(eq=False, repr=False)
 class AgentChat:
     """Runs one turn of a chat between the API client `caller` and the agent `target`, as a task."""
 
-    def __init__(self, api: Api, caller: Caller, target: str, transcript: Transcript) -> None:
-        self._api = api
-        self._caller = caller
-        self._target = target
-        self._transcript = transcript
+    api: Api
+    caller: Caller
+    target: str
+    transcript: Transcript
+
+    def __post_init__(self) -> None:
         self._guard = ImageGuard()
         self._sent: list[str] = []  # the response chunks sent to the client so far
 
@@ -68,15 +70,15 @@ class AgentChat:
                     if safe := self._guarded(piece):
                         yield ModelPart(safe)
                 elif is_streamed and not (task["final"] or task["question"]):
-                    may_begin = any(self._sent) or not self._caller.holds_status
+                    may_begin = any(self._sent) or not self.caller.holds_status
                     if may_begin and task["why"] not in ("", last_status):
                         safe = aside.write(task["why"]) + aside.flush()
-                        yield ModelPart(waits=task["why"] if self._caller.gets_images else safe)
+                        yield ModelPart(waits=task["why"] if self.caller.gets_images else safe)
                     last_status = task["why"]
         finally:
             if not (task["final"] or task["question"]):  # the client cannot fetch the result later
                 with trio.CancelScope(shield=True), suppress(ControlError):
-                    await self._api.call(self._caller, operations.cancel, task["id"])
+                    await self.api.call(self.caller, operations.cancel, task["id"])
         reply = await self._reply(task, "".join(shown), before if is_streamed else "")
         if held := self._guard.flush():  # text still buffered when the task failed
             yield ModelPart(held)
@@ -88,26 +90,26 @@ class AgentChat:
         Unless the client may receive images, possible Markdown images are buffered and turned into
         links.
         """
-        self._sent.append(text if self._caller.gets_images else self._guard.write(text))
+        self._sent.append(text if self.caller.gets_images else self._guard.write(text))
         return self._sent[-1]
 
     async def _wait(self, task_id: str, wait_s: float, *, shown: int | None) -> TaskInfo:
-        call = self._api.call
-        return await call(self._caller, operations.wait, task_id, wait_s=wait_s, shown=shown)
+        call = self.api.call
+        return await call(self.caller, operations.wait, task_id, wait_s=wait_s, shown=shown)
 
     async def _begin(self) -> tuple[TaskInfo, str]:
         """Send the user's new messages as a task, or as the reply to the agent's open question.
 
         Return the task and the text that its agent has streamed so far.
         """
-        transcript = self._transcript
+        transcript = self.transcript
         message_id = message_id_of(transcript)
         parts = await self._new_parts()
-        context_id, last = await continued(self._api, self._caller, self._target, transcript)
+        context_id, last = await continued(self.api, self.caller, self.target, transcript)
         if last and last["kind"] == "question" and last["state"] == TaskState.INPUT_REQUIRED:
             before = await self._wait(last["task_id"], 0.0, shown=0)
-            task = await self._api.call(
-                self._caller,
+            task = await self.api.call(
+                self.caller,
                 operations.reply,
                 last["task_id"],
                 parts=parts,
@@ -115,10 +117,10 @@ class AgentChat:
                 question_id=last["message"]["messageId"],
             )
             return task, before["piece"]
-        task = await self._api.call(
-            self._caller,
+        task = await self.api.call(
+            self.caller,
             operations.send,
-            self._target,
+            self.target,
             parts=await self._with_earlier_documents(parts),
             context_id=context_id,
             message_id=message_id,
@@ -129,8 +131,8 @@ class AgentChat:
 
     async def _new_parts(self) -> list[Json]:
         """Return the text and files of the user's new messages as A2A parts."""
-        text = self._transcript.text
-        files = [file for message in self._transcript.new for file in message.files]
+        text = self.transcript.text
+        files = [file for message in self.transcript.new for file in message.files]
         if len(files) >= NAMED_MAX:
             raise MalformedInput(
                 f"messages: an agent accepts up to {NAMED_MAX - 1} files at a time"
@@ -148,7 +150,7 @@ class AgentChat:
         They are sent again because a follow-up question may refer to them.
         """
         earlier = []
-        for file in self._transcript.earlier_documents[: max(0, NAMED_MAX - len(parts))]:
+        for file in self.transcript.earlier_documents[: max(0, NAMED_MAX - len(parts))]:
             with suppress(MalformedInput):  # an old invalid file must not fail every later turn
                 # Always use a blob, to leave space in the envelope for the history.
                 earlier.append(await self._file(file, 0))
@@ -167,7 +169,7 @@ class AgentChat:
             for piece in pieces
             for at in range(0, len(piece), PIECE_BYTES)
         ]
-        blob = await stored(self._api, self._caller, cut)
+        blob = await stored(self.api, self.caller, cut)
         return {"url": str(replace(blob, kind=kind))} if blob else {kind: ""}
 
     async def _reply(self, task: TaskInfo, shown: str, before: str) -> ModelReply:
@@ -188,7 +190,7 @@ class AgentChat:
             is_refused = task["state"] == TaskState.REJECTED
             code = FaultCode.NOT_ALLOWED if is_refused else FaultCode.UNKNOWN
             why = task["why"] or task["state"]
-            why = why if self._caller.gets_images else without_images(why)
+            why = why if self.caller.gets_images else without_images(why)
             return ModelReply(None, code, f"task {task['id'][:8]}: {why}")
         said = await self._text_of(task["id"], parts)
         rest = min(rest_of(said, shown=shown), rest_of(said, shown=before + shown), key=len)
@@ -222,7 +224,7 @@ class AgentChat:
         data = bytearray()
         get = blob_operations.get
         for at in range(0, size, PIECE_BYTES):
-            data += await self._api.call(self._caller, get, bytes.fromhex(task_id), cid, offset=at)
+            data += await self.api.call(self.caller, get, bytes.fromhex(task_id), cid, offset=at)
             await settle()
         return data.decode(errors="replace")
 

@@ -331,15 +331,11 @@ def _no_model(name: str) -> _Refused:
 
 def _check(reply: ModelReply) -> Json:
     """Return the model's response from `reply`, or raise _Refused if the call produced none."""
-    if reply.answer is None:
-        raise _Refused(_refusal(reply))
-    return reply.answer
-
-
-def _refusal(reply: ModelReply) -> ModelRefusal:
+    if reply.answer is not None:
+        return reply.answer
     if reply.status is None:
-        return ModelRefusal(reply.code, reply.why)
+        raise _Refused(ModelRefusal(reply.code, reply.why))
     provider_error = ProviderRefusal(
         reply.status, reply.provider_code, reply.param, reply.retry_after_s, reply.words
     )
-    return ModelRefusal(reply.code, reply.why, provider_error)
+    raise _Refused(ModelRefusal(reply.code, reply.why, provider_error))

@@ -445,51 +445,43 @@ class HttpConnection:
         self._socket.close()
 
 
+@dataclass(eq=False, repr=False)
 class HttpResponse:
-    """An HTTP response. Iterate over it asynchronously to read the body in chunks.
+    """An HTTP response. Iterate over it asynchronously to read the body in chunks."""
 
-    Attributes:
-        encoded: If the caller sets this, the body is also appended to it before decompression, and
-            `bytes_max` only limits that form.
-    """
+    connection: HttpConnection
+    status: int
+    headers: Headers
+    inflate: "Inflate | None"
+    bytes_max: int
 
-    def __init__(
-        self,
-        connection: HttpConnection,
-        status: int,
-        headers: Headers,
-        inflate: "Inflate | None",
-        bytes_max: int,
-    ) -> None:
-        self.status = status
-        self.headers = headers
-        self._connection = connection
-        self._inflate = inflate
-        self.bytes_max = bytes_max
+    def __post_init__(self) -> None:
         self._received_bytes = 0
         self._returned_bytes = 0  # after decompression
+        # If the caller sets this, the body is also appended to it before decompression, and
+        # `bytes_max` only limits that form.
         self.encoded: bytearray | None = None
 
     @property
     def is_gzip(self) -> bool:
-        return self._inflate is not None and self._inflate.encoding != "deflate"
+        return self.inflate is not None and self.inflate.encoding != "deflate"
 
     @property
     def has_unread_content(self) -> bool:
         """Whether the bytes received so far may decompress to more than was returned."""
-        return self._inflate is not None and self._inflate.has_more
+        return self.inflate is not None and self.inflate.has_more
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bytes:
         """Return the next chunk of the body. Raises `RequestFailed`."""
-        inflate = self._inflate
+        inflate = self.inflate
         if inflate is not None and inflate.has_more:
             await settle()
             piece = b""
         else:
-            piece = await self._connection.piece()
+            piece = await self.connection.piece()
             if not piece:
                 if inflate is not None:
                     inflate.finish()
@@ -541,18 +533,14 @@ async def post(
 
 
 class Inflate:
-    """Decompresses a response body in bounded chunks, so that a bomb cannot exhaust memory.
-
-    Attributes:
-        has_more: Whether `feed` may return more output without further input.
-    """
+    """Decompresses a response body in bounded chunks, so that a bomb cannot exhaust memory."""
 
     def __init__(self, encoding: str) -> None:
         self.encoding = encoding
         self._stream: zlib._Decompress | None = None
         self._members = 0
         self._unread = b""
-        self.has_more = False
+        self.has_more = False  # whether `feed` may return more output without further input
 
     def feed(self, data: bytes, bytes_max: int) -> bytes:
         """Add compressed `data`, and return up to `bytes_max` bytes of output."""

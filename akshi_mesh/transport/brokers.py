@@ -87,16 +87,8 @@ class _Broker:
 class Brokers:
     """Manages a node's connections to NATS brokers and iroh relays.
 
-    Args:
-        me: this node's public key.
-        run: distinguishes this process from another node with the same key.
-        accept: runs the link for an incoming connection.
-        start: runs a function in a task that outlives the connections.
-
-    Attributes:
-        access: returns a broker's settings and credentials for each attempt. Raises BrokerLost.
-        iroh_access: the settings for iroh relays, which must be assigned before one is used.
-        relays: the iroh relays among the brokers.
+    `accept` runs the link for an incoming connection. `start` runs a function in a task that
+    outlives the connections.
     """
 
     def __init__(
@@ -108,8 +100,9 @@ class Brokers:
         accept: Callable[[Connection], Awaitable[None]],
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
+        # Returns a broker's settings and credentials for each attempt. Raises BrokerLost.
         self.access: Callable[[BrokerUrl], BrokerAccess] = BrokerAccess
-        self.iroh_access: IrohAccess | None = None
+        self.iroh_access: IrohAccess | None = None  # must be set before an iroh relay is used
         self.relays: dict[BrokerUrl, IrohRelay] = {}
         self._me = subject_name(me)
         self._run = run

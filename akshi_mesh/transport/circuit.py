@@ -12,6 +12,7 @@ Spec: docs/spec/broker.md.
 import base64
 import re
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple, Protocol, Self
 
 import trio
@@ -30,19 +31,13 @@ _SUBJECT: Final = re.compile(r"akshi\.link\.([A-Z2-7]{52})\.([A-Z2-7]{52})\.([0-
 
 
 class BrokerMessage(NamedTuple):
-    """A message from the broker. Every field is untrusted.
-
-    Attributes:
-        status: the status code in its header, or 0. DENIED reports a permission error for
-            `subject`, which is then lowercased.
-        subscription: the ID of the subscription that received it.
-    """
+    """A message from the broker. Every field is untrusted."""
 
     subject: str
     data: bytes
-    status: int = 0
+    status: int = 0  # from its header; DENIED is a permission error for the lowercased `subject`
     reply: str = ""
-    subscription: int = LINKS
+    subscription: int = LINKS  # the ID of the subscription that received it
 
     @property
     def is_absent(self) -> bool:
@@ -59,17 +54,12 @@ class BrokerMessage(NamedTuple):
 
 
 class BrokerConnection(Protocol):
-    """A NATS connection that is subscribed to the traffic that peers send to this node.
-
-    Attributes:
-        refusal: the broker's latest permission error, except for those about offline mail.
-        version: the version that nats-server reported, or empty.
-    """
+    """A NATS connection that is subscribed to the traffic that peers send to this node."""
 
     url: BrokerUrl
     payload_bytes_max: int
-    refusal: str
-    version: str
+    refusal: str  # the broker's latest permission error, except for those about offline mail
+    version: str  # the version that nats-server reported, or empty
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
         """Queue `data` for publishing on a NATS subject, with `reply` as the reply subject."""
@@ -127,34 +117,25 @@ class UnreadBudget:
         self.left_bytes = bytes_max
 
 
+@dataclass(eq=False, repr=False)
 class CircuitStream(trio.abc.Stream):
     """One end of a byte stream between two nodes that is carried in NATS messages.
 
     Sending never blocks, because the peer connection on top of this stream has its own flow
     control.
-
-    Args:
-        here: the NATS subject on which this end receives.
-        role: DIALLER if this end opened the stream, otherwise 0.
-        leave: called once, when the stream has ended.
     """
 
-    def __init__(
-        self,
-        broker: BrokerConnection,
-        here: LinkSubject,
-        *,
-        role: int,
-        budget: UnreadBudget,
-        leave: Callable[[], object],
-    ) -> None:
-        self.broker = broker
+    broker: BrokerConnection
+    here: LinkSubject  # the subject on which this end receives
+    _: KW_ONLY
+    role: int  # DIALLER if this end opened the stream, otherwise 0
+    budget: UnreadBudget
+    leave: Callable[[], object]  # called once, when the stream has ended
+
+    def __post_init__(self) -> None:
         self.is_absent = False  # the broker says that the other end is not there
-        self._here = str(here)
-        self._there = here.back
-        self._role = role
-        self._budget = budget
-        self._leave = leave
+        self._here = str(self.here)
+        self._there = self.here.back
         self._sent = self._received = 0
         self._arrived = bytearray()
         self._is_over = False
@@ -166,15 +147,15 @@ class CircuitStream(trio.abc.Stream):
         The stream ends if the message is empty, is out of sequence, or exceeds the buffer limit.
         """
         data = delivery.data
-        expected = (self._role ^ DIALLER) | self._received % DIALLER
+        expected = (self.role ^ DIALLER) | self._received % DIALLER
         if len(data) <= NUMBER_BYTES:
             self.is_absent = delivery.is_absent
             self.end()
-        elif int.from_bytes(data[:NUMBER_BYTES]) != expected or len(data) > self._budget.left_bytes:
+        elif int.from_bytes(data[:NUMBER_BYTES]) != expected or len(data) > self.budget.left_bytes:
             self.close()
         else:
             self._received += 1
-            self._budget.left_bytes -= len(data) - NUMBER_BYTES
+            self.budget.left_bytes -= len(data) - NUMBER_BYTES
             self._arrived += memoryview(data)[NUMBER_BYTES:]
             self._event.unpark_all()
 
@@ -182,7 +163,7 @@ class CircuitStream(trio.abc.Stream):
         """Close this stream without notifying the peer. Buffered data stays readable."""
         if not self._is_over:
             self._is_over = True
-            self._leave()
+            self.leave()
             self._event.unpark_all()
 
     def close(self) -> None:
@@ -197,7 +178,7 @@ class CircuitStream(trio.abc.Stream):
             raise trio.BrokenResourceError
         size = min(self.broker.payload_bytes_max, FRAME_BYTES_MAX) - NUMBER_BYTES
         for at in range(0, len(data), size):
-            number = (self._role | self._sent % DIALLER).to_bytes(NUMBER_BYTES)
+            number = (self.role | self._sent % DIALLER).to_bytes(NUMBER_BYTES)
             self._sent += 1
             self.broker.publish(self._there, number + data[at : at + size], self._here)
 
@@ -219,5 +200,5 @@ class CircuitStream(trio.abc.Stream):
     def _take_arrived(self, max_bytes: int | None) -> bytes:
         data = bytes(self._arrived[:max_bytes])
         del self._arrived[: len(data)]
-        self._budget.left_bytes += len(data)
+        self.budget.left_bytes += len(data)
         return data

@@ -306,14 +306,11 @@ class SendQueue:
     Transport messages, such as pings, go first. Two queues (lanes) with separate flow control
     follow: one for control and task messages, then one for journal sync.
 
-    Attributes:
-        pace: adapts the limit on unacknowledged sync bytes, once the peer has enlarged its window.
-        wide_bytes_max: the upper bound for that limit.
     """
 
     def __init__(self) -> None:
-        self.pace: Pace | None = None
-        self.wide_bytes_max = WIDE_WINDOW_BYTES
+        self.pace: Pace | None = None  # limits unacknowledged sync bytes, once the window is wide
+        self.wide_bytes_max = WIDE_WINDOW_BYTES  # the upper bound for that limit
         self._is_draining = False  # sync is paused until the path has drained
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))

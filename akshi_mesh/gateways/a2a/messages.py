@@ -49,30 +49,19 @@ _URL_SAFE: Final = str.maketrans("-_", "+/")
 
 @dataclass(frozen=True, slots=True)
 class SentMessage:
-    """A message that starts a task or replies to a task's question.
+    """A message that starts a task or replies to a task's question."""
 
-    Attributes:
-        key: An idempotency key, derived from the message ID, context and parts.
-        task_id: The task that the message continues, or an empty string.
-        metadata: The merged request and message metadata, without `traceparent`.
-        references: The IDs of related tasks.
-        history_length: The maximum number of messages to return with the task, or None.
-        waits: Whether the client wants to wait for the task to finish.
-        push: The unvalidated push notification config, or None.
-        traceparent: The unvalidated trace context, or None.
-    """
-
-    key: str
+    key: str  # an idempotency key, derived from the message ID, context and parts
     message_id: str
-    task_id: str
+    task_id: str  # the task that the message continues, or an empty string
     context_id: str | None
     parts: list[Json]
-    metadata: Json
-    references: list[str]
-    history_length: int | None
-    waits: bool
-    push: Json | None
-    traceparent: object
+    metadata: Json  # the merged request and message metadata, without `traceparent`
+    references: list[str]  # the IDs of related tasks
+    history_length: int | None  # the maximum number of messages to return with the task
+    waits: bool  # whether the client wants to wait for the task to finish
+    push: Json | None  # the unvalidated push notification config
+    traceparent: object  # the unvalidated trace context, or None
 
 
 def read_sent(params: Json) -> SentMessage:
