@@ -89,10 +89,7 @@ class CapabilityAllowance:
 
 
 def allowance(spec: AgentSpec, capability: Capability) -> CapabilityAllowance | None:
-    """Return the targets, approval rule and rate limit that an agent has for `capability`.
-
-    Return None if the agent was not granted that capability.
-    """
+    """Return what an agent may do with `capability`, or None if it was not granted."""
     if capability not in spec.capabilities:
         return None
     rate = spec.rates.get(capability)
@@ -115,10 +112,7 @@ def _asked(rule: ApprovalRule) -> str:
 
 
 def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> ModuleProblem | None:
-    """Return why an agent may not run the code with content ID `cid`, or None if it may.
-
-    `approved` is the content ID of the agent's approved code, if there is any.
-    """
+    """Return why the code `cid` may not run, or None. `approved` is the approved CID, if any."""
     if spec.wasm_cid is not None:
         if cid == spec.wasm_cid:
             return None
@@ -135,10 +129,7 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
 
 
 def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
-    """Map the name of each agent whose code on disk is not approved to the reason and a fix.
-
-    `path` is the node's database, which stores the approvals. The node need not be running.
-    """
+    """Return the agents whose code is not approved in the database at `path`, and why."""
     approved: dict[str, str] = {}
     if path.exists():
         database = Database.read_only(str(path))
@@ -173,10 +164,7 @@ class ApprovedComponents:
         self.database.create(_OWN_TABLES)
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Return why an agent may not run the code with content ID `cid`, or None if it may.
-
-        Any code is accepted if none has been approved or pinned for this agent yet.
-        """
+        """Like `problem`, but without approving or storing anything."""
         return module_problem(spec, cid, approved=self.approved(spec.name))
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
@@ -235,7 +223,6 @@ class ApprovedComponents:
             self.database.execute("INSERT INTO python_runtimes VALUES (?)", (digest,))
 
     def approved(self, agent: str) -> str | None:
-        """Return the approved CID for `agent`, or None."""
         try:
             found = self.database.value("SELECT cid FROM agent_modules WHERE agent = ?", (agent,))
         except DatabaseDamaged:
@@ -378,7 +365,6 @@ class AgentService(StoppedAgents):
         return self._info(self.supervisor.agent(name).status)
 
     def caps(self, name: str) -> AgentCaps:
-        """Return an agent's configured permissions."""
         spec = self._spec(name)
         granted = {
             str(capability): allowed
@@ -613,10 +599,7 @@ class AgentService(StoppedAgents):
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
-    """Create the service that manages agents while the node is stopped.
-
-    For a running node, the service is created in `running/host.py`.
-    """
+    """Create the service for a stopped node. `running/host.py` creates a running node's."""
     from akshi_mesh.features.agents.changes.local import EditedNode
 
     async def trial(spec: AgentSpec) -> str:

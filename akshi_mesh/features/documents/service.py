@@ -200,7 +200,6 @@ def _failed(name: str, reader: _Reader, why: str) -> bool:
 
 
 def build(node: NodeContext) -> ReadingService:
-    """Create the document indexing service, and register its hooks and task with `node`."""
     service = ReadingService(
         node.mesh,
         agents=node.agents.values,

@@ -50,10 +50,7 @@ log = structlog.get_logger()
 
 
 class _NoMemory:
-    """A `CallMemory` that records no call results, since API client requests are never replayed.
-
-    It only provides database transactions.
-    """
+    """A `CallMemory` that only provides transactions, since these requests are never replayed."""
 
     has_crash_suspects = False
 
@@ -75,13 +72,13 @@ class _NoMemory:
         return None  # nothing is ever replayed
 
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        """Discard a call's result, because API client requests are never replayed."""
+        """Discard the result."""
 
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        """Discard a call's final result, because API client requests are never replayed."""
+        """Discard the result."""
 
     def began(self, task_id: bytes) -> None:
-        """Skip recording that a task started, because API client requests are never replayed."""
+        """Record nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,10 +206,7 @@ class ModelClients:
         return ModelReply(None, answer.code, answer.why, *facts)
 
     async def prompt_for_peer(self, peer: PeerAccount, request: dict[str, Any]) -> Answer:
-        """Call a model on behalf of `peer`, subject to its permissions and budget.
-
-        Return the model's response, or a `Fault`. Raises MalformedInput.
-        """
+        """Call a model within a peer's permissions and budget. Raises MalformedInput."""
         call = await _host_call(request)
         task = self._task(peer.name, peer.did, None)
         self._permissions.peers[task.id] = peer
@@ -237,11 +231,7 @@ class ModelClients:
         return None
 
     async def stream(self, caller: Caller, request: dict[str, Any]) -> AsyncGenerator[ModelPart]:
-        """Like `prompt`, but yield the response text as it arrives.
-
-        Raises:
-            Denied: `caller` is not an API client.
-        """
+        """Like `prompt`, but yield the response text as it arrives."""
         assert self._streams is not None, "the node runs"
         # The channel is unbounded because responses have a size limit, and a slow reader must not
         # keep the provider connection open.

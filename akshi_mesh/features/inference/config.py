@@ -238,10 +238,7 @@ class RouteConfig:
         return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
 
     def spec(self, timeout_s: float | None = None) -> RouteSpec:
-        """Return this model's settings as a `RouteSpec`, with defaults filled in.
-
-        `timeout_s` applies if the route sets no timeout itself.
-        """
+        """Fill in this model's defaults. `timeout_s` applies if the route sets no timeout."""
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
@@ -285,10 +282,7 @@ class RouteConfig:
         )
 
     def secret(self) -> SecretSource | None:
-        """Describe which environment variable has the API key, and where the key may be sent.
-
-        Return None if `api_key` is not set.
-        """
+        """Return the variable that `api_key` names, and where its key may be sent, or None."""
         if self.api_key is None:
             return None
         spec = self.spec()
@@ -440,7 +434,6 @@ class RouterConfig:
 
     @property
     def secrets(self) -> tuple[SecretSource, ...]:
-        """Return the sources of the API keys of all routes."""
         routes = (*self.routes, self.transcription)
         return tuple(secret for route in routes if route and (secret := route.secret()))
 

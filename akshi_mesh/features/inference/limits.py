@@ -52,15 +52,8 @@ def route_for(
 ) -> Route:
     """Work out the output token limit and maximum cost of sending `prompt` to the model `spec`.
 
-    Return them in a `Route`. Raises ActFailed if the prompt cannot be sent to this model.
-
-    Args:
-        spec: the configured route.
-        prompt: the parsed prompt.
-        workarounds: the request adjustments that this route's provider has turned out to need.
-        counted: the provider's token counts for earlier requests.
-        percent: the highest cost that the provider has reported, as a percentage of the cost
-            calculated from the route's prices.
+    `workarounds` is as in `RouteState`, and `counted` and `percent` are as in `Billing`. Raises
+    ActFailed if the prompt cannot be sent to this model.
     """
     passed = passed_to(spec, prompt, workarounds)
     original = prompt.original
@@ -114,10 +107,7 @@ def tokens_for(spec: RouteSpec, route: Route, size: RequestSize) -> int:
 
 
 def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
-    """Return `route` with the maximum cost of a request of `tokens_in` input tokens filled in.
-
-    The cost is computed from `price` and scaled by `percent`.
-    """
+    """Return `route` with the maximum cost of `tokens_in` input tokens, at `percent` of `price`."""
     price = price.with_writes(route.cache_percent)
 
     def ceiling_for(tokens_out: int) -> Money:

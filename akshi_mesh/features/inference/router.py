@@ -107,10 +107,7 @@ class Router:
         self.preload_dialects()
 
     def preload_dialects(self) -> None:
-        """Have the helper process preload the provider API formats that the models need.
-
-        If no configured model needs the helper process, it is stopped.
-        """
+        """Have the helper process load the models' dialects, or stop it if there are none."""
         dialects = {state.spec.dialect for state in self.states.values() if not state.spec.node}
         self.side.need(dialects - {PLAIN})
 
@@ -132,7 +129,6 @@ class Router:
 
     @property
     def names(self) -> list[str]:
-        """Return the names of all routes."""
         return list(self.states)
 
     def usual_names(self, agent: str) -> list[str]:
@@ -146,10 +142,7 @@ class Router:
         return [name for name, state in self.states.items() if not state.spec.only_embeds]
 
     def routes_of(self, agent: str) -> list[RouteSpec]:
-        """Return the model routes that an agent uses by default, plus any that it has used.
-
-        If there are no such routes, return all configured routes.
-        """
+        """Return the routes that an agent uses by default or has used, or else all routes."""
         usual = self.usual_names(agent)
         used = [name for name in self.states if (agent, name) in self._breakers]
         names = [name for name in (*usual, *used) if name in self.states] or self.names
@@ -410,10 +403,7 @@ class Router:
 
 
 async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
-    """Send a prompt to a peer's model, and return the response.
-
-    On failure, redact secrets from the error, record it for the owner, and re-raise it.
-    """
+    """Return a peer's response. A failure is redacted, recorded for the owner and re-raised."""
     try:
         return await borrowed.run()
     except ActFailed as failure:

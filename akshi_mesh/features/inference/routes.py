@@ -95,10 +95,7 @@ class RouteSpec:
 
     @property
     def gives_vectors(self) -> bool:
-        """Whether this model may compute embeddings for document search.
-
-        The `vectors` setting decides. If it is unset, only a local embedding model qualifies.
-        """
+        """Whether document search may use this model. By default, only a local embedder may."""
         return self.only_embeds and self.is_local if self.vectors is None else self.vectors
 
     @property

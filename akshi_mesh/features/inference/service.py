@@ -204,7 +204,6 @@ def _follower(node: "NodeContext", router: Router, trials: Trials) -> Follower:
 
 
 def build(node: "NodeContext") -> InferenceService:
-    """Create the inference service, and register its model router, hooks and tasks with `node`."""
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
     router.open_stream = partial(_open_stream, node)
@@ -263,10 +262,7 @@ def build(node: "NodeContext") -> InferenceService:
 
 
 def build_offline(node: "StoppedNode") -> InferenceService:
-    """Create the inference service for a stopped node.
-
-    The node's secrets are only unlocked when a request to a model provider needs them.
-    """
+    """Create the service for a stopped node. Secrets are unlocked when a request needs them."""
 
     def connect() -> SecretsPort:
         # Silence logging, because the command prints errors itself.

@@ -34,20 +34,14 @@ LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one pr
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
-    """Return the jail policy for the helper process that translates model providers' API formats.
-
-    `hidden` lists the paths that the process must not see.
-    """
+    """Return the helper process's jail policy. `hidden` lists the paths that it must not see."""
     jail = side_policy(f"{__package__}.side.main", library="pydantic_ai", hidden=hidden)
     env = (*jail.env, ("PYDANTIC_AI_NO_VERSION_CHECK", "1"))
     return jail._replace(env=env, memory_bytes=MEMORY_BYTES)
 
 
 class Line:
-    """A channel that carries the messages for one prompt between the node and its helper process.
-
-    The channels of all prompts are multiplexed over the process's pipes.
-    """
+    """Carries one prompt's frames between the node and the helper process."""
 
     def __init__(self, number: int, out: trio.MemorySendChannel[bytes]) -> None:
         self._number = number
@@ -83,12 +77,8 @@ class SideProcessLost(RequestFailed):
 
 
 class SideProcess:
-    """Manages the helper process that encodes requests and decodes responses for model providers.
-
-    All prompts share one process. If it exits, the next prompt restarts it.
-
-    Args:
-        hidden: node paths that must not be visible in the jail.
+    """Manages the helper process, which all prompts share. If it exits, the next prompt restarts
+    it.
 
     Attributes:
         pid: the PID of the process or its launcher, while it is running.
@@ -110,10 +100,7 @@ class SideProcess:
         self._stderr_tail = b""
 
     def need(self, dialects: Iterable[str]) -> None:
-        """Have the helper process preload these provider API formats, so prompts need not wait.
-
-        If `dialects` is empty, the process is stopped once its open prompts have finished.
-        """
+        """Preload `dialects` in the helper. Without any, it stops after its open prompts."""
         self._dialects = set(dialects)
         self._changed.notify()
         if self._dialects:
@@ -121,10 +108,7 @@ class SideProcess:
 
     @contextmanager
     def line(self, dialect: str, question: bytes) -> Iterator[Line]:
-        """Send the encoded prompt `question` to the helper process, and yield a channel for it.
-
-        When the block exits, the helper process is told to stop working on the prompt.
-        """
+        """Send `question` to the helper, and yield its line. Leaving the block cancels it."""
         number = next(self._numbers) % (1 << 32)
         line = self._lines[number] = Line(number, self._out)
         self.need({*self._dialects, dialect})
@@ -186,10 +170,7 @@ class SideProcess:
             yield program
 
     async def _watch(self) -> str:
-        """Ping the helper process regularly while it has prompts in progress.
-
-        Return an error message if it stops responding, or "" once no model or prompt needs it.
-        """
+        """Ping the helper during prompts. Return why it stalled, or "" once it is not needed."""
         loaded: set[str] = set()
         while self._dialects or self._lines:
             wanted = set(self._dialects)

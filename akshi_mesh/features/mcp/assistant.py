@@ -34,12 +34,7 @@ EVENTS: Final = "text/event-stream"
 
 @dataclass(frozen=True, slots=True)
 class Assistant:
-    """Where an assistant or editor configures its MCP servers.
-
-    Attributes:
-        path: its configuration file, relative to the user's home directory.
-        key: the key of the server table in that file.
-    """
+    """A program's configuration file, relative to the user's home, and its key for MCP servers."""
 
     path: str
     key: str = "mcpServers"
@@ -126,10 +121,7 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
 
 
 def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, line: str) -> str:
-    """Forward one JSON-RPC message to the node, and return the response as one line of JSON.
-
-    Return "" if the message gets no response, as with a notification.
-    """
+    """Forward one JSON-RPC message, and return the response on one line, or "" if it has none."""
     request_id = None
     try:
         message = json.loads(line)
@@ -149,7 +141,6 @@ def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, l
 
 
 def _headers(message: Mapping[str, Any], token: str) -> dict[str, str]:
-    """Return the HTTP headers to send with an MCP message."""
     headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
     headers["accept"] = f"application/json, {EVENTS}"
     params = message.get("params") or {}

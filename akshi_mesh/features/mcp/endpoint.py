@@ -55,13 +55,8 @@ class Endpoint:
     ) -> AsyncIterator[HttpResponse]:
         """Send a request, following at most one redirect and refreshing the token at most once.
 
-        Args:
-            method: the HTTP method.
-            headers: the request headers; credentials are added here.
-            body: the request body.
-            to: a URL returned by `beside`; defaults to the server's URL.
-            context: records whether the request may have been sent.
-            is_endless: disables the idle timeout for the response.
+        `to` is a URL from `beside`, and defaults to the server's URL. `context` records whether the
+        request may have been sent. `is_endless` disables the response's idle timeout.
 
         Raises:
             PortRefused: there was no response, or a credential may not be used.

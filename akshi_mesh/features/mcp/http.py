@@ -144,7 +144,6 @@ class RemoteServer:
             raise self._failed(failure.why) from failure
 
     def forget_session(self) -> None:
-        """Discard the state of a session that has expired on the server."""
         if self._stream is not None:
             self._stream.scope.cancel()
         self._session_id = ""
@@ -241,10 +240,7 @@ class RemoteServer:
     async def _wait_stream(
         self, headers: Mapping[str, str], *, is_legacy: bool, wait_s: float
     ) -> _GetStream:
-        """Wait until the GET stream for server-initiated MCP messages is open.
-
-        Without that stream, the server would drop its own requests to this client.
-        """
+        """Wait for the GET stream. Without it, the server would drop its own requests."""
         if self._stream is None:
             self._stream = _GetStream(headers, is_legacy=is_legacy)
             self._stream_wanted.notify()
@@ -263,11 +259,7 @@ class RemoteServer:
                     await self._keep(stream)
 
     async def _keep(self, stream: _GetStream) -> None:
-        """Read server-initiated MCP messages from the HTTP GET `stream`.
-
-        If the stream ends while requests are pending, reopen it, unless the server does not support
-        it or uses the legacy HTTP+SSE transport.
-        """
+        """Read the GET stream. While requests are pending, reopen it if the server allows."""
         events = ServerEvents()
         while True:
             try:
@@ -314,17 +306,13 @@ class _ResponseReader:
         self.stream = ServerEvents()
 
     async def handle_message(self, message: Message) -> None:
-        """Forward a server message to the MCP session.
-
-        Any JSON-RPC response is treated as the response to this reader's request, whatever its ID.
-        """
+        """Forward a message to the session. Any response answers this request, whatever its ID."""
         if "method" not in message:
             message["id"] = self._number
             self.has_come = True
         await self._session.handle_message(message)
 
     def note_ignored_output(self) -> None:
-        """Tell the session that the server sent output that is not a JSON-RPC message."""
         self._session.note_ignored_output()
 
     async def read(self, response: HttpResponse) -> None:

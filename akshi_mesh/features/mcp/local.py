@@ -33,10 +33,7 @@ def hidden_paths(home: Home) -> list[str]:
 
 
 def trusted_paths(config: str) -> list[str]:
-    """Return the paths of the node's configuration file and Python code.
-
-    A local MCP server must not be able to replace these files, because the node relies on them.
-    """
+    """Return the node's configuration file and code, which no local server may replace."""
     return [config, sys.executable, *sys.path]
 
 
@@ -106,10 +103,7 @@ def installed_environment(program: str) -> Path | None:
 
 
 def _has_lost_python(program: str) -> bool:
-    """Return whether `program` is an MCP server's virtualenv Python that no longer works.
-
-    This happens when the base interpreter is removed, or upgraded to another minor version.
-    """
+    """Return whether `program` is a venv's Python whose base was removed or upgraded."""
     folder = installed_environment(program)
     if folder is None or Path(program).name != "python":
         return False

@@ -65,7 +65,6 @@ class Definition:
 
     @property
     def pin(self) -> bytes:
-        """Return the hash to which an approval of this definition is bound."""
         return pin_of(self.text)
 
     def to_json(self) -> Any:
@@ -81,7 +80,6 @@ class Listing:
 
 
 def pin_of(text: str) -> bytes:
-    """Return the hash of a definition's text."""
     return hashlib.sha256(b"akshi-mesh/mcp-tool/1\0" + text.encode()).digest()
 
 
@@ -183,7 +181,6 @@ class Pinned:
 
     @property
     def info(self) -> McpToolInfo:
-        """Describe this MCP tool in the form that the node's API returns."""
         shown = self.offered if self.offered is not None else self.pinned
         return McpToolInfo(
             self.agent,
@@ -360,10 +357,7 @@ class Pins:
         )
 
     def rows(self, agent: str | None = None, server: str | None = None) -> list[Pinned]:
-        """Return the approval records of MCP tools, sorted by name.
-
-        `agent` and `server` filter the records, if given.
-        """
+        """Return the approval records, sorted by name, optionally of one agent or server."""
         found = self.database.rows(
             "SELECT agent, server, tool, pinned, offered, at_ms, pinned = definition"
             " FROM mcp_pins LEFT JOIN mcp_reads USING (agent, server, tool)"
@@ -374,11 +368,7 @@ class Pins:
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
     def _settle(self, agent: str, server: str, definition: Definition, *, is_new: bool) -> None:
-        """Record that the server currently offers an approved `definition` of a tool.
-
-        If `is_new`, the definition is stored as approved. Otherwise it was approved earlier, and
-        any pending change to the tool is cleared.
-        """
+        """Record that the server offers an approved `definition`, and drop any pending change."""
         if is_new:
             row = Pinned(agent, server, definition.name, definition.text, None, self.wall_ms())
             self._write(row, "pinned", definition.pin)

@@ -118,10 +118,7 @@ class Server:
 
     @property
     def urls(self) -> tuple[Url, ...]:
-        """A remote server's URL as a one-item tuple, or () for a local server.
-
-        Secrets that are bound to this URL must be redacted from the server's responses.
-        """
+        """A remote server's URL, whose secrets must be redacted from responses, or () if local."""
         try:
             return () if self.spec.url is None else (Url.parse(self.spec.url),)
         except MalformedInput:  # then nothing was sent there either
@@ -214,7 +211,6 @@ class McpService:
                 server.close()
 
     def all(self) -> list[Server]:
-        """Return every configured server."""
         return list(self._servers.values())
 
     def find(self, agent: str, server: str) -> Server:
@@ -238,10 +234,7 @@ class McpService:
         return self._logins.of(server.agent, server.spec)
 
     def why_down(self, server: Server) -> str:
-        """Explain to the owner why an MCP server failed or cannot start.
-
-        Return "" if it seems fine.
-        """
+        """Return why a server failed or cannot start, for the owner, or "" if it seems fine."""
         if server.session is not None:
             return server.error or ""
         cause = cause_in(server.said) if server.error else ""
@@ -280,11 +273,9 @@ class McpService:
         return server.refused.get(request.tool)
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
-        """Return whether the owner confirmed that the tool's approved definition is read-only."""
         return self.pins.is_reading(agent, request.server, request.tool)
 
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
-        """Return the argument names in the tool's approved schema; None if it is not approved."""
         return self.pins.argument_names(agent, request.server, request.tool)
 
     async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:
@@ -448,11 +439,7 @@ class McpService:
     # --- server lifecycle ---------------------------------------------------------------------
 
     async def look(self, server: Server) -> None:
-        """Refresh a server's tool list for the owner, starting the server if necessary.
-
-        Raises:
-            ActFailed: the server is unavailable.
-        """
+        """Refresh a server's tool list, starting the server if necessary. Raises ActFailed."""
         await self._refresh(server, lambda: None, lists=True)
 
     async def _check_tools(self, server: Server, session: McpSession) -> None:
@@ -618,7 +605,6 @@ class _Watch:
 
 
 def build(node: NodeContext) -> McpService:
-    """Create the MCP service, and register it with `node` as the handler of agents' tool calls."""
     service = McpService(
         node.config.agents,
         Pins(node.database, node.audit, me=str(node.did), wall_ms=wall_ms),

@@ -121,14 +121,10 @@ class McpSession:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether any request is waiting for its response."""
         return bool(self._waiting)
 
     def note_ignored_output(self) -> None:
-        """Count an ignored message from the server, and close the session if there are too many.
-
-        Messages only count against the rate limit while no request is waiting for a response.
-        """
+        """Count an ignored message. Too many while no request is pending close the session."""
         if not self._waiting and not self._unsolicited.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
@@ -384,11 +380,7 @@ class McpSession:
         return self._session_error == (opening, refusal.code, str(refusal))
 
     def _expired(self, opening: int, refusal: ToolRefused) -> SessionExpired:
-        """Return a `SessionExpired` error for a request that the MCP server rejected.
-
-        `opening` numbers the session that the request used. If that is still the current session,
-        it is marked as expired.
-        """
+        """Return the error for a refused request. Expire session `opening` if it is current."""
         self.is_expired = self.is_expired or opening == self._openings
         self._session_error = (opening, refusal.code, str(refusal))
         what = "no longer knows the session" if refusal.had_session else "refused a request"
@@ -448,10 +440,7 @@ class _PendingRequest:
 async def open_session(name: str, connect: Connect, ended: Ended) -> AsyncIterator[McpSession]:
     """Connect to a server and yield an open session.
 
-    Args:
-        name: the server's name.
-        connect: opens the transport.
-        ended: called with the reason if the server disconnects or misbehaves.
+    `ended` is called with the reason if the server disconnects or misbehaves.
 
     Raises:
         AkshiError: the connection or handshake failed.

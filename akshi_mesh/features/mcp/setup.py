@@ -55,11 +55,7 @@ class Dialog:
         return ""
 
     def remedy(self, words: str, *, options: str) -> str:
-        """Choose between two wordings of the same hint.
-
-        This class returns `words`, which suits the API and the dashboard. The terminal subclass
-        returns `options`, which names command-line flags.
-        """
+        """Choose a hint's wording: `words` for the API, or `options` (flags) for a terminal."""
         del options
         return words
 
@@ -91,10 +87,7 @@ class ServerSetup:
 
 
 class NodeSetup:
-    """Runs functions that add, change or remove a running node's MCP servers.
-
-    The functions block, so they run in a worker thread, one at a time.
-    """
+    """Runs blocking changes to a running node's MCP servers in a thread, one at a time."""
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node

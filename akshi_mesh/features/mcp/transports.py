@@ -132,7 +132,6 @@ class StderrLog:
         self._lines = LineLimit(burst=LINES_AT_ONCE, per_s=1, now_s=trio.current_time())
 
     def log_stderr(self, line: str) -> None:
-        """Log a line from the server's standard error."""
         self.last.append(line)
         self._log("mcp.said", line)
 
@@ -147,10 +146,7 @@ class StderrLog:
 
 
 async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BYTES_MAX) -> str:
-    """Serialize an MCP result, or raise ActFailed if it is too large or invalid.
-
-    `lost` is the fault code for that error.
-    """
+    """Serialize a result. Raises ActFailed with the code `lost` if it is too large or invalid."""
     try:
         return await long_json.write(answer, bytes_max=bytes_max)
     except MalformedInput as malformed:

@@ -191,11 +191,7 @@ class HistoryStore:
         return json.loads(self.database.value(sql, (number,)))
 
     def _key(self, task: TaskRun) -> bytes | None:
-        """Return the database key of the conversation that `task` belongs to.
-
-        Return None if the task is unknown, or if its sender passed the conversation history with
-        the message instead of having this node store it.
-        """
+        """Return the key of a task's conversation, or None unless this node stores its history."""
         received = self.received(task.id)
         if received is None or given_history(received.message) is not None:
             return None

@@ -219,7 +219,6 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
 
 
 def build(node: "NodeContext") -> MemoryService:
-    """Create the memory service, and register the store for assistants' facts with `node`."""
     from akshi_mesh.features.memory.adding import FactAdder
     from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.features.memory.offers import OfferStore
@@ -284,8 +283,6 @@ def build(node: "NodeContext") -> MemoryService:
 
 
 def build_offline(node: "StoppedNode") -> MemoryService:
-    """Create the memory service for a stopped node."""
-
     def delete_index() -> None:
         from akshi_mesh.features.memory.recall_index import FILE_NAME
         from sync.search import forget_index

@@ -224,11 +224,7 @@ class WorkspaceService:
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """If `agent` has the maximum number of workspaces, delete one to make room for another.
-
-        The least recently used one is chosen from those that are idle and belong to an unnamed
-        conversation with a single task. Raises PortRefused if there is no such workspace.
-        """
+        """At the limit, delete the oldest idle workspace that is unnamed. Raises PortRefused."""
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:
             return
@@ -315,7 +311,6 @@ async def _erase(path: Path) -> None:
 
 
 def build(node: "NodeContext") -> WorkspaceService:
-    """Build the workspace service for a running node."""
     service = WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},
@@ -332,7 +327,6 @@ def build(node: "NodeContext") -> WorkspaceService:
 
 
 def build_offline(node: "StoppedNode") -> WorkspaceService:
-    """Build the workspace service for a stopped node."""
     return WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},

@@ -58,8 +58,6 @@ class BuildFailed(CommandFailed):
 
 @dataclass(frozen=True, slots=True)
 class Language:
-    """A programming language for agents, with the files of its SDK and its main source file."""
-
     name: str
     sdk: tuple[str, ...]  # empty for Python, whose files come from `sdk_files`
     main: str
@@ -85,8 +83,6 @@ LANGUAGES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """An agent's project directory, with the name and language from its `agent.toml`."""
-
     directory: Path
     name: str
     language: Language
@@ -122,11 +118,7 @@ def begin(name: str, language: str, directory: Path) -> Project:
 
 
 def open_project(directory: Path) -> Project:
-    """Return the project in `directory`.
-
-    Raises:
-        UsageError: there is no project, or its `agent.toml` is malformed.
-    """
+    """Return the project in `directory`. Raises UsageError if it is missing or malformed."""
     path = directory / MANIFEST
     hint = "akshi-node agents new NAME --lang python"
     try:
@@ -155,7 +147,6 @@ def _language(name: str) -> Language:
 
 
 def _contents(name: str, language: Language) -> dict[str, bytes]:
-    """Return the contents of every file of a new project, by path."""
     package = resources.files(sandbox)
     sdk = package / "sdk"
     contents = {f"sdk/{file}": (sdk / file).read_bytes() for file in language.sdk}
@@ -176,10 +167,7 @@ def _contents(name: str, language: Language) -> dict[str, bytes]:
 
 
 def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[str, bytes]:
-    """Return the contents of each template file under `folder`, keyed by `prefix` plus its path.
-
-    `marks` maps each placeholder to the text that replaces it.
-    """
+    """Return the files under `folder` by `prefix` and path, with the `marks` filled in."""
     found: dict[str, bytes] = {}
     for item in folder.iterdir():
         if item.name in ("__pycache__", "node_modules"):
@@ -200,20 +188,13 @@ def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A build tool whose executable may have any of `names`.
-
-    `install` is the command that installs the tested version. Other versions may also work.
-    """
+    """A build tool with any of these `names`. `install` installs the version that was tested."""
 
     names: tuple[str, ...]
     install: str
 
     def find(self, project: Path) -> str:
-        """Find the tool next to this Python, in the project or on PATH, and return its path.
-
-        Raises:
-            ToolMissing: the tool is not installed.
-        """
+        """Find the tool next to this Python, in the project or on PATH. Raises ToolMissing."""
         directories = (
             sysconfig.get_path("scripts"),
             str(Path(sys.executable).parent),

@@ -120,7 +120,7 @@ def dev(
 
 
 def _refuse_native(session: Session, source: Path) -> None:
-    """Raise `UsageError` if `source` is a native agent; the hint shows how to run it instead."""
+    """Raise UsageError if `source` is a native agent, with a hint on how to run it."""
     from akshi_mesh.features.agents.authoring.project import needs_process
 
     why = f"{source} is a native program, and `agents dev` only runs tier 1 agents"
@@ -301,11 +301,7 @@ def print_log_line(line: LogLine, *, about: str = "") -> None:
 
 @contextmanager
 def some_node(session: Session) -> Iterator[Client]:
-    """Yield a node client, creating the home and starting a temporary node if necessary.
-
-    Raises:
-        Unreachable: the node did not start.
-    """
+    """Yield a client, starting a temporary node if necessary. Raises Unreachable."""
     if not session.home.exists:
         init(session)
     if session.home.is_held():

@@ -46,10 +46,7 @@ class Import:
 
     @property
     def interface(self) -> str | None:
-        """The short name of the node's host interface that this import refers to, such as `task`.
-
-        None if the import is not an interface that nodes provide.
-        """
+        """The short name of the host interface, such as `task`, or None if nodes lack it."""
         bare = self.name.removeprefix(PREFIX).removesuffix(SUFFIX)
         known = bare == "types" or bare in _INTERFACES
         return bare if known and self.name == f"{PREFIX}{bare}{SUFFIX}" else None
@@ -57,10 +54,7 @@ class Import:
 
 @dataclass(frozen=True, slots=True)
 class Component:
-    """The imports and exports of a WebAssembly component.
-
-    `fault` is the WebAssembly engine's error if the component declares something unsupported.
-    """
+    """A component's imports and exports. `fault` is the engine's error, if it rejects them."""
 
     imports: tuple[Import, ...]
     exports: tuple[str, ...]
@@ -78,7 +72,6 @@ class Component:
 
     @property
     def capabilities(self) -> frozenset[Capability]:
-        """The capabilities that the component's imports require."""
         needed = (FUNCTIONS[name].capability for name in self.functions if name in FUNCTIONS)
         return frozenset(capability for capability in needed if capability is not None)
 
@@ -150,8 +143,6 @@ def read_component(wasm: bytes) -> Component:
 
 @dataclass(frozen=True, slots=True)
 class Inspected:
-    """A WebAssembly component file and the imports that were read from it."""
-
     path: Path
     size: int
     sha256: bytes
@@ -221,11 +212,7 @@ class Allowed:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of checking whether a node would run a WebAssembly component.
-
-    `refusals` lists the reasons why it would not. If the component was checked against the settings
-    of an `agent`, `functions` shows which of its imports that agent may call.
-    """
+    """Why a node would not run a component, and which of its imports an `agent` may call."""
 
     refusals: tuple[str, ...]
     is_quick: bool  # True if only the imports were checked, without compiling

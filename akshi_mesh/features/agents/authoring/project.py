@@ -65,12 +65,7 @@ _NODE_HOSTS: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.inter
 
 @dataclass(frozen=True, slots=True)
 class NativeProject:
-    """A native agent's start command and the directory that it may read.
-
-    Attributes:
-        kind: a human-readable project type.
-        requirements: the libraries that are not installed yet.
-    """
+    """A native agent's start command and directory. `requirements` are not installed yet."""
 
     kind: str
     folder: Path
@@ -78,10 +73,7 @@ class NativeProject:
     requirements: Requirements = field(default_factory=Requirements)
 
     def a2a_port(self) -> int | None:
-        """Guess from the source code which port the project's A2A server listens on.
-
-        Return 0 if no port is found, or None if the project is not an A2A server.
-        """
+        """Guess the A2A server's port from the source: 0 if unknown, or None if not a server."""
         text = self._text()
         if not _A2A_SERVER.search(text):
             return None
@@ -220,10 +212,9 @@ def _run_file(path: Path) -> tuple[str, ...]:
 
 
 def _script(folder: Path, scripts: dict[str, Any]) -> tuple[str, ...]:
-    """Return a command that runs a project's console script.
+    """Return a command that runs the only usable entry of `scripts`, or else ().
 
-    Return () unless `scripts` has exactly one usable entry. The project is not installed for this,
-    because that would run its code.
+    The project is not installed for this, because that would run its code.
     """
     if len(scripts) != 1:
         return ()

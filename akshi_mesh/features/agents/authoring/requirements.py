@@ -131,10 +131,7 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
 
 
 def required_python(folder: Path) -> SpecifierSet:
-    """Return a project's `requires-python` specifier.
-
-    If that is missing or invalid, return an empty specifier, which matches every version.
-    """
+    """Return a project's `requires-python`, or a specifier for every version if it has none."""
     for file, keys in ((PYPROJECT, ("project",)), ("uv.lock", ()), (locks.PYLOCK, ())):
         with suppress(UsageError, InvalidAgent, OSError, InvalidSpecifier):
             if declared := table(settings(folder, file), *keys).get("requires-python"):
@@ -168,11 +165,7 @@ def _script_block(lines: list[str]) -> list[str]:
 
 
 def settings(folder: Path, file: str) -> Table:
-    """Parse a project's TOML or JSON file. A missing file gives an empty table.
-
-    Raises:
-        UsageError: the file is malformed.
-    """
+    """Parse a project's TOML or JSON file, or return {} if it is missing. Raises UsageError."""
     if not (folder / file).exists():
         return {}
     parse: Callable[[str], object] = partial(toml_values, file=str(folder / file))
@@ -219,7 +212,6 @@ def _read_inside(folder: Path, path: Path) -> str:
 
 
 def default_index() -> str:
-    """Return the URL of pip's default package index."""
     return str(import_module("pip._internal.models.index").PyPI.simple_url)
 
 
@@ -376,10 +368,7 @@ class _PipFiles:
         self._found.allows_pre |= bool(options.pre)
 
     def named(self, path: Path, named: str, where: str) -> Path:
-        """Resolve the file name `named`, which appears in the file at `path`.
-
-        Raises UsageError if the named file is missing or is outside the project.
-        """
+        """Resolve a name in the file `path`. Raises UsageError unless it is in the project."""
         found = Path(os.path.normpath(path.parent / named))
         if "://" in named or not found.is_relative_to(self._folder):
             raise UsageError(f"{where}: {named!r} is outside of {self._folder}; copy it there")

@@ -25,10 +25,7 @@ from sandbox.runtimes.python.source import LIBRARIES
 
 
 def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None) -> PackagePreview:
-    """Report what installing an uploaded package as `agent` would change.
-
-    `agent` defaults to the name in the package's manifest.
-    """
+    """Report what installing an upload as `agent`, by default the package's name, would change."""
     package = load(node, upload, signer)
     return compared(node, package, agent or package.manifest.name)
 
@@ -53,7 +50,6 @@ def load(node: EditedNode, upload: str, signer: str | None) -> AgentPackage:
 
 
 def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePreview:
-    """Return a preview of installing `package` as the agent `name`."""
     spec_of(name, "agent.py", {})  # validates the name
     new = package.manifest
     spec = node.find(name)

@@ -63,10 +63,7 @@ def allow(
 
 
 def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[str]) -> None:
-    """Add permissions for the agent `name` to the pending configuration `edit`.
-
-    `texts` holds strings such as `http_fetch:HOST`. Raises UsageError if one is invalid.
-    """
+    """Add permissions such as `http_fetch:HOST` to an agent in `edit`. Raises UsageError."""
     agent = edit.agent(name)
     allowed = read_allowed(checked_rights(node, texts))
     refuse_journal_of_others(node, name, allowed)
@@ -220,10 +217,7 @@ def deny(
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
-    """Record that the owner revoked `rights`, so that a remote deployment cannot grant them again.
-
-    Do nothing if the agent `name` was installed locally rather than deployed by another node.
-    """
+    """If another node deployed the agent, keep later deployments from granting `rights` again."""
     with suppress(RecordUnreadable):
         if not records.deployer(name)[0]:
             return

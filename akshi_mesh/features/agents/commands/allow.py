@@ -24,7 +24,6 @@ from sandbox.rules.budget import Money
 def allow_more(
     session: Session, name: str, texts: Sequence[str], budget: str | None, *, write: bool = False
 ) -> None:
-    """Grant an agent the permissions in `texts`, and print the result."""
     session.require_home()
     placed = from_here(session, texts)
     given = session.call(operations.allow, name, placed, budget=budget, write=write)
@@ -47,7 +46,6 @@ def allow_more(
 def deny(
     session: Session, name: str, texts: Sequence[str], *, budget: bool, write: bool = False
 ) -> None:
-    """Revoke the permissions in `texts` from an agent, and print the result."""
     taken = session.call(
         operations.deny, name, tuple(texts), budget=budget, cwd=str(Path.cwd()), write=write
     )

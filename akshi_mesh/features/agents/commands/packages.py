@@ -1,6 +1,4 @@
-"""`agents pack`, and `agents add` for packages, which shows the signer and requested
-permissions.
-"""
+"""`agents pack`, and `agents add` for a package, which shows its signer and its requests."""
 
 import re
 import shlex

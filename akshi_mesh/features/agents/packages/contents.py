@@ -165,10 +165,7 @@ def manifest_of(
 
 
 def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
-    """Describe the agent's settings that cannot be included in its package.
-
-    `written` is the agent's table in runtime.toml.
-    """
+    """Describe the settings in `written`, the agent's table, that a package cannot include."""
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which is triggered by a local journal")

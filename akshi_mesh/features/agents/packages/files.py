@@ -88,10 +88,7 @@ class AgentFiles:
         )
 
     def purge(self, name: str) -> list[str]:
-        """Delete an agent's database and unpacked packages. Raises OSError.
-
-        Return the kinds of data that were deleted: "database", "packages", both or neither.
-        """
+        """Delete an agent's database and packages, and return which existed. Raises OSError."""
         from sandbox.agents.databases import delete_database
 
         self.release(name)

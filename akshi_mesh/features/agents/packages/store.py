@@ -52,10 +52,7 @@ class PackageStore:
             return None
 
     def prune(self, sources: Iterable[str]) -> None:
-        """Delete partly unpacked packages, and all packages except those containing `sources`.
-
-        `sources` are the paths of the agent code that is still needed.
-        """
+        """Delete partly unpacked packages, and all that contain none of the paths `sources`."""
         kept = set(map(self._digest, sources))
         for work in self.path.glob(".new*"):
             shutil.rmtree(work, ignore_errors=True)

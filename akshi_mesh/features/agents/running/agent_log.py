@@ -48,8 +48,6 @@ class KeptLine:
 
 @dataclass(eq=False, repr=False)
 class AgentLog:
-    """Writes agents' log lines to the node's log, and buffers each agent's recent lines."""
-
     wall_ms: Callable[[], int] = wall_ms
     _lines: dict[str, deque[KeptLine]] = field(default_factory=dict, init=False)
     _chars: dict[str, int] = field(default_factory=dict, init=False)
@@ -89,11 +87,7 @@ class AgentLog:
     async def read(
         self, agent: str, *, after: int, task_prefix: str, wait_s: float
     ) -> list[KeptLine]:
-        """Return an agent's buffered log lines whose sequence number is greater than `after`.
-
-        Only tasks whose hex ID starts with `task_prefix` count. If no line matches yet, wait up to
-        `wait_s` seconds.
-        """
+        """Return the lines after number `after`, waiting up to `wait_s` if there are none yet."""
         found: list[KeptLine] = []
         with trio.move_on_after(max(0.0, wait_s)):
             while not (found := self._find(agent, after, task_prefix)):

@@ -210,10 +210,7 @@ class AgentHost:
     def _ports(
         self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
     ) -> Ports:
-        """Build the interfaces ("ports") through which the sandbox uses the node's services.
-
-        Other features add further ports to the returned object later.
-        """
+        """Build the sandbox's ports to the node. Other features add their own ports later."""
         node = self._node
         tracer = Tracer()
         readers = Readers([str(node.home.path)])

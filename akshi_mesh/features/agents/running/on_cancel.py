@@ -34,15 +34,11 @@ AT_ONCE: Final = 8  # concurrent requests; removing trust in a peer cancels all 
 
 @dataclass(eq=False, repr=False)
 class CancelRequests:
-    """Tells a remote server when a task that an agent forwarded to it is cancelled or times out.
-
-    The agent registers the HTTP request for this in advance. Start the service with ``await
-    nursery.start(requests.run)``.
+    """Sends the registered cancel requests. Start it with ``await nursery.start(requests.run)``.
 
     Attributes:
         view: returns a task that this node received.
         wait_changed: waits until any of the given tasks changes.
-        is_stopped: returns whether an agent is stopped, in which case nothing is sent.
         note: writes an audit record of the cancel request.
     """
 
@@ -95,10 +91,7 @@ class CancelRequests:
                 )
 
     async def _send(self, task: TaskView) -> None:
-        """Send the HTTP request that an agent registered for cancelling `task` on a remote server.
-
-        Do nothing if the agent's current permissions no longer allow that request.
-        """
+        """Send the cancel request registered for `task`, if its agent may still make it."""
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
         stored = self.database.value(sql, (task.id,))
         spec = self.agents.get(task.agent)
@@ -122,12 +115,7 @@ class CancelRequests:
             await self.http.fetch(outbound)
 
     def _may_ask(self, spec: AgentSpec) -> bool:
-        """Return whether the node may send an HTTP cancel request on this agent's behalf.
-
-        The agent must be a proxy for a remote server (it has a `url`), and must not be stopped. Its
-        approval rule for HTTP requests must be "high" (only high-risk ones need approval) or
-        "never".
-        """
+        """Return whether this is a running `url` agent whose ordinary requests need no approval."""
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return bool(spec.url) and when in {"high", "never"} and not self.is_stopped(spec.name)
 

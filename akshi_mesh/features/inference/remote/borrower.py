@@ -203,10 +203,7 @@ class BorrowedPrompt:
 
 
 class _LenderResponse:
-    """Iterates over the text that a peer's model streams back.
-
-    When the iteration ends, `result` holds the peer's final message: a response or an error.
-    """
+    """Iterates over a peer's streamed text. Afterward, `result` holds the final message."""
 
     def __init__(self, reader: WireReader) -> None:
         self.result: Json = {}

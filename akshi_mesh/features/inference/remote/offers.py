@@ -83,10 +83,7 @@ def expected_prices(price: Price | None) -> list[str]:
 
 
 def covers_price(expected: object, price: Price) -> bool:
-    """Return whether a peer is prepared to pay at least `price` for one of this node's models.
-
-    `expected` is the unvalidated [input price, output price] list from the peer's request.
-    """
+    """Return whether a peer's unvalidated [input price, output price] is at least `price`."""
     if not isinstance(expected, list):
         return False
     try:
