@@ -12,7 +12,7 @@ import math
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -22,6 +22,7 @@ import trio
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
+from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability, Scope
 from sandbox.agent_spec import AgentSpec
@@ -49,24 +50,23 @@ FLUSH_S: Final = 1.1  # audit records of refusals are coalesced for one second
 log = structlog.get_logger()
 
 
+@dataclass(eq=False, repr=False)
 class _NoMemory:
     """A `CallMemory` that only provides transactions, since these requests are never replayed."""
 
+    database: Database
+    wait_flushed: Callable[[], Awaitable[None]]
     has_crash_suspects = False
-
-    def __init__(self, database: Database, flushed: Callable[[], Awaitable[None]]) -> None:
-        self._database = database
-        self._flushed = flushed
 
     @contextmanager
     def transaction(self, *, durable: bool = False) -> Iterator[None]:
-        with refuse_without_storage(), self._database.transaction():
+        with refuse_without_storage(), self.database.transaction():
             if durable:
-                self._database.defer_flush()
+                self.database.defer_flush()
             yield
 
     async def flushed(self) -> None:
-        await self._flushed()
+        await self.wait_flushed()
 
     def recall(self, task_id: bytes, number: int) -> RememberedAnswer | None:  # noqa: ARG002
         return None  # nothing is ever replayed
@@ -125,53 +125,43 @@ class _OwnPermissions:
         return False
 
 
+@dataclass(eq=False, repr=False)
 class ModelClients:
     """Handles prompts from API clients and peers.
 
-    Args:
+    Attributes:
         ports: the interfaces to the rest of the node. They are not read until the first prompt, by
             which time every feature has registered its own.
-        database: the node's database.
         me: this node's DID.
-        models: returns the names of all routes.
-        wall_ms: the wall clock.
+        route_names: returns the names of all routes.
         risks: the risk levels that determine which calls need approval.
     """
 
-    def __init__(
-        self,
-        ports: Ports,
-        database: Database,
-        *,
-        me: str,
-        models: Callable[[], list[str]],
-        wall_ms: Callable[[], int],
-        risks: RiskTable,
-    ) -> None:
-        self._ports = ports
-        self._database = database
-        self._me = me
-        self._models = models
-        self._wall_ms = wall_ms
-        self._risks = risks
+    ports: Ports
+    database: Database
+    _: KW_ONLY
+    me: str
+    route_names: Callable[[], list[str]]
+    risks: RiskTable
+
+    def __post_init__(self) -> None:
         self._rate: Rate | None = None  # the prompt rate limit per client
         self._host_context: HostContext | None = None
         self._contexts: dict[str, AgentContext] = {}
         self._permissions = _OwnPermissions()
-
         self._asked = Signal()
         self._streams: trio.Nursery | None = None
 
     def change(self, *, risks: RiskTable, rate: Rate | None) -> None:
         """Apply a reloaded configuration's risk table and rate limit."""
-        self._risks = risks
+        self.risks = risks
         self._rate = rate
         if self._host_context is not None:
             self._host_context.risks = risks
 
     def models(self, caller: Caller) -> list[str]:
         """Return the models that `caller` may use. The owner sees all of them."""
-        return [name for name in self._models() if caller.client is None or _may(caller, name)]
+        return [name for name in self.route_names() if caller.client is None or _may(caller, name)]
 
     async def prompt(self, caller: Caller, request: dict[str, Any]) -> ModelReply:
         """Call the model specified in `request`, and return its response or the error.
@@ -193,7 +183,7 @@ class ModelClients:
         except MalformedInput as malformed:
             return ModelReply(None, FaultCode.INVALID, malformed.why)
         spend = caller.work.spend if caller.work else None
-        task = self._task(caller.name, self._me, Scope.of(caller.models, spend))
+        task = self._task(caller.name, self.me, Scope.of(caller.models, spend))
         policy = SpendPolicy(Money(spend.micro, spend.currency)) if spend else None
         answer = await self._answer(self._context(task.agent, self._rate, policy), task, call)
         if not isinstance(answer, Fault):
@@ -269,7 +259,7 @@ class ModelClients:
             while True:
                 await self._asked.wait()
                 await trio.sleep(FLUSH_S)
-                now_ms = self._wall_ms()
+                now_ms = wall_ms()
                 for context in self._contexts.values():
                     self._write(partial(context.audit_writer.flush, now_ms))
         finally:
@@ -299,7 +289,7 @@ class ModelClients:
                 nursery.cancel_scope.cancel()
         finally:
             self._asked.notify()
-            approvals = self._ports.approvals
+            approvals = self.ports.approvals
             if attempt.has_asked and approvals is not None:
                 why = "the client is no longer waiting"
                 self._write(partial(approvals.withdraw, task.id, why))
@@ -314,7 +304,7 @@ class ModelClients:
             originator=originator,
             chain=(),
             message_json="{}",
-            expires_ms=self._wall_ms() + WAIT_MS,
+            expires_ms=wall_ms() + WAIT_MS,
             scope=scope,
         )
 
@@ -334,15 +324,15 @@ class ModelClients:
 
     def _make_host_context(self) -> HostContext:
         if self._host_context is None:
-            memory = _NoMemory(self._database, self._ports.memory.flushed)
+            memory = _NoMemory(self.database, self.ports.memory.flushed)
             self._host_context = HostContext(
-                replace(self._ports, memory=memory, permissions=self._permissions),
-                me=self._me,
+                replace(self.ports, memory=memory, permissions=self._permissions),
+                me=self.me,
                 resolve=lambda _: None,
-                wall_ms=self._wall_ms,
+                wall_ms=wall_ms,
                 random_bytes=secrets.token_bytes,
-                did_of=lambda _: self._me,
-                risks=self._risks,
+                did_of=lambda _: self.me,
+                risks=self.risks,
             )
         return self._host_context
 

@@ -1,4 +1,4 @@
-"""Sends one prompt to a provider, retries where that is safe, and explains a final failure.
+"""Send one prompt to a provider, retry where that is safe, and explain a final failure.
 
 A request is only retried if the provider has certainly not processed it: after a failed connection,
 after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
@@ -10,7 +10,7 @@ an API key, which redaction would miss. The owner sees all messages.
 
 import math
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
@@ -61,24 +61,19 @@ class ProviderUnreachable(ActFailed):
         self.cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
 
 
+@dataclass(eq=False, repr=False)
 class RetryLoop:
     """The retry loop for one prompt. It only retries requests that were certainly not processed."""
 
-    def __init__(
-        self,
-        context: PromptContext,
-        state: RouteState,
-        side: SideProcess,
-        clean: Clean,
-        original: Original | None,
-    ) -> None:
-        self._first_route = context.route
-        self._original = original
-        self._context = context
-        self._state = state
-        self._side = side
-        self._clean = clean
-        self._spec = context.spec
+    context: PromptContext  # replaced when a retry changes the token limit or the format
+    state: RouteState
+    side: SideProcess
+    clean: Clean
+    original: Original | None  # the request of an API client, if the prompt came from one
+
+    def __post_init__(self) -> None:
+        self._first_route = self.context.route
+        self._spec = self.context.spec
         self._pauses: Iterator[float] = iter(PAUSES_S)
         is_limited = math.isfinite(self._spec.timeout_s)
         timeout_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
@@ -87,15 +82,15 @@ class RetryLoop:
     @property
     def route(self) -> Route:
         """The model route used for the last attempt. Retries may have lowered its token limit."""
-        return self._context.route
+        return self.context.route
 
     async def run(self) -> PartialAnswer:
         """Return the complete response, retrying where that is safe. Raises ActFailed."""
-        workarounds = set(self._state.workarounds)
+        workarounds = set(self.state.workarounds)
         name = self._spec.name
-        sent = self._context.sent
+        sent = self.context.sent
         while True:
-            exchange = Exchange(self._context, workarounds, self._side)
+            exchange = Exchange(self.context, workarounds, self.side)
             try:
                 await exchange.run()
             except ProviderRefused as refused:
@@ -106,9 +101,9 @@ class RetryLoop:
                     workarounds.add(workaround)
                     continue
                 if other := self._retry_context(refused.refusal):
-                    self._context = other
+                    self.context = other
                     sent.has_left = False
-                    record_limit(self._original, other.route)
+                    record_limit(self.original, other.route)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
                     raise await self._failure(refused.refusal) from None
@@ -124,31 +119,23 @@ class RetryLoop:
             await trio.sleep(pause_s)
 
     def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return the context for retrying a request that the provider rejected, or None to give up.
-
-        The retry either has a lower token limit or, if the caller's original API request was
-        forwarded unchanged, uses a request that this node builds from the parsed prompt.
-        """
-        context = self._context
-        passage = self._context.passage
+        """Return a context with a lower token limit or a translated request, or None."""
+        context = self.context
         if lower := lower_limit(self.route, refusal):
             return replace(context, route=lower)
-        if (
-            passage is None
-            or passage.original.problem
-            or not may_rebuild_request(self._spec, refusal)
-        ):
+        can_translate = context.passage is not None and not context.passage.original.problem
+        if not (can_translate and may_rebuild_request(self._spec, refusal)):
             return None
         log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
         return replace(context, passage=None, route=self._first_route)
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
         spec = self._spec
-        sent = self._context.sent
+        sent = self.context.sent
         if exchange.received.is_complete:
-            if learned := exchange.workarounds - self._state.workarounds:
+            if learned := exchange.workarounds - self.state.workarounds:
                 log.info("inference.mended", model=spec.name, mends=sorted(learned))
-                self._state.workarounds |= learned
+                self.state.workarounds |= learned
             return exchange.received
         if not exchange.is_late:
             raise unanswered(spec.name, sent, sent.still_allowed())
@@ -198,39 +185,32 @@ class RetryLoop:
             why = f"model {spec.name}: it is still being loaded, or overloaded"
         else:
             why = f"the provider of model {spec.name} {outcome}" + (f": {shown}" if shown else "")
-        if self._lacks_path(refusal) and self._original is not None:
-            why = f"{self._original.problem}, and model {spec.name} does not support this API"
+        if self._has_no_responses_api(refusal) and self.original is not None:
+            why = f"{self.original.problem}, and model {spec.name} does not support this API"
             return ActFailed(FaultCode.INVALID, why)
-        if self._context.sent.has_left:  # the provider may have done billable work
+        if self.context.sent.has_left:  # the provider may have done billable work
             return ActFailed(FaultCode.UNKNOWN, why)
         code = FaultCode.INVALID if facts.status in _INVALID_PROMPT else FaultCode.UNAVAILABLE
         if says_too_long(message):
             facts = replace(facts, words=redact_possible_keys(message))
         return ModelRefused(code, why, facts)
 
-    def _lacks_path(self, refusal: ErrorBody) -> bool:
-        """Return whether the error `refusal` means that the server lacks OpenAI's Responses API.
-
-        This is only True if a caller's Responses API request was forwarded to the server unchanged.
-        """
-        passage = self._context.passage
+    def _has_no_responses_api(self, refusal: ErrorBody) -> bool:
+        """Return whether the server has no endpoint for a forwarded Responses API request."""
+        passage = self.context.passage
         facts = refusal.facts
         is_responses = passage is not None and passage.request.api == RESPONSES
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 
-    async def _report_failure(self, what: str, words: str) -> str:
-        """Log a failed model request, and store it as the model's last error for the owner to see.
-
-        `what` describes the failure, and `words` is the provider's error message. Return `words`,
-        truncated and with secrets redacted.
-        """
+    async def _report_failure(self, what: str, message: str) -> str:
+        """Record a failure for the owner. Return the provider's `message`, redacted and cut."""
         try:
             # Truncate after redacting, so that no partial secret remains.
-            words = (await self._clean(words))[:WORDS_CHARS_MAX]
+            message = (await self.clean(message))[:WORDS_CHARS_MAX]
         except PortRefused:  # withhold the message, but keep the original error code
-            words = ""
-        self._state.report(f"{what}: {words}" if words else what)
-        return words
+            message = ""
+        self.state.report(f"{what}: {message}" if message else what)
+        return message
 
 
 def record_limit(original: Original | None, route: Route) -> None:

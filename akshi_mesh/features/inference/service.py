@@ -39,7 +39,6 @@ from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.transcription.transcriber import transcribe
 from akshi_mesh.features.inference.trials import Trials
 from akshi_mesh.process.config_change import changing, config_file
-from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.streams.errors import StreamRefused
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import Malformed
@@ -213,8 +212,7 @@ def build(node: "NodeContext") -> InferenceService:
         node.ports,
         node.database,
         me=str(node.did),
-        models=lambda: router.names,
-        wall_ms=wall_ms,
+        route_names=lambda: router.names,
         risks=node.config.risks,
     )
 

@@ -73,7 +73,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort, StillAllowed
 from sandbox.rules.endpoint import Url
-from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
+from sandbox.runtimes.native.program import NativeJail, probe, require
 from sync.errors import StoreError
 
 log = structlog.get_logger()
@@ -156,8 +156,6 @@ class McpService:
         environ: the node's environment; a server only gets its configured variables.
         secrets: keeps secrets out of tool arguments and results.
         logins: the OAuth logins of remote servers.
-        find_jail: probes this machine's jail support; blocking.
-        command: the jail launcher's command line.
     """
 
     changing: NodeSetup  # only set on a running node
@@ -172,8 +170,6 @@ class McpService:
         environ: Mapping[str, str],
         secrets: SecretsPort | None = None,
         logins: Logins | None = None,
-        find_jail: Callable[[], NativeJail] = probe,
-        command: Sequence[str] = COMMAND,
     ) -> None:
         self._servers: dict[tuple[str, str], Server] = {}
         self.change(agents)
@@ -184,8 +180,7 @@ class McpService:
         self._hidden = tuple(hidden)
         self._trusted = tuple(trusted)
         self._environ = environ
-        self._find_jail = find_jail
-        self._command = tuple(command)
+        self._find_jail = probe
         self._logins = logins
         self._jail: NativeJail | None = None
         self._background = Background()
@@ -553,7 +548,7 @@ class McpService:
             environ=self._environ,
             from_vault=variables_from_vault(server.agent, spec, self._secrets),
         )
-        return partial(over_pipes, spec, policy, level, stderr_log, command=self._command)
+        return partial(over_pipes, spec, policy, level, stderr_log)
 
     def _note_end(self, server: Server, error: str) -> None:
         lasted_s = trio.current_time() - server.began_s if server.began_s else 0.0

@@ -2,7 +2,7 @@
 
 import json
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Final, Protocol, Self
 
@@ -25,7 +25,7 @@ from sandbox.formats.lines import LineSplitter, LineTooLong
 from sandbox.hostcall import RESULT_BYTES_MAX
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LineLimit, settle
-from sandbox.runtimes.native.program import COMMAND, Level, Program, running
+from sandbox.runtimes.native.program import Level, Program, running
 
 log = structlog.get_logger()
 
@@ -173,13 +173,7 @@ def shown(failure: Exception, clean: Callable[[str], str]) -> str:
 
 @asynccontextmanager
 async def over_pipes(
-    spec: McpServerSpec,
-    policy: JailPolicy,
-    level: Level,
-    stderr_log: StderrLog,
-    session: Listener,
-    *,
-    command: Sequence[str] = COMMAND,
+    spec: McpServerSpec, policy: JailPolicy, level: Level, stderr_log: StderrLog, session: Listener
 ) -> AsyncIterator[ServerLink]:
     """Start a jailed server and yield a link that exchanges newline-delimited messages with it.
 
@@ -189,7 +183,7 @@ async def over_pipes(
         AkshiError: the server could not be started.
     """
     try:
-        async with running(policy, level, command=command) as program:
+        async with running(policy, level) as program:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_read_messages, program, session, stderr_log)
                 nursery.start_soon(_read_stderr, program, stderr_log)

@@ -36,8 +36,5 @@ def _print_removed(removed: list[WorkspaceInfo]) -> None:
 
 
 def _conversation(workspace: WorkspaceInfo) -> str:
-    return (
-        workspace.conversation
-        if len(workspace.conversation) <= 32
-        else f"{workspace.conversation[:12]}…"
-    )
+    name = workspace.conversation
+    return name if len(name) <= 32 else f"{name[:12]}…"

@@ -91,7 +91,7 @@ class WorkspaceService:
                 directory not in self._busy
                 and self._info(Workspace(directory)).until_ms <= self.now_ms()
             ):
-                await self._delete(directory, "expired")
+                await self._delete([directory], "expired")
             await trio.lowlevel.checkpoint()
         for left in self.store.trash():
             if left not in self._busy:
@@ -128,7 +128,7 @@ class WorkspaceService:
                     "first"
                 )
                 raise Denied(why, hint="akshi-node task list")
-        await self._delete_all([workspace.directory for workspace in found], "removed")
+        await self._delete([workspace.directory for workspace in found], "removed")
         return [self._info(workspace) for workspace in found]
 
     async def forget(self, key: bytes) -> bool:
@@ -136,7 +136,7 @@ class WorkspaceService:
         directories = self.store.directories_of(key)
         if self._busy.intersection(directories):
             return False
-        await self._delete_all(directories, "forgotten")
+        await self._delete(directories, "forgotten")
         return True
 
     # --- for tasks --------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ class WorkspaceService:
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """At the limit, delete the oldest idle workspace that is unnamed. Raises PortRefused."""
+        """At the limit, delete the longest-idle unnamed workspace. Raises PortRefused."""
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:
             return
@@ -236,17 +236,13 @@ class WorkspaceService:
                 f"{run_on('its node')}"
             )
             raise PortRefused(FaultCode.UNAVAILABLE, f"{why} akshi-node workspace list")
+        oldest = min(single, key=lambda workspace: workspace.facts.used_ms)
         try:
-            await self._delete(
-                min(single, key=lambda workspace: workspace.facts.used_ms).directory, "displaced"
-            )
+            await self._delete([oldest.directory], "displaced")
         except OSError as failure:
             raise not_stored(failure) from failure
 
-    async def _delete(self, directory: Path, why: str) -> None:
-        await self._delete_all([directory], why)
-
-    async def _delete_all(self, directories: list[Path], why: str) -> None:
+    async def _delete(self, directories: list[Path], why: str) -> None:
         """Move `directories` to the trash before any task can reuse them, then delete them."""
         moved = {
             directory: directory.rename(self.store.new_directory()) for directory in directories

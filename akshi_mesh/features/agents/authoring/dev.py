@@ -17,6 +17,7 @@ from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client, NodeBug
+from akshi_mesh.config.load import placed
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
@@ -94,7 +95,6 @@ def dev(
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
-    from akshi_mesh.config.load import placed
     from akshi_mesh.features.agents.authoring.libraries import install_libraries
 
     source = Path(placed(str(source), base=Path.cwd()))
@@ -203,8 +203,9 @@ class DevLoop:
                 f"--plain cannot be used because {self._name} is in runtime.toml; choose "
                 "another --name and pass --cap"
             )
-        options: Any = {"name": self._name, "allow": self._allow, "once": once}
-        run_plain(self._node, self._source, self._text, **options)
+        run_plain(
+            self._node, self._source, self._text, name=self._name, allow=self._allow, once=once
+        )
 
     def _reload(self) -> None:
         from akshi_mesh.features.agents.cid import file_cid

@@ -4,11 +4,9 @@ In a test, `akshi_testing.ask("clerk.py", "hello")` starts a worker just as a no
 handlers respond to the agent's host calls, so no node is needed.
 """
 
-import os
 import secrets
 import shlex
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Sequence
@@ -23,9 +21,9 @@ import trio
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.agents.limits import with_new_limits
+from akshi_mesh.features.agents.packages.trial import own_runtime
 from akshi_mesh.features.agents.rights import spec_of
 from akshi_mesh.presentation.escape import escape_text
-from akshi_mesh.process.home import shared_cache
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode
 from sandbox.formats import guest_json, json_cbor
@@ -33,9 +31,6 @@ from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.base import Image
 from sandbox.runtimes.python.source import SDK
 from sandbox.runtimes.scan import Level, trial_needs_jail
-from sandbox.runtimes.wasm.code_cache import KEY_BYTES
-from sandbox.runtimes.wasm.compiler import Compiler
-from sandbox.runtimes.wasm.runtime import WasmRuntime
 from sandbox.runtimes.wasm.zygote import Zygote
 
 
@@ -96,24 +91,13 @@ class JailedAgents:
 
     async def _serve(self) -> None:
         try:
-            async with trio.open_nursery() as nursery:
-                zygote = Zygote(jail_required=self._needs_jail)
-                await nursery.start(zygote.run)
-                with tempfile.TemporaryDirectory() as cache:
-                    compiler = Compiler(
-                        zygote,
-                        directory=Path(cache),
-                        key=secrets.token_bytes(KEY_BYTES),
-                        shared=shared_cache(os.environ),
-                        on_progress=show_progress,
-                    )
-                    self._runtime = WasmRuntime(zygote, compiler)
-                    self._token = trio.lowlevel.current_trio_token()
-                    self._ready.set()
-                    await self._over.wait()
-                    for image in self._images.values():
-                        image.close()
-                nursery.cancel_scope.cancel()
+            zygote = Zygote(jail_required=self._needs_jail)
+            async with own_runtime(zygote, show_progress) as self._runtime:
+                self._token = trio.lowlevel.current_trio_token()
+                self._ready.set()
+                await self._over.wait()
+                for image in self._images.values():
+                    image.close()
         finally:
             self._ready.set()
 

@@ -7,6 +7,7 @@ For commands that add or change an agent, start with `changes.py`.
 from contextlib import suppress
 from typing import Annotated
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
@@ -14,6 +15,7 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.in_flight import note_in_flight_calls
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.assistant.skills.command import skills as change_skills
 from akshi_mesh.features.agents.assistant.web_command import web as set_web
@@ -122,8 +124,6 @@ def list_agents(
 
 def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
     """Warn about running agents whose files have changed, because their next start would fail."""
-    from akshi_mesh.api.errors import NotFound
-
     with suppress(NotFound):  # nodes of earlier releases do not have this operation
         for agent in session.call(operations.changed, thorough=thorough):
             if only in ("", agent.name):
@@ -136,7 +136,6 @@ def note_changed(session: Session, *, thorough: bool = False, only: str = "") ->
 
 
 def _list_of_peer(session: Session, peer: str) -> None:
-    from akshi_mesh.errors import Unreachable
     from akshi_mesh.features.directory import operations as directory
 
     def row(agent: directory.ListedAgent) -> tuple[str, ...]:

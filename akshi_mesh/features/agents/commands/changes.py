@@ -252,7 +252,6 @@ def add(
 
 
 def _check_options(a2a_port: int | None, resume: bool | None, workspace: object) -> None:
-
     if a2a_port is not None and not 0 < a2a_port < 1 << 16:
         raise UsageError("--a2a-port: expected 1 to 65535")
     if resume is not None and workspace is None:
@@ -262,7 +261,6 @@ def _check_options(a2a_port: int | None, resume: bool | None, workspace: object)
 
 
 def _refuse_copy_env(choices: "Choices") -> None:
-
     if choices.env_files:
         raise UsageError(
             "--copy-env only applies to a native agent (--tier 2); a coding agent takes --copy-file"
@@ -403,7 +401,7 @@ def update(
 
     if not words:
         raise UsageError("specify a package file", hint="akshi-node agents update FILE")
-    if not 1 <= len(words) <= 2:
+    if len(words) > 2:
         raise UsageError("expected one package, optionally preceded by the agent's name")
     agent = words[0] if len(words) == 2 else None
     choices = Choices("", allow or (), has_trial=trial, signer=signer, takes_settings=settings)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Final
 
 import click
@@ -148,9 +149,13 @@ def _files_to_copy(repository: Path, typed: Sequence[str]) -> tuple[str, ...]:
 
 
 def _is_ignored(repository: Path, name: str) -> bool:
-    options = ("-c", "safe.directory=*", "-c", "core.fsmonitor=")
-    argv = ("git", *options, "check-ignore", "--quiet", "--", f"./{name}")
-    return run_installer("git", argv, folder=repository, timeout_s=_GIT_S).returncode == 0
+    check = ("check-ignore", "--quiet", "--", f"./{name}")
+    return _git(repository, "-c", "core.fsmonitor=", *check).returncode == 0
+
+
+def _git(repository: Path | str, *arguments: str) -> CompletedProcess[str]:
+    argv = ("git", "-c", "safe.directory=*", *arguments)
+    return run_installer("git", argv, folder=Path(repository), timeout_s=_GIT_S)
 
 
 def _from_recipe(
@@ -209,9 +214,8 @@ def _from_folder(
 
 
 def _check_name(session: Session, folder: Path, choices: Choices) -> None:
-    directory = str(folder)
     name = choices.name
-    session.call(operations.name_for, directory, name=name, inherit=choices.inherits, once=True)
+    session.call(operations.name_for, str(folder), name=name, inherit=choices.inherits, once=True)
 
 
 def _repository(typed: str) -> str:
@@ -221,8 +225,7 @@ def _repository(typed: str) -> str:
         raise UsageError(f"--workspace: no such directory: {path if typed else typed!r}")
     if shutil.which("git", path="/usr/local/bin:/usr/bin:/bin") is None:
         raise UsageError("a workspace needs git; install it with your system's package manager")
-    argv = ("git", "-c", "safe.directory=*", "rev-parse", "--show-prefix", "HEAD")
-    found = run_installer("git", argv, folder=Path(path), timeout_s=_GIT_S)
+    found = _git(path, "rev-parse", "--show-prefix", "HEAD")
     below = found.stdout.partition("\n")[0]
     quoted = shlex.quote(path)
     if not found.stdout:
@@ -239,14 +242,9 @@ def _repository(typed: str) -> str:
 
 def _check_partial_clone(path: str) -> None:
     """Warn if `path` is a partial clone. Raises UsageError if files in HEAD are missing."""
-
-    def git(*argv: str) -> str:
-        command = ("git", "-c", "safe.directory=*", *argv)
-        return run_installer("git", command, folder=Path(path), timeout_s=_GIT_S).stdout
-
-    if not git("config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$"):
+    if not _git(path, "config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$").stdout:
         return
-    if "\n?" in git("rev-list", "--objects", "--missing=print", "--no-walk", "HEAD"):
+    if "\n?" in _git(path, "rev-list", "--objects", "--missing=print", "--no-walk", "HEAD").stdout:
         why = f"--workspace: {path} is a partial clone, and files from its last commit are missing"
         raise UsageError(why, hint="clone the repository again, without --filter")
     output.note("this is a partial clone: if old files are missing, the agent gets no history")

@@ -9,19 +9,16 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.commands.packages import uploaded
 from akshi_mesh.features.agents.commands.remove import confirm_removal
+from akshi_mesh.features.deploy import operations
 
 
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
-    from akshi_mesh.features.deploy import operations
-
     with uploaded(session, file) as upload:
         agent = session.call(operations.start, upload, to=to).agent
     command_hooks().follow_deployment(session, agent, wait_s)
 
 
 def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
-    from akshi_mesh.features.deploy import operations
-
     session.call(operations.rollback, agent, to=to)
     command_hooks().follow_deployment(session, agent, wait_s)
 
@@ -29,8 +26,6 @@ def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) 
 def remove(
     session: Session, agent: str, to: Sequence[str], *, purges: bool, is_asked: bool, wait_s: float
 ) -> None:
-    from akshi_mesh.features.deploy import operations
-
     if purges:
         raise UsageError("only a node's owner can delete data on it; omit --purge")
     if is_asked:
@@ -41,8 +36,6 @@ def remove(
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:
     """Print the errors of NODE/AGENT, a remote agent that this node deployed."""
-    from akshi_mesh.features.deploy import operations
-
     if follow:
         raise UsageError("an agent's errors on another node cannot be followed live; omit --follow")
     node, _, agent = address.partition("/")
@@ -66,8 +59,6 @@ def hint_if_deployed(session: Session, agent: str, hint: str) -> Iterator[None]:
         yield
     except UsageError as failure:
         if session.home.is_held():
-            from akshi_mesh.features.deploy import operations
-
             with suppress(OperatorError):
                 session.call(operations.status, agent)
                 failure.hint = f"for other nodes: {hint}"

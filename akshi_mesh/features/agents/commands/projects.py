@@ -10,6 +10,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
+from akshi_mesh.errors import CommandFailed, UsageError
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.authoring.inspect import Inspected, Verdict
@@ -130,7 +131,6 @@ def inspect(
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
-    from akshi_mesh.errors import CommandFailed, UsageError
     from akshi_mesh.features.agents.authoring.inspect import inspect as look
     from akshi_mesh.features.agents.authoring.inspect import judge
 

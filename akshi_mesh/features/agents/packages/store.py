@@ -27,7 +27,6 @@ class PackageStore:
     def __init__(self, home: Home, name: str) -> None:
         assert NAME_PATTERN.fullmatch(name), "a name is a single path component"
         self.path = home.packages_path / name
-        self._home = home
 
     def source_of(self, package: AgentPackage) -> Path:
         """Return the path of the agent's code once `package` is unpacked."""

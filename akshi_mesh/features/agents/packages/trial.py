@@ -83,7 +83,7 @@ async def try_start_offline(
 ) -> str:
     """Test-start an agent without a running node. Return why it failed, or "" on success."""
     zygote = Zygote(jail_required=trial_needs_jail(minimum))
-    async with _own_runtime(zygote, on_progress) as runtime:
+    async with own_runtime(zygote, on_progress) as runtime:
         try:
             return await start_failure_reason(runtime, source, memory_mb, features)
         except JailMissing as failure:
@@ -92,9 +92,10 @@ async def try_start_offline(
 
 
 @asynccontextmanager
-async def _own_runtime(
+async def own_runtime(
     zygote: Zygote, on_progress: Callable[[str], None]
 ) -> AsyncIterator[WasmRuntime]:
+    """Run `zygote`, and yield a runtime that needs no node."""
     async with trio.open_nursery() as nursery:
         key = secrets.token_bytes(KEY_BYTES)
         await nursery.start(zygote.run)

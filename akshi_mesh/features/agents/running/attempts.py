@@ -21,7 +21,7 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
-from typing import Protocol, assert_never
+from typing import TYPE_CHECKING, assert_never
 
 import structlog
 import trio
@@ -50,20 +50,14 @@ from sync.engine import SyncEngine
 from sync.errors import DatabaseDamaged, JournalError, StorageUnavailable, StoreError, UnknownTask
 from sync.tasks import messages
 from sync.tasks.events import AttemptEnded, EndFound, SlotsFreed, StartAttempt, TaskHeld, TaskParked
-from sync.tasks.label_bits import LabelBits
 from sync.tasks.running import Recordings, RunningTasks
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.agents.labels.port import LabelAdapter
 
 log = structlog.get_logger()
 
 ERROR_PAUSE_S = 1.0  # delay between commit retries
-
-
-class ResultLabels(Protocol):
-    """Finalizes a task's data-flow label when the task ends. Implemented by `LabelAdapter`."""
-
-    def seal(self, task_id: bytes) -> LabelBits | None: ...
-
-    def leave(self, task_id: bytes) -> None: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -87,7 +81,7 @@ class Attempts:
     token_of: Callable[[str], bytes] = lambda _: b""  # see `NodeHooks.token_of_client`
     is_unrestricted_device: Callable[[bytes], bool] = lambda _: False
     approvals: ports.ApprovalPort | None = None
-    labels: ResultLabels | None = None
+    labels: "LabelAdapter | None" = None
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}

@@ -1,4 +1,4 @@
-"""Stores what an unfinished task needs in order to resume: its call results and its waits.
+"""Store what an unfinished task needs in order to resume: its call results and its waits.
 
 A task that was interrupted or parked runs again from the start, and replays the stored results.
 """

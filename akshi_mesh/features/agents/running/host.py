@@ -7,6 +7,7 @@ import hashlib
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from pathlib import Path
 from secrets import token_bytes
@@ -78,60 +79,50 @@ class KnownValues(SecretCleaner, Protocol):
     def is_in(self, data: bytes) -> bool: ...
 
 
+@dataclass(eq=False, repr=False)
 class AgentHost:
     """Builds and wires together everything that runs a node's agents.
 
-    Args:
-        node: the running node.
+    Attributes:
         zygote: the process that forks workers.
         start_zygote: starts the zygote if it is not running.
         refusal: the reason why no agent may start on this machine, or None.
-        secrets: detects and redacts secrets in task results and in recorded task runs.
-        permissions: limits what a task may use.
-        search: finds journal entries.
-        approvals: requests approval from the user.
         record_past_event: writes an audit record, ignoring failures.
         on_added: called when an agent is added or its permissions change.
         kept: tracks which agents still use the default settings of an earlier release.
     """
 
-    def __init__(
-        self,
-        node: NodeContext,
-        zygote: Zygote,
-        *,
-        start_zygote: Callable[[], Awaitable[object]],
-        refusal: str | None,
-        secrets: KnownValues,
-        permissions: TaskPermissions,
-        search: EntrySearch,
-        approvals: ApprovalPort,
-        record_past_event: Callable[..., None],
-        on_added: Callable[[AgentSpec], Awaitable[None]],
-        kept: KeptDefaults,
-    ) -> None:
-        self._node = node
-        self._on_added = on_added
-        self._kept = kept
-        self._refusal = refusal
-        self._zygote = zygote
-        self._start_zygote = start_zygote
+    node: NodeContext
+    zygote: Zygote
+    _: KW_ONLY
+    start_zygote: Callable[[], Awaitable[object]]
+    refusal: str | None
+    secrets: KnownValues
+    permissions: TaskPermissions
+    search: EntrySearch
+    approvals: ApprovalPort
+    record_past_event: Callable[..., None]
+    on_added: Callable[[AgentSpec], Awaitable[None]]
+    kept: KeptDefaults
+
+    def __post_init__(self) -> None:
+        node = self.node
         self._adding = trio.Lock()  # one agent at a time
         self._log = AgentLog()
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
         self._records = self._open_records()
-        self.databases = self._open_databases(refusal, record_past_event)
-        self.ports = self._ports(permissions, search, approvals)
+        self.databases = self._open_databases()
+        self.ports = self._ports()
         runtime, codes = self._runtime()
         self.supervisor = Supervisor(
             node.config.agents,
             host_context=self._host_context(),
             runtime=runtime,
             codes=codes,
-            refusal=refusal,
+            refusal=self.refusal,
         )
         self.recordings = Recordings(
-            node.database, are_kept=node.config.telemetry.traces, has_secret=secrets.is_in
+            node.database, are_kept=node.config.telemetry.traces, has_secret=self.secrets.is_in
         )
         self.attempts = Attempts(
             node.mesh,
@@ -140,51 +131,49 @@ class AgentHost:
             self.recordings,
             node.tasks.running,
             clock=now,
-            secrets=secrets,
+            secrets=self.secrets,
             commit=node.router.commit,
             flushed=node.flusher.wait,
             tracer=self.ports.tracer,
             token_of=node.hooks.token_of_client,
             is_unrestricted_device=node.hooks.is_unrestricted_device,
-            approvals=approvals,
+            approvals=self.approvals,
         )
-        self.service = self._service(refusal)
+        self.service = self._service()
         self._fill_hooks()
 
     async def precompile(self) -> None:
         """Compile the Python runtime, so that the first Python agent does not wait for it."""
-        if self._refusal is not None:
+        if self.refusal is not None:
             return
         try:
             if not await trio.to_thread.run_sync(self._compiler.should_precompile):
                 return
             async with self._adding:
-                if not self._zygote.is_running:
-                    await self._start_zygote()
+                if not self.zygote.is_running:
+                    await self.start_zygote()
             await self._compiler.precompile()
         except (SandboxError, OSError) as failure:  # the first Python agent tries again
             log.info("python.not_precompiled", why=str(failure))
 
-    def _open_databases(
-        self, refusal: str | None, record_past_event: Callable[..., None]
-    ) -> Databases:
+    def _open_databases(self) -> Databases:
         def audit_error(agent: str, why: str) -> None:
-            record_past_event(
+            self.record_past_event(
                 AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent
             )
 
-        node = self._node
+        node = self.node
         return Databases(
             node.home.databases_path,
-            self._zygote,
+            self.zygote,
             spec_of=node.agents.get,
             durability=node.config.mesh.durability,
-            refusal=refusal,
+            refusal=self.refusal,
             on_error=audit_error,
         )
 
     def _fill_hooks(self) -> None:
-        node = self._node
+        node = self.node
         node.early_runs += self.supervisor.run, self.attempts.run
         node.hooks.agent_infos.fill(self.service.all)
         node.hooks.lacks_of.fill(lambda name: self.service.lacks(node.agents[name]))
@@ -198,7 +187,7 @@ class AgentHost:
 
     def _open_records(self) -> AgentRecords:
         """Open the store of agent versions, and recover from updates interrupted by a crash."""
-        node = self._node
+        node = self.node
         records = AgentRecords(node.database, node.home)
         with as_store_error():
             records.import_files()
@@ -207,11 +196,9 @@ class AgentHost:
         node.hooks.has_agent_records.fill(records.has)
         return records
 
-    def _ports(
-        self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
-    ) -> Ports:
+    def _ports(self) -> Ports:
         """Build the sandbox's ports to the node. Other features add their own ports later."""
-        node = self._node
+        node = self.node
         tracer = Tracer()
         readers = Readers([str(node.home.path)])
         node.early_runs.append(readers.run)
@@ -230,21 +217,21 @@ class AgentHost:
                 node.router,
                 now,
                 DeadlockCheck(workers_of, blocks_others),
-                scope_of=permissions.scope_of,
+                scope_of=self.permissions.scope_of,
                 label_bits=node.hooks.label_bits,
                 is_detached=node.hooks.is_subtask_detached,
                 tracer=tracer,
             ),
             journals=JournalAdapter(
-                node.mesh, search, node.agent_keys, now, node.hooks.fetch_journal
+                node.mesh, self.search, node.agent_keys, now, node.hooks.fetch_journal
             ),
             audit=node.audit,
             log=self._log,
             modules=self._components,
-            approvals=approvals,
+            approvals=self.approvals,
             http=node.http,
             secrets=node.secrets,
-            permissions=permissions,
+            permissions=self.permissions,
             databases=self.databases,
             readers=readers,
             parking=ParkingAdapter(node.tasks),
@@ -253,7 +240,7 @@ class AgentHost:
         )
 
     def _host_context(self) -> HostContext:
-        node = self._node
+        node = self.node
 
         def resolve(petname: str) -> str | None:
             trusted = node.trust.store.by_petname(petname)
@@ -285,11 +272,11 @@ class AgentHost:
         return host_context
 
     def _runtime(self) -> tuple[TieredRuntime, TaskCodes]:
-        node = self._node
+        node = self.node
         shared = shared_cache(os.environ)
         cache_key = hashlib.blake2b(CACHE_KEY, key=node.key.seed, digest_size=32).digest()
         compiler = self._compiler = Compiler(
-            self._zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
+            self.zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
         )
         native = NativeRuntime(
             microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
@@ -301,16 +288,16 @@ class AgentHost:
         )
         kept = KeptCode(node.home.code_path)
         on_features = partial(note_features, node.database)
-        wasm = self._wasm = WasmRuntime(self._zygote, compiler, kept, on_features=on_features)
-        self._trials = WasmRuntime(self._zygote, compiler)  # test runs do not store their code
+        wasm = self._wasm = WasmRuntime(self.zygote, compiler, kept, on_features=on_features)
+        self._trials = WasmRuntime(self.zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
         node.hooks.end_program_in.fill(native.end_in)
         node.hooks.program_in.fill(native.program_in)
         return TieredRuntime(wasm, native), codes
 
-    def _service(self, refusal: str | None) -> AgentService:
-        node = self._node
+    def _service(self) -> AgentService:
+        node = self.node
 
         def on_stop(name: str) -> None:
             for on_stopped in node.agent_stopped:
@@ -318,7 +305,7 @@ class AgentHost:
 
         def configured(name: str) -> AgentSpec | None:
             spec = in_file.find(name)
-            return spec and self._kept.of_agent(spec)
+            return spec and self.kept.of_agent(spec)
 
         in_file = ConfiguredAgents(lambda: node.config, node.home)
         service = AgentService(
@@ -344,21 +331,21 @@ class AgentHost:
             reading=node.hooks.reading,
             early_call=self._wasm.early_call,
         )
-        service.local = self._local(service, refusal)
+        service.local = self._local(service)
         return service
 
-    def _local(self, service: AgentService, refusal: str | None) -> EditedNode:
-        node = self._node
+    def _local(self, service: AgentService) -> EditedNode:
+        node = self.node
 
         async def trial(spec: AgentSpec) -> str:
             from akshi_mesh.features.agents.packages.trial import start_failure_reason
 
-            if refusal is not None:
-                raise JailMissing(why=refusal)
+            if self.refusal is not None:
+                raise JailMissing(why=self.refusal)
             async with self._adding:
-                if not self._zygote.is_running:
-                    await self._start_zygote()
-            features = self._kept.of_agent(spec).allowed_features
+                if not self.zygote.is_running:
+                    await self.start_zygote()
+            features = self.kept.of_agent(spec).allowed_features
             return await start_failure_reason(
                 self._trials, Path(spec.path), spec.memory_mb, features
             )
@@ -373,21 +360,21 @@ class AgentHost:
             settle=partial(self._components.settle, self._records),
             approve=service.approve_code,
             trial=trial,
-            forget=lambda name: trio.from_thread.run_sync(self._kept.forget_agent, name),
+            forget=lambda name: trio.from_thread.run_sync(self.kept.forget_agent, name),
         )
 
     def _fail_tasks(self, agent: str, why: str) -> None:
         with suppress(StorageUnavailable):  # the tasks then fail when they expire
-            self._node.mesh.handle_task_event(AgentRemoved(agent, why))
+            self.node.mesh.handle_task_event(AgentRemoved(agent, why))
 
     async def _run_agent(self, spec: AgentSpec) -> None:
         """Start a new or reconfigured agent on the running node."""
         async with self._adding:
-            if not self._zygote.is_running:  # no agent was configured
-                await self._start_zygote()
-            self._node.add_agent(spec)
+            if not self.zygote.is_running:  # no agent was configured
+                await self.start_zygote()
+            self.node.add_agent(spec)
             await self.supervisor.add(spec)
-            self._node.mesh.handle_task_event(AgentReady(spec.name))
-            for on_added in self._node.agent_added:
+            self.node.mesh.handle_task_event(AgentReady(spec.name))
+            for on_added in self.node.agent_added:
                 on_added(spec.name)
-            await self._on_added(spec)
+            await self.on_added(spec)

@@ -24,13 +24,12 @@ class AgentNeeds:
     _requested: dict[str, tuple[str, _Requested]] = field(default_factory=dict)
 
     def lacks(self, spec: AgentSpec) -> list[Lack]:
-        return [*(lack for find in self.others for lack in find(spec)), *self._own(spec)]
-
-    def _own(self, spec: AgentSpec) -> Iterator[Lack]:
+        found = [lack for find in self.others for lack in find(spec)]
         if spec.needs("folder"):
-            yield from self._folders(spec)
+            found += self._folders(spec)
         if spec.needs("server"):
-            yield from self._servers(spec)
+            found += self._servers(spec)
+        return found
 
     def _folders(self, spec: AgentSpec) -> Iterator[Lack]:
         name = spec.name

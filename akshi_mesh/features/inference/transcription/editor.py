@@ -68,9 +68,9 @@ class TranscriptionEditor:
         )
         return [info]
 
-    async def test(self, route: TranscriptionConfig, key: str | None = None) -> RouteTest:
+    async def test(self, route: TranscriptionConfig) -> RouteTest:
         """Send the sample to `route`. Like a test prompt, it counts against no budget."""
-        test, _ = await self._run_test(route, key)
+        test, _ = await self._run_test(route, key=None)
         return test
 
     async def _run_test(self, route: TranscriptionConfig, key: str | None) -> tuple[RouteTest, str]:
@@ -82,7 +82,8 @@ class TranscriptionEditor:
         if route.is_paid and trials.is_halted():
             return RouteTest(TRANSCRIPTION, ok=False, seconds=0.0, why=KILL_SWITCH), _RESUME
         audio = await trio.Path(SAMPLE).read_bytes()
-        route = dataclasses.replace(route, language=route.language and "en")
+        if route.language:  # the sample is in English, whatever the owner speaks
+            route = dataclasses.replace(route, language="en")
         began_s = trio.current_time()
         failure = None
         try:

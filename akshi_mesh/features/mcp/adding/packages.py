@@ -22,7 +22,6 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.mcp.adding.recipe import Package
 from akshi_mesh.process import npm
 from akshi_mesh.process.installer import make_world_readable, output_of
-from akshi_mesh.process.npm import MODULES
 
 _NPM_NAME: Final = re.compile(r"(@\w[\w.-]*/)?\w[\w.-]*(@[\w.+^~<>=*| -]+)?", re.ASCII)
 _BUILD: Final = (
@@ -103,12 +102,12 @@ def _from_npm(package: Package, folder: Path, note: Callable[[str], None]) -> tu
     npm.install(wanted, folder, needed_by="this server")
     locked = _json(folder / "package-lock.json").get("packages", {})
     if unbuilt := [key for key, entry in locked.items() if entry.get("hasInstallScript")]:
-        skipped = ", ".join(key.rpartition(f"{MODULES}/")[2] for key in unbuilt)
+        skipped = ", ".join(key.rpartition(f"{npm.MODULES}/")[2] for key in unbuilt)
         note(f"the install scripts of {skipped} were not run")
     programs: dict[str, Path] = {}
     names = list(_json(folder / "package.json").get("dependencies", {}))
     for name in names:
-        path = folder / MODULES / name
+        path = folder / npm.MODULES / name
         bins = _json(path / "package.json").get("bin") or {}
         bins = bins if isinstance(bins, dict) else {name.rpartition("/")[2]: bins}
         programs |= {key: (path / str(file)).resolve() for key, file in bins.items()}
