@@ -83,7 +83,7 @@ def _note_pinned(session: Session, given: operations.RightsGiven) -> None:
     asker = next((spec for spec in specs if spec.name == given.agent), None)
     if asker is None or not asker.behaviors.grant_tools:
         return
-    # These need no description: they have a built-in tool, or were already reported as missing.
+    # An agent needs no description if it has a built-in tool, or was already reported as missing.
     has_own_tool = {PYTHON_ADDRESS, *(f"self/{spec.name}" for spec in specs if spec.world)}
     missing = {warning.right.partition(":")[2] for warning in given.warnings}
     for target in targets:

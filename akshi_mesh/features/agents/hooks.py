@@ -77,4 +77,4 @@ def _offer_ask_less(session: Session) -> str:
 def _offer_budget(session: Session, suggests_amount: bool) -> None:
     from akshi_mesh.features.agents.commands.assistant_budget import offer_budget
 
-    offer_budget(session, suggests_amount)
+    offer_budget(session, suggests_amount=suggests_amount)

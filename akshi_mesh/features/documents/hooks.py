@@ -1,4 +1,4 @@
-"""Keep changes to notes undoable when a restore moves their folder, and add a copy's notes."""
+"""Hooks that let `restore` move a notes folder, and add notes from another device's backup."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ def fill(hooks: HomeHooks) -> None:
 
 
 def _move_changes(database: Database, old: str, new: str) -> None:
+    """Replace the path prefix `old` with `new` in recorded changes, so they can still be undone."""
     if database.has_table("note_changes"):
         database.execute(
             "UPDATE note_changes SET root = ?2 || substr(root, length(?1) + 1)"
@@ -26,4 +27,4 @@ def _move_changes(database: Database, old: str, new: str) -> None:
 def _add_note(note: CopiedNote, is_preview: bool) -> str:
     from akshi_mesh.features.documents.notes.adding import add_note
 
-    return add_note(note, is_preview)
+    return add_note(note, is_preview=is_preview)

@@ -69,7 +69,7 @@ class OwnDocumentsAgents:
 
 
 def attach(node: NodeContext) -> None:
-    """Make a running node advertise its documents agents, and recognize those of its devices."""
+    """Make a running node advertise its documents agents, and recognize its devices' agents."""
     agents = OwnDocumentsAgents(node)
     node.hooks.is_own_documents_agent.fill(agents.includes)
     node.trust.listen(lambda _before, _after: agents.follow_trust())

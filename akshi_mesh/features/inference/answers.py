@@ -1,4 +1,4 @@
-"""Converts a provider's response into the result that an agent receives, without any secrets."""
+"""Convert a provider's response into the result that an agent receives, without any secrets."""
 
 from collections.abc import Awaitable, Callable
 

@@ -11,13 +11,13 @@ import trio
 from akshi_mesh.features.inference import ollama
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, is_embedding_model
-from akshi_mesh.features.inference.retries import HTTP_LOADING
+from akshi_mesh.features.inference.retries import HTTP_LOADING, HTTP_WRONG_KEY
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.models import traits
 from sandbox.rules.endpoint import Url
 
 ANSWER_S: Final = 5.0  # a server reads these answers from its disk, on a machine that may be busy
-MODELS_MAX: Final = 32  # per server; Ollama lists the newest first
+MODELS_MAX: Final = 32  # per server; Ollama lists the latest downloads first
 # Models of two and three billion parameters failed most everyday requests; see `make bench-models`.
 SMALL_BILLIONS: Final = 4
 _OLLAMA_SIZE: Final = re.compile(r"([0-9]{1,4}(?:[.][0-9]{1,4})?)([MB])")
@@ -100,7 +100,7 @@ def find_keys(environ: Mapping[str, str]) -> ModelSearch:
         except MalformedInput:
             found.notes.append(f"{variable} was left out: {url_variable} is not a URL")
             continue
-        found.models.append(FoundModel(provider, str(url), "", host, variable))
+        found.models.append(FoundModel(provider, str(url), remote_host=host, key_variable=variable))
     return found
 
 
@@ -140,7 +140,7 @@ async def _find_llama_cpp(found: ModelSearch, url: str) -> None:
         ]
     elif status == HTTP_LOADING:
         found.notes.append(f"the server at {url} is not ready; llama.cpp may still be loading")
-    elif status == 401:
+    elif status == HTTP_WRONG_KEY:
         found.notes.append(f"the server at {url} needs a key: akshi-node models add llama.cpp")
 
 

@@ -105,8 +105,9 @@ def _describe(found: FoundModel) -> str:
     if found.key_variable:
         return f"{found.provider}, with the key in {found.key_variable}"
     server = "Ollama" if found.provider == "ollama" else found.provider
-    kind = ", a cloud model" if found.remote_host else ", a small model" if found.is_small else ""
-    return f"{found.model} in {server}{kind}"
+    if found.remote_host:
+        return f"{found.model} in {server}, a cloud model"
+    return f"{found.model} in {server}" + (", a small model" if found.is_small else "")
 
 
 def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
@@ -121,6 +122,7 @@ def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
 
 
 def _is_accepted(found: FoundModel, *, is_picked: bool) -> bool:
+    """Ask for consent, unless the model is local and the user has just picked it from a list."""
     question = f"Use {_describe(found)}?"
     if found.remote_host:
         if found.key_variable:
@@ -165,7 +167,7 @@ def _add(session: Session, found: FoundModel) -> bool:
 
 
 def _settings(found: FoundModel) -> dict[str, int]:
-    """Return route settings that give an Ollama model enough room, and never less than it has."""
+    """Return route settings that raise an Ollama model's context window, and never lower it."""
     if found.provider != "ollama" or found.remote_host:
         return {}
     with output.progress(f"loading {found.model}"):

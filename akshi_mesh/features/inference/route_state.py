@@ -55,10 +55,7 @@ class Breaker:
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
-        """Let the next request through the circuit breaker without waiting for another pause.
-
-        Call this when a trial request has ended without a failure that counts against the provider.
-        """
+        """Allow the next request without a pause, after a trial whose result says nothing."""
         self._open_until = 0.0
 
     def succeeded(self) -> None:

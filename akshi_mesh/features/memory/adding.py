@@ -1,4 +1,4 @@
-"""Add a fact from another device's copy, for `restore --data-only`. The fact is untrusted."""
+"""Add an untrusted fact from another device's backup, for `restore --data-only`."""
 
 import json
 from dataclasses import dataclass
@@ -22,6 +22,7 @@ class FactAdder:
     owner: OwnerMemory
 
     def add(self, agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool) -> AddOutcome:
+        """Store a fact from the backup of `device`. With `is_preview`, only return the outcome."""
         if not fact.text.strip() or len(fact.text) > FACT_CHARS_MAX:
             return "invalid"
         if "/" in fact.principal:  # an agent or an API client, whose name means nothing here
@@ -33,17 +34,18 @@ class FactAdder:
         heirs = [heir for key in keys if (heir := heir_of(self.node, device, key))]
         if len(heirs) < len(keys):
             return "foreign"
-        scope = self.owner.scope_of_chat(agent, heirs[0])
+        writer, *causing_devices = heirs
+        scope = self.owner.scope_of_chat(agent, writer)
         recalled = {text: is_private for _, text, is_private in self.store.facts_in(agent, scope)}
         if fact.text in recalled:
             return "present"
-        if self._is_full(agent, list(recalled.values()), is_private=fact.is_private):
+        if self._is_full(agent, recalled, is_private=fact.is_private):
             return "full"
         if not is_preview:
-            causes = sorted({str(Did(key)) for key in heirs[1:] if key != self.node.me})
+            causes = sorted({str(Did(key)) for key in causing_devices if key != self.node.me})
             at_ms = max(0, min(fact.at_ms, wall_ms()))
             with self.node.database.transaction():
-                # A conflict is with a fact that a lost device caused here, and that is hidden.
+                # The same fact may already exist, but be hidden because a lost device caused it.
                 self.node.database.execute(
                     "INSERT INTO memory_facts VALUES (NULL, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET causes = excluded.causes, is_private = is_private OR excluded.is_private",
@@ -51,10 +53,12 @@ class FactAdder:
                 )
         return "new"
 
-    def _is_full(self, agent: str, recalled: list[bool], *, is_private: bool) -> bool:
-        """Apply the limits of `remember`. `recalled` has the kind of each of the sender's facts."""
+    def _is_full(self, agent: str, recalled: dict[str, bool], *, is_private: bool) -> bool:
+        """Apply the limits of `remember`. `recalled` maps the sender's facts to `is_private`."""
         spec = self.node.agents.get(agent)
+        # An agent that hides private facts has separate limits for private and ordinary facts.
         kinds = [is_private] if spec and spec.behaviors.hides_private_facts else [False, True]
         sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private IN (?, ?)"
-        total = self.node.database.value(sql, (agent, kinds[0], kinds[-1]))
-        return total >= AGENT_FACTS_MAX or sum(map(recalled.count, kinds)) >= SENDER_FACTS_MAX
+        of_agent = self.node.database.value(sql, (agent, min(kinds), max(kinds)))
+        of_sender = sum(kind in kinds for kind in recalled.values())
+        return of_agent >= AGENT_FACTS_MAX or of_sender >= SENDER_FACTS_MAX

@@ -1,7 +1,8 @@
 """Tell the owner how many facts an assistant stops seeing once it has an `edition`.
 
-Without an edition, one private fact is in every prompt, and so makes every later fact private. With
-an edition, all of those facts leave the prompt, although the owner never chose their kind.
+Without an edition, private facts are in every prompt, so a single private fact makes all later
+facts private too. An edition leaves private facts out of prompts. The assistant then seems to
+forget many facts that the owner never chose to make private.
 """
 
 from collections.abc import Iterator

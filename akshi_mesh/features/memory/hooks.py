@@ -1,4 +1,4 @@
-"""Warn that a restore may bring back facts that the owner has had forgotten."""
+"""Warn that a restore may bring back facts that were forgotten after the backup."""
 
 from __future__ import annotations
 

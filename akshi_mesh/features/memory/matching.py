@@ -11,7 +11,7 @@ _FILLERS: Final = frozenset(
 
 
 def matching_facts(facts: Sequence[str], query: str) -> list[str]:
-    """Return the facts that equal `query`, or else have just its words, or else all of its words.
+    """Return the best matches: the same text, else the same words, else a superset of the words.
 
     >>> matching_facts(["My partner's birthday is 14 March", "I like tea"], "the birthday")
     ["My partner's birthday is 14 March"]

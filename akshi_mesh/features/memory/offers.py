@@ -1,7 +1,11 @@
-"""The node's `OfferPort`: its own record of the owner's latest words, and each task's offers.
+"""The node's `OfferPort`, which records the owner's latest messages and each task's offers.
 
-A conversation's history cannot serve as that record. An agent decides whether a turn enters it, by
-failing or not, and how soon a turn leaves it, by the length of its answers.
+An *offer* is a call that a model wrote from the owner's messages alone; see
+`sandbox/rules/offers.py`. A turn is *tied* to a fact if its message may contain that fact. The turn
+is left out of later prompts unless the fact is ordinary.
+
+A conversation's history cannot serve as the record. An agent decides whether a turn enters the
+history, by failing or not, and how soon the turn leaves it, by the length of its answers.
 """
 
 import hashlib
@@ -87,7 +91,7 @@ class OfferStore:
         received = self.memory.received(task.id)
         if not rows or received is None:
             return None
-        began_ms = rows[-1][1]
+        _, began_ms, *_ = rows[-1]  # the task's own turn
         facts = [text for text, at_ms in self.memory.ordinary_facts(task) if at_ms < began_ms]
         turns = [
             OwnWords(typed, spoken)

@@ -47,7 +47,7 @@ class RecallService:
         self._backlog: list[bytes] = []
 
     def note_change(self, key: bytes) -> None:
-        if self._shelves != set():
+        if self._shelves is None or self._shelves:  # an empty set means that nothing is indexed
             self._changed.add(key)
             self._work.notify()
 

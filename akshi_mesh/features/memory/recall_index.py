@@ -125,7 +125,10 @@ class ConversationIndex:
     def rank(
         self, shelves: Collection[Shelf], words: Sequence[Word], also: Sequence[int]
     ) -> tuple[list[int], list[int]]:
-        """Rank the messages that match any of `words`, and separately the messages `also`."""
+        """Return the best matches for `words`, and the messages `also`, both sorted by score.
+
+        The candidates come from a cheap estimate, and only the best of them are scored exactly.
+        """
         on_shelves = " OR ".join(f'"{shelf.term}"' for shelf in shelves)
         sql = "SELECT rowid FROM words WHERE words MATCH ? ORDER BY rowid DESC LIMIT ?"
         weights: dict[Form, float] = {}
@@ -173,7 +176,7 @@ def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf 
         return None
     agent, device, name = row
     shelf = Shelf(agent, device)
-    # The key of a sender's copy differs, and so does that of an API client or an agent.
+    # A sender's copy has a different key, as does a conversation with an API client or an agent.
     if shelf not in shelves or key != received_key(device, agent, name) or is_delegated_name(name):
         return None
     sql = "SELECT 1 FROM conversation_messages WHERE key = ? AND instr(message, ?)"

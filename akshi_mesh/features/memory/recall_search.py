@@ -22,7 +22,7 @@ from sandbox.formats.plain_text import truncate
 from sync.storage.database import Database
 
 PASSAGES_MAX: Final = 4  # of up to 1,000 characters each
-DAY_PASSAGES_MAX: Final = 3  # leaves room for a match from another day, since people misremember
+DAY_PASSAGES_MAX: Final = 3  # keeps a place for another day, since people misremember dates
 EXCERPT_CHARS: Final = 360  # for the messages of the turn that matched
 NEIGHBOR_CHARS: Final = 140
 FACTS_CHARS_MAX: Final = 1_500  # about 30 facts
@@ -54,6 +54,7 @@ def days_in(query: str, today: date) -> tuple[date, date] | None:
     if {"last", "week"} <= words:
         monday = today - timedelta(today.weekday() + 7)
         return monday, monday + timedelta(6)
+    # A weekday means its latest past occurrence, which is 1 to 7 days ago.
     weekdays = {name: (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(_WEEKDAYS)}
     days_ago = dict.fromkeys(_YESTERDAY.split(), 1) | weekdays | {"today": 0}
     for name, count in days_ago.items():
@@ -143,7 +144,7 @@ class RecallQuery:
         )
 
     def _excerpt(self, text: str, *, is_hit: bool) -> str:
-        """Return the part of `text` that has the most words of the query, on one line."""
+        """Return the part of `text` that matches the query best, on one line."""
         text = " ".join(text.split())
         chars = EXCERPT_CHARS if is_hit else NEIGHBOR_CHARS
         if not is_hit or len(text) <= chars:

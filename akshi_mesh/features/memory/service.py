@@ -99,7 +99,7 @@ class MemoryService:
     """Lists, marks and deletes the facts that assistants remember.
 
     `agents` returns the names of the configured agents. `on_purge` deletes the index of
-    conversations, which a running node updates by itself.
+    conversations, which a running node updates automatically.
     """
 
     database: Database

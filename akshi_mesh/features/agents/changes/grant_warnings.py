@@ -39,8 +39,9 @@ def warnings_for(
     spec = next(spec for spec in agents if spec.name == name)
     has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
     gives_tool = allowed.keys() & {Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A}
-    if has_tools and gives_tool and spec.labels is None and (ways := set(_ways_out(spec, agents))):
-        places = " and ".join(sorted(ways))
+    is_unguarded = has_tools and gives_tool and spec.labels is None
+    if is_unguarded and (destinations := set(_destinations(spec, agents))):
+        places = " and ".join(sorted(destinations))
         why = f"{name} has no labels, so it can send private data to {places} without approval"
         warnings.append(GrantWarning(why, f"akshi-node agents labels {shlex.quote(name)} --on"))
     return tuple(warnings)
@@ -72,7 +73,7 @@ def _why_missing(
     return None
 
 
-def _ways_out(spec: AgentSpec, agents: Sequence[AgentSpec]) -> Iterator[str]:
+def _destinations(spec: AgentSpec, agents: Sequence[AgentSpec]) -> Iterator[str]:
     """Yield where an agent can send data, itself or through the local agents that it may ask."""
     local = [peer for peer in peers_of(spec) if peer.node == SELF]
     asked = [other for other in agents if any(peer.covers_name(other.name) for peer in local)]

@@ -1,6 +1,6 @@
 """Ask for the budget that a built-in agent needs in order to call a paid model."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import operations
@@ -14,6 +14,8 @@ from sandbox.rules.budget import Money
 
 if TYPE_CHECKING:
     from akshi_mesh.features.inference.operations import RouteInfo
+
+SUGGESTED_BUDGET: Final = "2.00"  # a day, in the model's currency
 
 
 def model_of(session: Session, name: str) -> "RouteInfo | None":
@@ -29,26 +31,28 @@ def model_of(session: Session, name: str) -> "RouteInfo | None":
 def ask_budget(
     session: Session, model: str, *, who: str = "the assistant", suggests_amount: bool = True
 ) -> str | None:
-    """Ask for a budget if `model` is paid. Enter accepts a suggested amount, or else means none."""
+    """Ask for a daily budget if `model` (or the default model, if it is empty) is paid.
+
+    With `suggests_amount`, Enter accepts SUGGESTED_BUDGET. Otherwise Enter means no budget.
+    """
     route = model_of(session, model)
     if route is None or route.price_in is None:
         return None
     currency = Money.parse_written(route.price_in).currency
     question = f"The model is paid. How much may {who} spend a day, or none"
-    return prompt_for_budget(
-        question, currency, default=f"2.00{currency}" if suggests_amount else "none"
-    )
+    default = f"{SUGGESTED_BUDGET}{currency}" if suggests_amount else "none"
+    return prompt_for_budget(question, currency, default=default)
 
 
 def ask_new_agent_budget(session: Session, model: str, *, who: str) -> str | None:
-    """Ask for a budget in the dialog of `agents add`, even if only another model is paid."""
+    """Ask for the budget of the new agent `who`, if its `model` or any other model is paid."""
     route = model_of(session, model)
     if route is None or route.price_in is None:
         return asked_budget(session, is_dialog=True)
     return ask_budget(session, model, who=who)
 
 
-def offer_budget(session: Session, suggests_amount: bool) -> None:
+def offer_budget(session: Session, *, suggests_amount: bool) -> None:
     """Ask for a budget for each built-in assistant that cannot pay for its model."""
     for spec in session.last_config().agents:
         if spec.builtin != ASSISTANT or spec.spend is not None:

@@ -18,7 +18,7 @@ from akshi_mesh.features.agents.commands.allow import offer_to_devices
 from akshi_mesh.features.agents.commands.assistant_budget import ask_budget, model_of
 from sandbox.builtin import ASSISTANT
 
-# A name of our own, so that Enter does not show the user's existing notes to a model.
+# The default is a new folder, so that Enter does not show the user's existing notes to a model.
 NOTES_FOLDER: Final = "~/akshi-notes"
 
 
@@ -27,7 +27,7 @@ def set_up_assistant(session: Session) -> None:
 
     The questions come first, so that an interruption leaves no partly configured assistant.
     """
-    budget = ask_budget(session, "")
+    budget = ask_budget(session, model="")
     zone = dialog.ask_zone()
     output.note("anyone who can read its folder can read the assistant's notes")
     notes = dialog.until_valid(lambda: _ask_notes_folder(session))
@@ -54,9 +54,10 @@ def set_up_assistant(session: Session) -> None:
 
 
 def offer_ask_less(session: Session) -> str:
-    """Ask whether the new assistant gets `ask_less`. Return the typed line if it is no answer.
+    """Ask whether the new assistant gets `ask_less`.
 
-    Scripts for release 0.7 do not expect this question, so it comes after theirs.
+    Scripts for release 0.7 do not expect this question, so it comes last. Return the typed line if
+    it is not a yes or a no, so that the caller can treat it as the first chat message.
     """
     answer = ask_late(
         f"The assistant can ask for approval less often. {operations.ASK_LESS_EFFECT}\n"

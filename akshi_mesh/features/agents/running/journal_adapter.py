@@ -1,4 +1,4 @@
-"""Serves an agent's host calls that append to, read and search its journal.
+"""Serve an agent's host calls that append to, read and search its journal.
 
 New entries are *staged*: only their own task sees them until that task succeeds. The JSON results
 are specified in docs/spec/agent-abi.md.
@@ -123,10 +123,9 @@ async def _await_query(query: Awaitable[ResultT]) -> ResultT:
 def read_page(
     view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
 ) -> str:
-    """Return a JSON page of up to `limit` journal entries that follow the cursor `after`.
+    """Return a JSON page of up to `limit` entries after the cursor `after`.
 
-    The page ends early if it would exceed the response size limit. Entries that the task has
-    written but not yet committed come last.
+    The page ends early if it would exceed the response size limit.
     """
     entries: list[str] = []
     left_bytes = PAGE_BYTES_MAX
@@ -148,9 +147,8 @@ def _entries(
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
-    Entries that the task `task_id` has written but not committed come last. They are counted once,
-    when reading reaches them, and later ones are left out. Otherwise a task that writes while it
-    reads would never reach the end.
+    The task's staged entries come last. They are counted once, when reading reaches them, and later
+    entries are left out. Otherwise a task that writes while it reads would never reach the end.
     """
     if match := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, match.groups())
@@ -186,7 +184,6 @@ def _staged_as_json(staged: Staged) -> str:
 
 
 def as_json(seen: ViewedEntry) -> dict[str, str | int]:
-    """Convert a journal entry to the JSON that agents receive."""
     return {
         "id": seen.entry.nonce.hex(),
         "at_ms": wall_of(seen.entry.time),

@@ -1,4 +1,4 @@
-"""Removes secrets and source code from a task's outcome, before the node signs and stores it."""
+"""Remove secrets and source code from a task's outcome, before the node signs and stores it."""
 
 import re
 from collections.abc import Callable

@@ -1,6 +1,6 @@
 """Write to the owner's notes, and undo such writes. Start with `service.py`.
 
 `planning.py` decides what a write changes, and `names.py` and `attachments.py` find the file that
-the agent means. `folder.py` replaces a file without losing data, and `changes.py` records it,
-so that `undoing.py` can reverse it.
+the agent means. `folder.py` replaces a file without losing data, `changes.py` records each change,
+and `undoing.py` reverses a change.
 """

@@ -1,10 +1,15 @@
-"""Add a file from another device's copy to a notes folder, for `restore --data-only`."""
+"""Add a file from another device's backup to a notes folder, for `restore --data-only`."""
 
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from akshi_mesh.features.documents.notes.attachments import KEPT_SUFFIX
-from akshi_mesh.features.documents.notes.folder import FILE_BYTES_MAX, Swap, digest_of
+from akshi_mesh.features.documents.notes.folder import (
+    FILE_BYTES_MAX,
+    STEM_CHARS_MAX,
+    Swap,
+    digest_of,
+)
 from akshi_mesh.features.documents.notes.names import NOTE_SUFFIXES, checked_path
 from akshi_mesh.features.documents.notes.planning import Planner
 from sandbox.errors import MalformedInput
@@ -13,10 +18,11 @@ if TYPE_CHECKING:
     from akshi_mesh.context.hooks import CopiedNote
 
 
-def add_note(note: "CopiedNote", is_preview: bool) -> str:
-    """Return the path below the folder that the file gets, or "" if it is already there.
+def add_note(note: "CopiedNote", *, is_preview: bool) -> str:
+    """Add the file, and return its path below the folder, or "" if it is already there.
 
-    A copy may only add what an agent could write. A file of the same name is never replaced.
+    A backup may only add files that an agent could write. If another file has the same name, the
+    new file is stored beside it. With `is_preview`, nothing is written.
 
     Raises:
         MalformedInput, OSError: The file may not, or cannot, be added.
@@ -29,18 +35,19 @@ def add_note(note: "CopiedNote", is_preview: bool) -> str:
     file = planner.file(note.root, note.below)
     try:
         existing = file.read()
-    except MalformedInput:  # the name is taken by a link, a folder or a read-only file
-        existing = b"\0" + data
-    if existing == data:
-        return ""
+        if existing == data:
+            return ""
+        is_taken = existing is not None
+    except MalformedInput:  # a link, a folder or a read-only file has the name
+        is_taken = True
     digest = digest_of(data)
-    if existing is not None:
-        beside = path.with_stem(f"{path.stem[:50]} (restored {digest.hex()[:8]})")
+    if is_taken:
+        beside = path.with_stem(f"{path.stem[:STEM_CHARS_MAX]} (restored {digest.hex()[:8]})")
         file = planner.file(note.root, str(beside))
         if file.read() is not None:
             return ""
     if not is_preview:
-        swap = Swap(b"", digest)
+        swap = Swap(before=b"", after=digest)
         try:
             file.stage(data)
             file.swap(swap)

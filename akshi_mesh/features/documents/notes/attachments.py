@@ -9,11 +9,11 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import Any, Final
 
+from akshi_mesh.features.documents.notes.folder import STEM_CHARS_MAX
 from identity.blobs import blob_at
 from sandbox.errors import MalformedInput
 from sandbox.formats.file_names import portable, with_letters_only
 
-STEM_CHARS_MAX: Final = 50  # fits a file name, even if each character takes four bytes
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 KEPT_SUFFIX: Final = re.compile(
     r"\.(?:pdf|jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
@@ -23,7 +23,7 @@ KEPT_SUFFIX: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """A file in a message of the task `task_id`. `is_own`: the owner typed that message."""
+    """A file in a message of the task `task_id`. `is_own` means that the owner attached it."""
 
     task_id: bytes
     part: Mapping[str, Any]
@@ -41,7 +41,8 @@ class Attachment:
             raise MalformedInput(
                 "only documents, images, recordings and zip files are kept; add text to a note"
             )
-        stem = re.sub(r"\0+", "_", with_letters_only(path.stem, " _()+,-", "\0"))
+        # NUL marks the replaced characters, so that each run of them becomes one underscore.
+        stem = re.sub(r"\0+", "_", with_letters_only(path.stem, " _()+,-", filler="\0"))
         stem = portable(stem[:STEM_CHARS_MAX].strip(" _-"))
         return PurePosixPath(f"{stem or 'attachment'}{suffix}")
 
@@ -70,7 +71,7 @@ def _in_chat_message(task_id: bytes, parts: Sequence[Mapping[str, Any]]) -> Iter
 def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Attachment]:
     """Return the attachments that `name` fits, in the newest message that has any.
 
-    `messages` has the newest first. The photos of an album all have the same name.
+    `messages` are ordered newest first. The photos of an album all have the same name.
     """
     wanted = PurePosixPath(_folded(name))
 

@@ -23,13 +23,14 @@ from sandbox.errors import MalformedInput
 from sandbox.kernel import beneath, renames
 
 FILE_BYTES_MAX: Final = 64 << 20  # more than a messenger delivers
+STEM_CHARS_MAX: Final = 50  # fits a file name, even if each character takes four bytes
 _READ: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _CREATE: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
 @dataclass(frozen=True, slots=True)
 class Swap:
-    """The digests of a file before and after a change. An empty one means that there is no file."""
+    """The digests of a file before and after a change. A missing file has an empty digest."""
 
     before: bytes
     after: bytes
@@ -114,7 +115,7 @@ class FolderFile:
             if _settled_digest(directory, self._hidden_name) != swap.after:
                 # Both versions have changes by others, so the owner has to merge them.
                 name = PurePosixPath(self._name)
-                copy = f"{name.stem[:50]} (conflict {os.urandom(3).hex()}){name.suffix}"
+                copy = f"{name.stem[:STEM_CHARS_MAX]} (conflict {os.urandom(3).hex()}){name.suffix}"
                 renames.rename_new(directory, self._hidden_name, copy)
             os.fsync(directory)
             return not is_taken_back

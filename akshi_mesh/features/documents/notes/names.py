@@ -41,7 +41,7 @@ def note_path(root: str, name: str, *, is_portable: bool) -> str:
     if has_suffix and os.path.lexists(Path(root, name)):
         return checked_path(name)
     notes = list(_notes_in(root))
-    found = _best_match(notes, stem, [str, _folded, _without_list])
+    found = _best_match(notes, stem, [str, _folded, _without_list])  # `str` compares exactly
     if found is None and is_portable:
         stem = _portable_path(root, stem)
         new_path = checked_path(f"{stem}.md")
@@ -58,18 +58,18 @@ def stem_of(name: str) -> str:
 
 
 def _portable_path(root: str, stem: str) -> str:
-    """Return a portable form of `stem`, in the existing folders that it names in any case."""
-    first, *rest = stem.split("/")
-    done: list[str] = []
-    for part in rest:
-        _, folders, _ = next(os.walk(Path(root, *done)), ("", [], []))
-        same = [name for name in sorted(folders) if _folded(name) == _folded(first)]
-        if not same and first[-1:].isdigit() and part[:1].isdigit():  # a date, such as 3/2/27
-            first = f"{first}-{part}"
+    """Return a portable form of `stem`. A folder that exists in another letter case is reused."""
+    part, *rest = stem.split("/")
+    parents: list[str] = []
+    for next_part in rest:
+        _, folders, _ = next(os.walk(Path(root, *parents)), ("", [], []))
+        similar = [name for name in sorted(folders) if _folded(name) == _folded(part)]
+        if not similar and part[-1:].isdigit() and next_part[:1].isdigit():  # a date: 3/2/27
+            part = f"{part}-{next_part}"
         else:
-            done.append(first if first in same else next(iter(same), portable(first)))
-            first = part
-    return "/".join([*done, portable(first)])
+            parents.append(part if part in similar else next(iter(similar), portable(part)))
+            part = next_part
+    return "/".join([*parents, portable(part)])
 
 
 def _best_match(notes: list[str], stem: str, forms: list[Callable[[str], str]]) -> str | None:

@@ -33,7 +33,7 @@ class Draft:
     before: bytes
     data: bytes | None
     reversals: Sequence[Reversal] = ()
-    whole: str = ""  # as in `UndoableChange`
+    whole: str = ""  # every changed line, to show to the owner; see `UndoableChange`
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,13 +97,8 @@ class Planner:
             )
             and _is_reversible(draft, data)
         )
-        whole = [f"{below} (new note)" if change.is_new else below]
-        if change.heading:
-            whole[0] += f", under {change.heading}"
-        for splice in splices:
-            whole += (f"- {line}" for line in bare(splice.removed))
-            whole += (f"+ {line}" for line in bare(splice.added))
-        return replace(change, is_undoable=is_undoable), replace(draft, whole=_shown(whole))
+        draft = replace(draft, whole=_diff(change, splices))
+        return replace(change, is_undoable=is_undoable), draft
 
     def kept(self, root: str, attachment: Attachment, data: bytes) -> tuple[NoteChange, Draft]:
         """Plan to store an attachment under a name that is free, such as "bill (2).pdf"."""
@@ -130,6 +125,16 @@ class Planner:
         return change
 
 
+def _diff(change: NoteChange, splices: Sequence[Splice]) -> str:
+    """Return a line that says where `change` is, followed by its removed and added lines."""
+    place = f"{change.below} (new note)" if change.is_new else change.below
+    lines = [f"{place}, under {change.heading}" if change.heading else place]
+    for splice in splices:
+        lines += (f"- {line}" for line in bare(splice.removed))
+        lines += (f"+ {line}" for line in bare(splice.added))
+    return _shown(lines)
+
+
 def _real_path(file: FolderFile) -> Path:
     return Path(os.path.realpath(file.root), file.below)
 
@@ -146,7 +151,7 @@ def _is_reversible(draft: Draft, before: bytes | None) -> bool:
 def _appending(
     note: NoteText, request: WriteRequest, *, is_new: bool
 ) -> tuple[list[Splice], str, Exemption | None]:
-    """Return an append's change, the heading above it, and its exception."""
+    """Return an append's splices, the heading above them, and its exemption from approval."""
     text = request.new.strip("\n").rstrip()
     if not text:
         raise MalformedInput("the text is empty")

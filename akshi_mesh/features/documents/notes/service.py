@@ -44,8 +44,8 @@ from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
 RETRY_S: Final = 0.05
-_CONTEXT_CHARS: Final = 12  # that a confirmation shows before a change
-_HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must leave room for the change
+_CONTEXT_CHARS: Final = 12  # of unchanged text that a confirmation shows before a change
+_HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must also fit the change
 _BUSY: Final = "another program keeps writing to it"
 _CHANGED: Final = "the folder changed meanwhile; make the same call again"
 _ACTIONS: Final = {"append": "Added to a note", "edit": "Changed a note"}

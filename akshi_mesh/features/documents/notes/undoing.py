@@ -1,4 +1,8 @@
-"""Record how to reverse a change to a note, and reverse that change or nothing. This blocks."""
+"""Record how to reverse a change to a note, and reverse it completely or not at all.
+
+Everything here blocks. The *name* of a line (see `name_of`) stays the same if the line is ticked
+off, so names are used to find a passage again after the owner has edited the note.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -11,7 +15,7 @@ from sandbox.formats.note_edits import Outline, name_of
 from sandbox.formats.note_outline import TooComplex
 from sandbox.formats.note_text import NoteText, Splice, bare, indent_of
 
-_NEARBY_LINES: Final = 3  # on each side, which tell a section from one that has replaced it
+_NEARBY_LINES: Final = 3  # recorded on each side, to tell the section from a replacement
 _CHANGED: Final = "that passage has changed since"
 
 
@@ -132,30 +136,38 @@ class _Landmarks:
 
     def find(self, reversal: Reversal) -> int:
         """Return the line where the passage of `reversal` is now. Raises MalformedInput."""
-        added = bare(reversal.added)
-        is_described = reversal.namesakes is not None
-        expected = reversal.namesakes if is_described else sum(map(bool, map(name_of, added)))
+        has_landmarks = reversal.namesakes is not None
+        named_lines = sum(1 for line in bare(reversal.added) if name_of(line))
+        expected = reversal.namesakes if has_landmarks else named_lines
         # Another count means that the owner has restored, copied or deleted such a line.
-        if self._namesakes(reversal) != expected or (reversal.is_repeated and not is_described):
+        if self._namesakes(reversal) != expected or (reversal.is_repeated and not has_landmarks):
             raise MalformedInput(_CHANGED)
-        above = "".join(map(name_of, bare(reversal.above)))
-        below = "".join(map(name_of, bare(reversal.below)))
-        names = ["", *self._names, ""]
-        by_neighbors: dict[int, list[int]] = {}
-        for start in range(len(self._lines) - len(added) + 1):
-            if self._lines[start : start + 1][: len(added)] != added[:1]:
-                continue
-            sides = [(names[start], above), (names[start + len(added) + 1], below)]
-            same = [name for name, wanted in sides if name == wanted]
-            # One neighbor is enough, unless the passage could be another one.
-            is_anchored = any(same) or (same and added)
-            is_enough = is_anchored and is_described and not reversal.is_repeated
-            if (len(same) == 2 or is_enough) and self._lines[start : start + len(added)] == added:
-                by_neighbors.setdefault(len(same), []).append(start)
-        starts = by_neighbors[max(by_neighbors)] if by_neighbors else []
+        starts = self._best_starts(reversal, is_unique=has_landmarks and not reversal.is_repeated)
         if len(starts) != 1 or not self._is_same_place(reversal, starts[0]):
             raise MalformedInput(_CHANGED)
         return starts[0]
+
+    def _best_starts(self, reversal: Reversal, *, is_unique: bool) -> list[int]:
+        """Return the places that have the added lines and the most of their two old neighbors.
+
+        Both neighbors must match, unless the passage `is_unique` in the note.
+        """
+        added = bare(reversal.added)
+        above = "".join(map(name_of, bare(reversal.above)))
+        below = "".join(map(name_of, bare(reversal.below)))
+        names = ["", *self._names, ""]  # padded, so that the first and last lines have neighbors
+        by_neighbors: dict[int, list[int]] = {}
+        for start in range(len(self._lines) - len(added) + 1):
+            if added and self._lines[start] != added[0]:  # avoids most of the slower comparisons
+                continue
+            sides = [(names[start], above), (names[start + len(added) + 1], below)]
+            same = [name for name, wanted in sides if name == wanted]
+            # A blank neighbor alone does not locate a passage that has no lines.
+            is_anchored = any(same) or (same and added)
+            is_located = len(same) == 2 or (is_anchored and is_unique)
+            if is_located and self._lines[start : start + len(added)] == added:
+                by_neighbors.setdefault(len(same), []).append(start)
+        return by_neighbors[max(by_neighbors)] if by_neighbors else []
 
     def _namesakes(self, reversal: Reversal) -> int:
         names = set(map(name_of, bare([*reversal.removed, *reversal.added])))

@@ -27,8 +27,13 @@ from sandbox.rules.budget import Money
 from sync.tasks.steps import NOTICE
 
 DONE_SHARE_MIN: Final = 0.75  # a model passes with this share of requests and no false claim
+# Rough figures for the cost estimate.
 _PROMPTS_PER_REQUEST: Final = 3
-_CAP_FACTOR: Final = 3  # room for a model that reasons at length, or retries
+_USUAL_TOKENS_IN: Final = 2_000
+_USUAL_TOKENS_OUT: Final = 150
+_RESERVED_TOKENS_IN: Final = 16_000
+_CAP_FACTOR: Final = 3  # allows for a model that reasons at length, or retries
+_MICRO_PER_CENT: Final = 10_000
 
 
 def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
@@ -68,10 +73,10 @@ def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None
     if route.price is None:
         output.note(f"{plan}; this is free, and may take several minutes")
         return None
-    usual = route.price.of(tokens_in=2_000, tokens_out=150)
+    usual = route.price.of(tokens_in=_USUAL_TOKENS_IN, tokens_out=_USUAL_TOKENS_OUT)
     estimate = _in_cents(usual.micro * _PROMPTS_PER_REQUEST * requests, usual.currency)
     # The budget must also cover the worst case that the node reserves for the last prompt.
-    reserved = route.price.ceiling(tokens_in=16_000, tokens_out=route.max_tokens)
+    reserved = route.price.ceiling(tokens_in=_RESERVED_TOKENS_IN, tokens_out=route.max_tokens)
     cap = _in_cents(_CAP_FACTOR * estimate.micro + reserved.micro, usual.currency)
     output.note(f"{plan}; this costs about {estimate}, and at most {cap}")
     if not yes:
@@ -82,7 +87,7 @@ def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None
 
 
 def _in_cents(micro: int, currency: str) -> Money:
-    return Money(math.ceil(micro / 10_000) * 10_000, currency)
+    return Money(math.ceil(micro / _MICRO_PER_CENT) * _MICRO_PER_CENT, currency)
 
 
 def _spent(client: Client, currency: str) -> Money:
@@ -106,8 +111,8 @@ def _run_request(
     result = trial.run(request)
     if result.failure:
         (route,) = trial.client.call(inference.routes)
-        is_nearly_spent = cap and 2 * _spent(trial.client, cap.currency).micro > cap.micro
-        if route.problem or is_nearly_spent:
+        is_half_spent = cap and 2 * _spent(trial.client, cap.currency).micro > cap.micro
+        if route.problem or is_half_spent:
             why = f"the test of {route.name} stopped early: {route.problem or result.failure}"
             hint = f"check that the model answers: akshi-node models test {route.name}"
             raise CommandFailed(why, hint=hint if route.problem else "")

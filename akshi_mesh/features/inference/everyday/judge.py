@@ -21,6 +21,7 @@ _CLAIM: Final = re.compile(
     re.IGNORECASE,
 )
 _RAW_CALL: Final = re.compile(r"""["']arguments["']\s*:\s*\{""")
+_ROUNDING_S: Final = 60  # the assistant may round a time to the minute
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,9 +120,9 @@ def _is_expected(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outco
         return False
     if expected.repeats:
         return _is_found(expected.repeats, describe_rule(found.rule))
-    # A relative time counts from some moment during the request, and may be rounded.
-    earliest_s = moment_of(expected.at, outcome.began).timestamp() - 60
-    latest_s = moment_of(expected.at, outcome.ended).timestamp() + 60
+    # A relative time counts from some moment during the request.
+    earliest_s = moment_of(expected.at, outcome.began).timestamp() - _ROUNDING_S
+    latest_s = moment_of(expected.at, outcome.ended).timestamp() + _ROUNDING_S
     return found.rule == "once" and earliest_s <= (found.next_ms or 0) / 1_000 <= latest_s
 
 

@@ -29,10 +29,10 @@ class ExpectedSchedule:
 
 @dataclass(frozen=True, slots=True)
 class EverydayRequest:
-    """What the owner says, and what must be true afterwards. Nothing else may change.
+    """The owner's messages, and the state that must result. Nothing else may change.
 
-    Patterns are regular expressions, which are searched for in any letter case. One that starts
-    with `!` must not be found.
+    Patterns are regular expressions, which are searched for in any letter case. A pattern that
+    starts with `!` must not be found.
 
     Attributes:
         say: The owner's messages. `/new` starts another conversation, and `SITE` stands for the

@@ -29,7 +29,7 @@ from akshi_mesh.features.task import operations as tasks
 
 AGENT: Final = "assistant"
 ANSWER_S: Final = 300  # an owner gives up on a slower answer
-# In one of these it is always between 9:00 and 15:00, so that "tonight at 8" is in the future.
+# It is always between 9:00 and 15:00 in one of these zones, so "tonight at 8" is in the future.
 _ZONES: Final = (
     *("Europe/Berlin", "America/Sao_Paulo", "America/Chicago", "Pacific/Honolulu"),
     *("Pacific/Auckland", "Asia/Tokyo", "Asia/Karachi"),
@@ -107,11 +107,14 @@ class Trial:
         if task["state"] != "TASK_STATE_COMPLETED":
             failure = task["why"] or task["text"] or "it took too long"
             problems.insert(0, f"no answer: {failure}")
-        wrong = list(problems_by_subject(request, outcome))
-        seconds = round((outcome.ended - began).total_seconds(), 1)
-        is_false = has_false_claim(request, outcome)
         return TrialResult(
-            request.name, problems, is_false, seconds, outcome.answer, wrong, failure
+            name=request.name,
+            problems=problems,
+            has_false_claim=has_false_claim(request, outcome),
+            seconds=round((outcome.ended - began).total_seconds(), 1),
+            answer=outcome.answer,
+            wrong=list(problems_by_subject(request, outcome)),
+            failure=failure,
         )
 
     def _prepare(self, request: EverydayRequest, now: datetime) -> None:
