@@ -1,10 +1,10 @@
-"""docs/explanation/attacks.md lists every attack test file, and only files that exist."""
+"""README.md lists every attack test file, and only files that exist."""
 
 import re
 from pathlib import Path
 
 TESTS = Path(__file__).parents[1]
-INDEX = TESTS.parent / "docs" / "explanation" / "attacks.md"
+INDEX = TESTS / "attacks" / "README.md"
 NAMED = {TESTS / file for file in re.findall(r"`([\w/]+\.py)`", INDEX.read_text())}
 
 
