@@ -121,6 +121,7 @@ nav:
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md
+          - Assistant: docs/reference/assistant.md
           - Chat: docs/reference/chat.md
           - What the model sees: docs/reference/conversations.md
           - Approvals: docs/reference/approvals.md
