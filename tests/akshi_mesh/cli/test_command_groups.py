@@ -52,6 +52,11 @@ def test_help_fits_one_screen_and_points_to_the_full_list(capsys, monkeypatch):
         assert phrase in " ".join(shown.split())
 
 
+def test_spend_help_names_the_command_that_sets_a_budget(capsys):
+    assert main(["spend", "--help"]) == 0
+    assert "akshi-node agents allow AGENT --budget 2.00USD" in capsys.readouterr().out
+
+
 def test_help_all_lists_every_command(capsys):
     assert main(["--help-all"]) == 0
     listed = re.findall(r"^  ([a-z][a-z-]*)  ", capsys.readouterr().out, re.M)

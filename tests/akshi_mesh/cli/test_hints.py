@@ -370,6 +370,7 @@ ELSEWHERE = {  # other tests run these as printed
     "agents allow X X": "tests/akshi_mesh/features/agents/test_denial_hints.py",
     "agents allow X XX": "tests/akshi_mesh/features/agents/test_allow.py",
     "agents allow X --budget 2.00X": "tests/akshi_mesh/features/agents/test_allow.py",
+    "agents allow AGENT --budget 2.00USD": "tests/akshi_mesh/features/agents/test_allow.py",
     "agents allow X --budget X": "tests/akshi_mesh/features/proxy/test_commands.py",
     "mcp add NAME --agent X -- COMMAND": "tests/akshi_mesh/features/mcp/test_adding.py",
     "agents dev FILE": "tests/akshi_mesh/features/agents/test_dev.py",
