@@ -25,7 +25,7 @@ from akshi_mesh.features.grant import service as grant
 from akshi_mesh.features.journal import service as journal
 from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.journal.keepers import KeeperPolicy
-from akshi_mesh.features.node import service as node
+from akshi_mesh.features.node.service import NodeService
 from akshi_mesh.features.secrets import service as secret
 from akshi_mesh.features.secrets.known import KnownSecrets
 from akshi_mesh.features.task import service as task
@@ -105,7 +105,7 @@ class NodeServices(NodeContext):
             entries=self.journal.why,
         )
         task.report_waits(self, self.supervisor, self._approvals.local.asking)
-        self.node = self._services["node"] = node.build(
+        self.node = self._services["node"] = NodeService(
             self,
             self._agent_host.service,
             self.supervisor,

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from akshi_mesh.api.findings import passed, warned
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.hooks import StoredGroup, home_hooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
-from akshi_mesh.features.backups.health import TURN_ON, BackupProblem, CopyHealth
+from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
 from akshi_mesh.features.backups.progress import FOLDER, CopyProgress
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.home import Home, did_of
@@ -145,7 +146,7 @@ def findings(session: Session) -> "list[Finding]":
     try:
         settings = CopySettings.load(home)
     except IdentityError as failure:
-        return [_warning(BackupProblem(f"{CopySettings.path_in(home)}: {failure}", TURN_ON))]
+        return [warned("backup", f"{CopySettings.path_in(home)}: {failure}", TURN_ON)]
     if settings is None:
         problems = health.problems_without_copies(home, session.last_config().agents, wall_ms())
     else:
@@ -153,11 +154,6 @@ def findings(session: Session) -> "list[Finding]":
         state = CopyHealth(CopyProgress.load(home, settings), name_of)
         problems = state.problems(wall_ms())
         if last := state.last_copy():
-            why = output.describe_last_copy(last)
-            found.append({"what": "backup", "ok": True, "why": why, "remedy": ""})
-    return [*found, *map(_warning, problems)]
-
-
-def _warning(problem: BackupProblem) -> "Finding":
-    remedy = problem.remedy or "correct that, then run akshi-node backup --now"
-    return {"what": "backup", "ok": True, "why": problem.why, "remedy": remedy, "is_warning": True}
+            found.append(passed("backup", output.describe_last_copy(last)))
+    retry = "correct that, then run akshi-node backup --now"
+    return found + [warned("backup", why, remedy or retry) for why, remedy in problems]

@@ -49,6 +49,7 @@ def _has_other_devices(session: Session) -> bool:
 
 
 def _findings(session: Session) -> list[Finding]:
+    from akshi_mesh.api.findings import warned
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.devices import operations
 
@@ -63,16 +64,8 @@ def _findings(session: Session) -> list[Finding]:
             finding["is_warning"] = True
         findings.append(finding)
     with suppress(OperatorError):  # the running node is from an older release
-        findings += [
-            {
-                "what": "devices",
-                "ok": True,
-                "why": notice.why,
-                "remedy": notice.remedy,
-                "is_warning": True,
-            }
-            for notice in session.call(operations.removals)
-        ]
+        removals = session.call(operations.removals)
+        findings += [warned("devices", notice.why, notice.remedy) for notice in removals]
     return findings
 
 

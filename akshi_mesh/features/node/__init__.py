@@ -1,6 +1,6 @@
-"""The node as a whole: status, shutdown, reload, diagnostics and backups.
+"""The node as a whole: status, shutdown, reload and diagnostics.
 
 Start with `operations.py` for the API and `service.py` for its implementation. `commands.py`
-defines top-level commands such as `akshi-node status`. `doctor.py`, `fsck.py` and `backup.py` also
-work while the node is stopped.
+defines top-level commands such as `akshi-node status`. `doctor.py` and `fsck.py` also work
+while the node is stopped.
 """

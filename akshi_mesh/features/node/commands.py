@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import click
 
+from akshi_mesh.api.findings import report_of
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
@@ -308,10 +309,7 @@ def restart(session: Session) -> None:
 
 
 def _busy(home: Home) -> HomeBusy | None:
-    """Return a `HomeBusy` error if a process has locked the node's home directory, or else None.
-
-    The error identifies that process.
-    """
+    """Return the error that names the process that has locked `home`, or None if it is free."""
     if LINUX and home.is_held():  # a restarting node has a lock record, but briefly no lock
         return HomeBusy(home.path, home.lock_holder())
     try:
@@ -346,9 +344,7 @@ def _is_command(busy: HomeBusy) -> bool:
 
 
 def _end(busy: HomeBusy, number: signal.Signals) -> bool:
-    """Send the signal `number` to the node process that `busy` reports as holding the home's lock.
-
-    Return whether the signal was sent.
+    """Send a signal to the node that holds the home's lock. Return whether it was sent.
 
     Raises:
         HomeBusy: The process is in another container or on another machine, or is not a node.
@@ -424,12 +420,7 @@ def fsck(
     Example: akshi-node fsck
     """
     from akshi_mesh.features.node.disk import check_presence
-    from akshi_mesh.features.node.fsck import (
-        check_databases_offline,
-        check_store,
-        repair_store,
-        report_of,
-    )
+    from akshi_mesh.features.node.fsck import check_databases_offline, check_store, repair_store
 
     config = session.config()
     network = config.mesh.network

@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.api.findings import failed
 from akshi_mesh.api.shapes import DiskInfo, Finding
 from akshi_mesh.cli.output import size
 from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, Home
@@ -44,8 +45,7 @@ _REUSABLE: Final = "free in node.db"
 
 def check_presence(home: Home) -> list[Finding]:
     """Return a finding if node.db was lost and the owner has not acknowledged the loss."""
-    lost: Finding = {"what": "database", "ok": False, "why": DATABASE_LOST, "remedy": LOSS_REMEDY}
-    return [lost] if home.has_lost_database else []
+    return [failed("database", DATABASE_LOST, LOSS_REMEDY)] if home.has_lost_database else []
 
 
 class DiskUse:

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from akshi_mesh.api.findings import failed, passed, report_of, warned
 from akshi_mesh.api.readiness import FAILING, describe_readiness, lacks_of, readiness
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.output import progress
@@ -29,16 +30,14 @@ from akshi_mesh.features.node.machine_checks import (
     check_home,
     check_host,
     check_program,
-    failed,
     isolation_at_start,
-    passed,
     run_check,
 )
 from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import AgentInfo, CheckReport, Finding, PeerInfo
+    from akshi_mesh.api.shapes import AgentInfo, Finding, PeerInfo
     from akshi_mesh.config.model import Config
     from akshi_mesh.features.node.operations import IsolationInfo
     from sandbox.runtimes.scan import HostReport
@@ -53,8 +52,7 @@ def doctor(session: Session) -> None:
     # If a peer's clock disagrees with ours, do not also report the clock as fine.
     if any(found["what"] == "clock" and not found["ok"] for found in findings):
         findings = [found for found in findings if found["what"] != "clock" or not found["ok"]]
-    report: CheckReport = {"ok": all(found["ok"] for found in findings), "findings": findings}
-    print_report(session, report, what="doctor")
+    print_report(session, report_of(findings), what="doctor")
 
 
 def microvm(
@@ -85,8 +83,7 @@ def microvm(
         note = "; agents need allow_emulation = true under [sandbox]"
     works = found.accelerator is not None
     tried = passed("guest", found.why + note) if works else failed("guest", found.why, found.remedy)
-    findings = [passed("image", str(host.image)), tried]
-    print_report(session, {"ok": works, "findings": findings}, what="microvm")
+    print_report(session, report_of([passed("image", str(host.image)), tried]), what="microvm")
 
 
 def apparmor(session: Session) -> None:
@@ -121,7 +118,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield from network_checks.certificate_findings(config)
         yield from home_hooks().model_findings(config)
         if notice := home_hooks().unused_proxy(config):
-            yield {"what": "proxy", "ok": True, "why": notice, "remedy": ""}
+            yield passed("proxy", notice)
         yield from _labels(session, config)
     yield from _isolation(config)
     yield from check_advisories(session.home, config)
@@ -129,14 +126,15 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield from home_hooks().service_findings(session.home, config)
     yield from _running(session, config)
     if session.home.exists:
-        with suppress(OperatorError, AkshiError, OSError):  # an earlier finding reports the cause
-            yield from command_hooks().fleet_findings(session)
-        with suppress(OperatorError, AkshiError, OSError):
-            yield from command_hooks().device_findings(session)
-        with suppress(OperatorError, AkshiError, OSError):
-            yield from command_hooks().channel_findings(session)
-        with suppress(OperatorError, AkshiError, OSError):
-            yield from command_hooks().backup_findings(session)
+        hooks = command_hooks()
+        for check in (
+            hooks.fleet_findings,
+            hooks.device_findings,
+            hooks.channel_findings,
+            hooks.backup_findings,
+        ):
+            with suppress(OperatorError, AkshiError, OSError):  # an earlier finding has the cause
+                yield from check(session)
 
 
 def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
@@ -212,10 +210,7 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
 
 
 def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Check that the sandbox for coding agents' workspaces works on this machine.
-
-    Success is only reported if some agent has a workspace.
-    """
+    """Check the workspace jail. Success is only reported if some agent has a workspace."""
     if host.programs.level != "full":  # already reported by the "programs" finding
         return
     from sandbox.runtimes.native import workspace_jail
@@ -249,8 +244,8 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         status = session.call(operations.status)
     except NoNode:
         if config is not None and config.agents and not home_hooks().stood_down(session.home):
-            stopped = passed("node", "not running, so no agent answers and no reminder is sent")
-            yield {**stopped, "remedy": NoNode.hint, "is_warning": True}
+            why = "not running, so no agent answers and no reminder is sent"
+            yield warned("node", why, NoNode.hint)
         else:
             yield passed("node", "not running")
         if config is not None and config.mesh.bind is not None:
@@ -291,7 +286,7 @@ def _peer(peer: "PeerInfo") -> "Finding":
         return passed(what, state + (older and f"; {older}: {peer['upgrade']}"))
     remedy = remedy_of(peer) or "akshi-node peers"
     if is_absent_device or peer.get("cause") == "disk":  # scripts rely on `doctor` passing then
-        return {**passed(what, state), "remedy": remedy, "is_warning": True}
+        return warned(what, state, remedy)
     return failed(what, state, remedy)
 
 
@@ -345,8 +340,7 @@ def _engine_in_node(findings: "list[Finding]") -> "Iterator[Finding]":
     for found in findings:
         if found["what"] == "engine" and found["why"] != engine_finding()["why"]:
             why = f"{found['why']}, until the node restarts"
-            remedy = "akshi-node restart"
-            yield {**passed("engine in the node", why), "remedy": remedy, "is_warning": True}
+            yield warned("engine in the node", why, "akshi-node restart")
 
 
 def _inside_node(session: Session) -> "Iterator[Finding]":

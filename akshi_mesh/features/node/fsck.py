@@ -18,6 +18,7 @@ from pathlib import Path
 
 import trio
 
+from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.process.home import Home
@@ -44,14 +45,14 @@ def check_store(path: Path, *, network: str) -> CheckReport:
         StoreError: The file cannot be opened, for a reason other than corruption.
     """
     if not path.exists():
-        return report_of([_passed("store", "none yet")])
+        return report_of([passed("store", "none yet")])
     findings: list[Finding] = []
     try:
         with _opened(path) as database:
             for finding in find_in_store(database, network=network):
                 findings.append(finding)
     except DatabaseDamaged as damage:
-        findings.append(_failed("journals" if findings else "store", damage.why))
+        findings.append(failed("journals" if findings else "store", damage.why, REPAIR))
     return report_of(findings)
 
 
@@ -62,20 +63,20 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
         DatabaseDamaged: Corruption prevents the remaining checks.
     """
     pages = reader.check()
-    yield from (_failed("pages", why) for why in pages[:PAGES_SHOWN_MAX])
+    yield from (failed("pages", why, REPAIR) for why in pages[:PAGES_SHOWN_MAX])
     if not pages:
-        yield _passed("pages", "all checksums match")
+        yield passed("pages", "all checksums match")
     yield from map(_journal, check_journals(reader, network=network).logs)
     wrong = home_hooks().check_audit(reader)
     # Offer no repair: it could not restore an audit record, and must not hide the loss.
-    yield from (_failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
+    yield from (failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
-        yield _passed("audit", "all records verified")
+        yield passed("audit", "all records verified")
     # An unreadable row approves nothing; the agent asks again.
     lost = home_hooks().check_approvals(reader)
-    yield from (_failed("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
+    yield from (failed("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
     for why, remedy in home_hooks().check_agent_records(reader):
-        yield _failed("records of agents", why, remedy=remedy)
+        yield failed("records of agents", why, remedy)
 
 
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
@@ -85,7 +86,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
     and lost. Its `ok` is always true, because the remaining data is consistent.
     """
     if not path.exists():
-        return report_of([_passed("store", "none yet")])
+        return report_of([passed("store", "none yet")])
     for index in (path.parent / "cache").glob("search-*.db"):
         forget_index(index)  # the node rebuilds it from the intact entries
     try:
@@ -94,7 +95,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 with database.transaction(fsync=True):
                     found = repair_journals(database, network=network)
                 return report_of(
-                    [_finding_of(log) for log in found.logs] or [_passed("store", "sound")]
+                    [_finding_of(log) for log in found.logs] or [passed("store", "sound")]
                 )
     except DatabaseDamaged:
         pass  # fall back to salvaging rows into a new file
@@ -111,19 +112,19 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
     with _opened(fresh_path, TABLES) as fresh, fresh.transaction(fsync=True):
         incomplete = set(_tables(fresh))
         try:
-            with _as_found(path) as damaged:
+            with contextlib.closing(Database.read_only(str(path), as_found=True)) as damaged:
                 for table in _tables(fresh):
                     is_complete, why = _copy_table(damaged, fresh, table)
-                    findings.append(_passed(f"table {table}", why))
+                    findings.append(passed(f"table {table}", why))
                     if is_complete:
                         incomplete.discard(table)
                 _require_journal_columns(damaged, fresh)
                 found = salvage_journals(damaged, fresh, network=network)
                 findings += [_finding_of(log) for log in found.logs]
         except DatabaseDamaged as damage:
-            findings.append(_passed("rest of the store", f"lost: {damage.why}"))
+            findings.append(passed("rest of the store", f"lost: {damage.why}"))
         closed = (on_loss(fresh, frozenset(incomplete)) for on_loss in home_hooks().on_loss)
-        findings += [_passed("because of the loss", why) for why in closed if why]
+        findings += [passed("because of the loss", why) for why in closed if why]
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for old, kept in zip(_with_logs(path), _with_logs(aside), strict=True):
         if old.exists():
@@ -131,7 +132,7 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
     for new, target_path in zip(_with_logs(fresh_path), _with_logs(path), strict=True):
         if new.exists():
             new.rename(target_path)
-    findings.append(_passed("damaged file", f"kept as {aside}"))
+    findings.append(passed("damaged file", f"kept as {aside}"))
     return report_of(findings)
 
 
@@ -144,8 +145,7 @@ def _tables(database: Database) -> list[str]:
 def _copy_table(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
     """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
 
-    Returns:
-        Whether all rows were copied, and a human-readable summary.
+    Return whether all rows were copied, and a summary for the owner.
     """
     quoted = f'"{table}"'
     there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
@@ -201,15 +201,6 @@ def _opened(path: Path, schemas: Sequence[str] = ()) -> Iterator[Database]:
             database.close()
 
 
-@contextlib.contextmanager
-def _as_found(path: Path) -> Iterator[Database]:
-    database = Database.read_only(str(path), as_found=True)
-    try:
-        yield database
-    finally:
-        database.close()
-
-
 def _with_logs(path: Path) -> list[Path]:
     """Return the paths of a database and its WAL and shared-memory files."""
     return [path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")]
@@ -218,30 +209,15 @@ def _with_logs(path: Path) -> list[Path]:
 def _journal(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.why is None:
-        return _passed(what, f"{log.proven} entries verified")
-    return _failed(what, f"{log.proven} of {log.size} entries verified: {log.why}")
+        return passed(what, f"{log.proven} entries verified")
+    return failed(what, f"{log.proven} of {log.size} entries verified: {log.why}", REPAIR)
 
 
 def _finding_of(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.lost:
-        return _passed(
-            what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them"
-        )
-    return _passed(what, f"{log.proven} entries kept")
-
-
-def _passed(what: str, why: str) -> Finding:
-    return {"what": what, "ok": True, "why": why, "remedy": ""}
-
-
-def _failed(what: str, why: str, *, remedy: str = REPAIR) -> Finding:
-    return {"what": what, "ok": False, "why": why, "remedy": remedy}
-
-
-def report_of(findings: list[Finding]) -> CheckReport:
-    """Build a report that is `ok` only if every finding is."""
-    return {"ok": all(finding["ok"] for finding in findings), "findings": findings}
+        return passed(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")
+    return passed(what, f"{log.proven} entries kept")
 
 
 def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:
@@ -251,9 +227,9 @@ def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:
     try:
         scan().require(minimum)
     except JailMissing as missing:
-        return [_not_checked(str(missing))]
+        return [passed("agents' databases", f"not checked: {missing}")]
     if not os.access(home.databases_path, os.W_OK):
-        return [_not_checked("this disk is read-only")]
+        return [passed("agents' databases", "not checked: this disk is read-only")]
     return trio.run(_check_with_own_zygote, home, minimum)
 
 
@@ -276,13 +252,11 @@ async def check_databases(databases: Databases, home: Home) -> list[Finding]:
             wrong = await databases.check(agent)
         except ActFailed as failure:
             wrong = [failure.why]
-        finding: Finding = {
-            "what": f"database of agent {agent}",
-            "ok": not wrong,
-            "why": "; ".join(wrong) or "sound",
-            "remedy": _recovery_hint(home, agent) if wrong else "",
-        }
-        findings.append(finding)
+        what = f"database of agent {agent}"
+        if wrong:
+            findings.append(failed(what, "; ".join(wrong), _recovery_hint(home, agent)))
+        else:
+            findings.append(passed(what, "sound"))
     return findings
 
 
@@ -297,7 +271,3 @@ def _recovery_hint(home: Home, agent: str) -> str:
         f"restore a copy of {file}, or start with an empty database: akshi-node stop; mkdir "
         f"{aside} && mv {' '.join(names)} {aside}"
     )
-
-
-def _not_checked(why: str) -> Finding:
-    return {"what": "agents' databases", "ok": True, "why": f"not checked: {why}", "remedy": ""}

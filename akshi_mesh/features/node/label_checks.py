@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from akshi_mesh.api.findings import passed
 from identity.trust import Capability
 from sandbox.rules.tool_lines import unbound_warnings
 
@@ -25,7 +26,7 @@ def label_findings(
     for spec in agents:
         for warning in unbound_warnings(spec.labels.allow if spec.labels else ()):
             why = f"{warning}; to review them: akshi-node agents labels {spec.name}"
-            yield {"what": f"rules of {spec.name}", "ok": True, "why": why, "remedy": ""}
+            yield passed(f"rules of {spec.name}", why)
         hosts = [host for agent, host in secrets if agent in (None, spec.name)]
         outside, private, sends = _data_flows(spec, hosts)
         if spec.labels is None and not spec.url and outside and private and sends:
@@ -34,15 +35,11 @@ def label_findings(
                 f"private data from {', '.join(private)} via {', '.join(sends)}; to require "
                 f"approval: akshi-node agents labels {spec.name} --on"
             )
-            yield {"what": f"labels of {spec.name}", "ok": True, "why": why, "remedy": ""}
+            yield passed(f"labels of {spec.name}", why)
 
 
 def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
-    """Sort an agent's capabilities by the data flows that they allow.
-
-    Return three lists of capability names: those that read untrusted text, those that read private
-    data, and those that send data out.
-    """
+    """Return the capabilities that read untrusted text, read private data, and send data out."""
     rules = spec.endpoints
     servers = spec.mcp_servers
     has_peers = bool(spec.peers_allowed)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from akshi_mesh.api.findings import failed, passed
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.node.network_checks import certificate_findings
 from akshi_mesh.process.crash import describe_crash, last_crash
@@ -29,10 +30,7 @@ TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
 def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
-    """Check the machine's sandbox support, the node's home directory and its configuration.
-
-    `at_ms` is the timestamp for the returned report. This blocks for about 50 ms.
-    """
+    """Check the machine, the home and the configuration. This blocks for about 50 ms."""
     from sandbox.runtimes.scan import scan
 
     host = scan()
@@ -88,12 +86,10 @@ def check_home(home: "Home") -> "Iterator[Finding]":
     enough = free >= DISK_FREE_BYTES_MIN
     text = f"{free >> 20} MiB free"
     yield passed("disk", text) if enough else failed("disk", text, "free some disk space")
-    writable = os.access(home.path, os.W_OK)
-    yield (
-        passed("writable", "yes")
-        if writable
-        else failed("writable", f"{home.path} is read-only", "make the home writable")
-    )
+    if os.access(home.path, os.W_OK):
+        yield passed("writable", "yes")
+    else:
+        yield failed("writable", f"{home.path} is read-only", "make the home writable")
 
 
 def _clock() -> "Finding":
@@ -245,11 +241,3 @@ def run_check(what: str, check: Callable[[], str]) -> "Finding":
         return passed(what, check())
     except (OperatorError, OSError, AkshiError) as failure:
         return failed(what, str(failure), getattr(failure, "hint", None) or "")
-
-
-def passed(what: str, why: str) -> "Finding":
-    return {"what": what, "ok": True, "why": why, "remedy": ""}
-
-
-def failed(what: str, why: str, remedy: str) -> "Finding":
-    return {"what": what, "ok": False, "why": why, "remedy": remedy}

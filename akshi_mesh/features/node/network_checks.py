@@ -5,6 +5,7 @@ import socket
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from akshi_mesh.api.findings import failed, passed
 from akshi_mesh.process.late_address import is_missing
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ def port_finding(host: str, port: int) -> "Finding":
         for wildcard in hosts:
             if not (found := port_finding(wildcard, port))["ok"]:
                 return found
-        return {"what": "port", "ok": True, "why": f":{port} is free", "remedy": ""}
+        return passed("port", f":{port} is free")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as trial:
         # Match the node's own listener, so that connections in TIME_WAIT do not block the port.
@@ -34,11 +35,11 @@ def port_finding(host: str, port: int) -> "Finding":
             trial.bind((host, port))
         except OSError as failure:
             why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
-            return {"what": "port", "ok": False, "why": why, "remedy": _ANOTHER}
+            return failed("port", why, _ANOTHER)
     why = f"{host}:{port} is free"
     if Address(host, port).is_local:
         why += "; it is only reachable from this machine"
-    return {"what": "port", "ok": True, "why": why, "remedy": ""}
+    return passed("port", why)
 
 
 def listens(status: "NodeStatus") -> str:
@@ -76,7 +77,7 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
 
     if unreachable_peers(status, config):
         why = f"peers must connect to this node, but it {listens(status)}"
-        yield {"what": "listen", "ok": False, "why": why, "remedy": opening(status)}
+        yield failed("listen", why, opening(status))
     hosts = [parse_listening(status["listen"]).host] if status["listen"] else []
     sections = config.sections.values() if config else ()
     hosts += [
@@ -87,7 +88,7 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
     for host in filter(is_missing, dict.fromkeys(filter(None, hosts))):
         why = f"this machine has no address {host}, so the node is unreachable there"
         remedy = "bring up the network that has this address, or change the address in runtime.toml"
-        yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
+        yield failed("address", why, remedy)
 
 
 def certificate_findings(config: "Config") -> "Iterator[Finding]":
@@ -104,10 +105,7 @@ def certificate_findings(config: "Config") -> "Iterator[Finding]":
 
 
 def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
-    """Return a `doctor` finding about a broker's nats-server version.
-
-    The finding is a failure if the version is vulnerable and the broker's address may be public.
-    """
+    """Check a broker's nats-server version. It fails if it is vulnerable and may be public."""
     from akshi_mesh.transport.broker_url import BrokerUrl
 
     why = url + (version and f", nats-server {version}")
@@ -119,8 +117,8 @@ def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
         except ValueError:
             may_be_public = not address.is_local
         if may_be_public:
-            return {"what": "broker", "ok": False, "why": why, "remedy": _NEWER_BROKER}
-    return {"what": "broker", "ok": True, "why": why, "remedy": ""}
+            return failed("broker", why, _NEWER_BROKER)
+    return passed("broker", why)
 
 
 def _is_only_here(status: "NodeStatus") -> bool:

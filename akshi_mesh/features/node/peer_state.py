@@ -33,7 +33,7 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
             address = Address.parse(failure.address)
             listen = address if address.is_local else WildcardAddress("", address.port)
             remedy += f" --listen {listen} --keep"
-        hint = f"{link.hint}; if its address has changed: {_move(node, link)}"
+        hint = f"{link.hint}; if its address has changed: {_new_address_command(node, link)}"
         return replace(link, cause="refused", hint=hint, remedy=remedy)
     if isinstance(failure, NoAddressAnswers):
         return replace(link, cause="silent", remedy=CHECK_MACHINE if failure.address else None)
@@ -67,8 +67,8 @@ def _explain_storage(node: NodeContext, link: LinkInfo) -> LinkInfo:
 
 
 def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> LinkInfo:
-    """Explain a silent hang-up, which is how a node responds to a call for another key, too."""
-    move = _move(node, link)
+    """Explain a silent hang-up. A node also hangs up like this on a call for another node's key."""
+    move = _new_address_command(node, link)
     if holder := _linked_peer_at(node, address):
         why = f"no answer: {address} is now the address of {node.name_of(holder)}"
         return replace(link, cause="address", last_failure=why, hint=move)
@@ -84,7 +84,7 @@ def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> 
     return replace(link, cause="unanswered", last_failure=why, hint=hint, remedy=remedy)
 
 
-def _move(node: NodeContext, link: LinkInfo) -> str:
+def _new_address_command(node: NodeContext, link: LinkInfo) -> str:
     return f"akshi-node trust add {node.name_of(link.peer)} --address HOST:PORT"
 
 

@@ -2,8 +2,8 @@
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from importlib import metadata
@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, PeerSilent
+from akshi_mesh.api.findings import report_of
 from akshi_mesh.api.shapes import (
     AgentInfo,
     CheckReport,
@@ -27,23 +28,20 @@ from akshi_mesh.api.shapes import (
     TaskCounts,
 )
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.node.disk import DiskUse, check_presence
-from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
+from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.peer_state import condition_of, explain
 from akshi_mesh.features.node.reload import ConfigReload
 from akshi_mesh.features.node.shutdown import NodeShutdown
 from akshi_mesh.process.crash import crash_warnings, last_crash
 from akshi_mesh.process.disk_reserve import DiskReserve
-from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import dropped_lines
 from akshi_mesh.process.loop_monitor import HeldTurns
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, manual_restart_hint
-from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
+from akshi_mesh.transport.address import Address, PeerAddress
 from akshi_mesh.transport.base import LinkInfo, LinkState
 from akshi_mesh.transport.errors import (
     ELSEWHERE,
@@ -53,20 +51,16 @@ from akshi_mesh.transport.errors import (
     no_address,
 )
 from akshi_mesh.transport.limits import THROUGH
-from akshi_mesh.transport.links import Links
 from identity.errors import AkshiError
 from identity.keys import Did
 from identity.trust import Trusted
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.databases import Databases
 from sandbox.agents.supervisor import Supervisor
-from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, upgrade_hint
 from sync.peer_clocks import CLOCK_HINT, clocks_differ
-from sync.storage.database import Database
 from sync.support import RELEASE
-from sync.tasks.running import RunningTasks
 
 _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
     "up": "linked",
@@ -90,28 +84,13 @@ class Peers:
     A peer is any node that is trusted or currently connected.
     """
 
-    def __init__(
-        self,
-        links: Links,
-        addresses: AddressBook,
-        trust: TrustedNodes,
-        mesh: SyncEngine,
-        *,
-        clock: Callable[[], Moment],
-        name_of: Callable[[bytes], str],
-        has_discovery: Callable[[], bool],
-        device_role: Callable[[bytes], str] = lambda _peer: "",
-        seen_ms: Callable[[bytes], int | None] = lambda _peer: None,
-    ) -> None:
-        self._links = links
-        self._addresses = addresses
-        self._trust = trust
-        self._mesh = mesh
-        self._clock = clock
-        self._name_of = name_of
-        self._has_discovery = has_discovery
-        self._device_role = device_role
-        self._seen_ms = seen_ms
+    def __init__(self, node: NodeContext) -> None:
+        self._links = node.links
+        self._addresses = node.addresses
+        self._trust = node.trust
+        self._mesh = node.mesh
+        self._name_of = node.name_of
+        self._hooks = node.hooks
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
@@ -129,7 +108,7 @@ class Peers:
         asked = []
         for key in filter(is_behind, mesh.journals.announced()):
             with suppress(StorageUnavailable), mesh.transaction():
-                if effects := mesh.journals.ask_progress(key, self._clock()):
+                if effects := mesh.journals.ask_progress(key, now()):
                     mesh.after_commit(effects)
                     asked.append(key)
             await trio.lowlevel.checkpoint()  # each request scans all logs shared with the peer
@@ -163,7 +142,7 @@ class Peers:
         if wanted.address is not None:
             self._addresses.suggest(key, wanted.address, source="operator")
         is_known = self._addresses.addresses(key, trio.current_time())
-        if not is_known and not self._has_discovery() and not self._links.has_neighbours:
+        if not is_known and not self._hooks.has_discovery() and not self._links.has_neighbours:
             self._links.need(key)
             raise BadRequest(
                 f"no known address for {wanted.peer}",
@@ -202,7 +181,7 @@ class Peers:
             "state": _STATES[link.state] if link else "idle",
             "why": why,
             "hint": hint,
-            "since_ms": self._clock().wall_ms - int(link.since_s * 1000) if link else None,
+            "since_ms": now().wall_ms - int(link.since_s * 1000) if link else None,
             "via": self._via(link),
             "round_trip_ms": None if trip_s is None else round(trip_s * 1000, 1),
             "next_try_s": link.next_try_s if link else None,
@@ -215,11 +194,11 @@ class Peers:
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
-            "device_role": self._device_role(key),
+            "device_role": self._hooks.device_role(key),
             "condition": condition_of(link, cause=cause, entries_behind=backlog.entries),
             "cause": cause,
             "remedy": (link.remedy if link and hint else None) or hint,
-            "seen_ms": self._seen_ms(key),
+            "seen_ms": self._hooks.last_seen_ms(key),
             "entries_behind": backlog.entries,
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
@@ -273,8 +252,18 @@ def task_counts(mesh: SyncEngine, peer: bytes | None) -> TaskCounts:
     }
 
 
+class RunningAgents(Protocol):
+    """The part of the agents service that `status` and `reload` need."""
+
+    def all(self) -> list[AgentInfo]: ...
+
+    def of_file(self) -> tuple[AgentSpec, ...]: ...
+
+    async def change(self, agents: Sequence[AgentSpec]) -> None: ...
+
+
 class NodeService:
-    """Implements the node operations for a running node.
+    """Implements the node operations. Create it after all other features have been built.
 
     Attributes:
         turns: Statistics on event loop stalls.
@@ -286,55 +275,45 @@ class NodeService:
 
     def __init__(
         self,
-        home: Home,
-        did: Did,
-        config: Config,
-        *,
-        isolation: SandboxInfo,
-        database: Database,
-        mesh: SyncEngine,
-        peers: Peers,
+        node: NodeContext,
+        agents: RunningAgents,
         supervisor: Supervisor,
         databases: Databases,
-        running: RunningTasks,
+        *,
+        isolation: SandboxInfo,
         tasks_awaiting_worker: Callable[[], list[bytes]],
-        agents: Callable[[], list[AgentInfo]],
         journals: Callable[[], list[JournalInfo]],
         approvals_waiting: Callable[[], int],
-        refusals: Mapping[str, int],
-        warnings: Callable[[], Iterable[str]],
-        reload: ConfigReload,
-        started: Moment,
-        clock: Callable[[], Moment],
+        read_config: Callable[[], Config],
+        check_config: Callable[[Config], None],
         stopping: Callable[[float], None],
-        hooks: NodeHooks,
     ) -> None:
-        self.did = did
-        self.peers = peers
-        self.reload = reload
+        self.did = node.did
+        self.peers = Peers(node)
+        self.reload = ConfigReload(
+            read_config,
+            self._in_force,
+            check_config,
+            self._apply,
+            node.audit,
+            node.hooks.reload_notes,
+        )
         self.turns = HeldTurns()
         self.bound: Address | None = None
         self.ready_s = 0.0
         self.new_start = Restart()
-        self._home = home
-        self._last_crash = last_crash(home)
-        self.config = config
+        self._node = node
+        self._home = node.home
+        self._last_crash = last_crash(node.home)
         self._isolation = isolation
-        self._database = database
-        self._disk = DiskUse(home, database)
-        self._mesh = mesh
+        self._disk = DiskUse(node.home, node.database)
         self._supervisor = supervisor
         self._databases = databases
-        self._running = running
+        self._running = node.tasks.running
         self._not_begun = tasks_awaiting_worker  # stored as running, but not started by a worker
-        self._hooks = hooks
         self._agents = agents
         self._journals = journals
         self._approvals_waiting = approvals_waiting
-        self._refusals = refusals
-        self._warnings = warnings
-        self._started = started
-        self._clock = clock
         self._not_held = ""  # appended to the `stop` response if tasks could not be paused
         self.ending = NodeShutdown(
             supervisor,
@@ -344,47 +323,70 @@ class NodeService:
         )
         self._examined: MachineReport | None = None
         self._version = metadata.version("akshi-mesh")  # reads and parses files
+        node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
+        node.links.explain.fill(partial(explain, node))
+
+    def _in_force(self) -> Config:
+        # `agents reload` may have changed an agent.
+        return replace(self._node.config, agents=self._agents.of_file())
+
+    async def _apply(self, config: Config) -> None:
+        """Switch every service to a new configuration.
+
+        Once the listener has moved, nothing yields to the event loop until new agents start, so no
+        task sees a partial update.
+        """
+        self.bound = await _move_listener(self._node, self.bound, config)
+        self._node.use_config(config)
+        await self._agents.change(config.agents)
+        for use in self._node.late_followers:
+            use(config)
 
     def status(self) -> NodeStatus:
-        now = self._clock()
-        up_s = now.mono_s - self._started.mono_s
+        moment = now()
+        up_s = moment.mono_s - self._node.started.mono_s
         return {
             "did": str(self.did),
             "member": self.peers.own_membership(),
             "version": self._version,
             "pid": os.getpid(),
             "home": str(self._home.path),
-            "network": self.config.mesh.network,
+            "network": self._node.config.mesh.network,
             "listen": str(self.bound) if self.bound else None,
-            "durability": self.config.mesh.durability,
+            "durability": self._node.config.mesh.durability,
             # Stays correct if the clock was changed.
-            "started_ms": now.wall_ms - round(up_s * 1_000),
+            "started_ms": moment.wall_ms - round(up_s * 1_000),
             "up_s": up_s,
             "start_to_ready_s": self.ready_s,
             "sandbox": self._isolation,
             "peers": self.peers.all(),
-            "agents": self._agents(),
+            "agents": self._agents.all(),
             "journals": self._journals(),
             # Totals over this node and all peers, former ones included.
-            "tasks": task_counts(self._mesh, None),
-            "refusals": dict(self._refusals),
+            "tasks": task_counts(self._node.mesh, None),
+            "refusals": dict(self._node.router.refusals),
             "loop": self.turns.info(),
             "disk": self._disk.info(),
             "log_lines_dropped": dropped_lines(),
             "approvals_waiting": self._approvals_waiting(),
             "tasks_held": len(self._running.waiting()),
-            "unread_posts": self._hooks.posts().count_unread(),
-            "schedules": self._hooks.schedule_count(),
+            "unread_posts": self._node.hooks.posts().count_unread(),
+            "schedules": self._node.hooks.schedule_count(),
             "last_crash": self._last_crash,
-            "last_copy": self._hooks.last_copy(),
-            "warnings": [*self._warnings(), *self._own_warnings()],
+            "last_copy": self._node.hooks.last_copy(),
+            "warnings": list(self._warnings()),
         }
 
     async def measure_disk(self) -> None:
         """Refresh the disk usage that `status` reports."""
         await self._disk.measure()
 
-    def _own_warnings(self) -> Iterator[str]:
+    def _warnings(self) -> Iterator[str]:
+        yield from map(str, self._node.config.notes)
+        for warnings in self._node.warnings:
+            yield from warnings()
+        if error := self._node.router.error:
+            yield f"{error} ({error.hint})"
         yield from crash_warnings(self._last_crash)
         yield from self._disk.warnings()
         yield from (
@@ -432,10 +434,7 @@ class NodeService:
         return await self.ending.stop_gracefully()
 
     def under_way(self, agent: str | None) -> str:
-        """Describe the in-flight calls that a shutdown would wait for.
-
-        If `agent` is given, only that agent's calls are described.
-        """
+        """Describe the in-flight calls that a shutdown would wait for, or only `agent`'s calls."""
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:
@@ -457,7 +456,7 @@ class NodeService:
             return self._examined
         from akshi_mesh.features.node.machine_checks import examined
 
-        check = partial(examined, self._home, self.config, at_ms=self._clock().wall_ms)
+        check = partial(examined, self._home, self._node.config, at_ms=now().wall_ms)
         self._examined = report = await trio.to_thread.run_sync(check)
         return report
 
@@ -472,96 +471,12 @@ class NodeService:
         return report_of([*check_presence(self._home), *findings])
 
     def _check_store(self) -> list[Finding]:
-        reader = self._database.reader()
-        try:
-            findings = list(find_in_store(reader, network=self.config.mesh.network))
-        finally:
-            reader.close()
+        with closing(self._node.database.reader()) as reader:
+            findings = list(find_in_store(reader, network=self._node.config.mesh.network))
         for finding in findings:
             if finding["remedy"] == REPAIR:
                 finding["remedy"] = f"akshi-node stop, then: {REPAIR}"
         return findings
-
-
-class RunningAgents(Protocol):
-    """The part of the agents service that `status` and `reload` need."""
-
-    def all(self) -> list[AgentInfo]: ...
-
-    def of_file(self) -> tuple[AgentSpec, ...]: ...
-
-    async def change(self, agents: Sequence[AgentSpec]) -> None: ...
-
-
-def build(
-    node: NodeContext,
-    agents: RunningAgents,
-    supervisor: Supervisor,
-    databases: Databases,
-    *,
-    isolation: SandboxInfo,
-    tasks_awaiting_worker: Callable[[], list[bytes]],
-    journals: Callable[[], list[JournalInfo]],
-    approvals_waiting: Callable[[], int],
-    read_config: Callable[[], Config],
-    check_config: Callable[[Config], None],
-    stopping: Callable[[float], None],
-) -> NodeService:
-    """Create the node service. Call this after all other features have been built."""
-
-    def in_force() -> Config:
-        return replace(node.config, agents=agents.of_file())  # `agents reload` may have changed one
-
-    def use(config: Config) -> None:
-        service.config = config
-
-    async def apply(config: Config) -> None:
-        service.bound = await _move_listener(node, service.bound, config)
-        await _apply(node, agents, config)
-
-    service = NodeService(
-        node.home,
-        node.did,
-        node.config,
-        isolation=isolation,
-        database=node.database,
-        mesh=node.mesh,
-        peers=_build_peers(node),
-        supervisor=supervisor,
-        databases=databases,
-        running=node.tasks.running,
-        tasks_awaiting_worker=tasks_awaiting_worker,
-        agents=agents.all,
-        journals=journals,
-        approvals_waiting=approvals_waiting,
-        hooks=node.hooks,
-        refusals=node.router.refusals,
-        warnings=partial(_warnings, node),
-        reload=ConfigReload(
-            read_config, in_force, check_config, apply, node.audit, node.hooks.reload_notes
-        ),
-        started=node.started,
-        clock=now,
-        stopping=stopping,
-    )
-    node.follow(use)
-    return service
-
-
-def _build_peers(node: NodeContext) -> Peers:
-    node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
-    node.links.explain.fill(partial(explain, node))
-    return Peers(
-        node.links,
-        node.addresses,
-        node.trust,
-        node.mesh,
-        clock=now,
-        name_of=node.name_of,
-        has_discovery=node.hooks.has_discovery,
-        device_role=node.hooks.device_role,
-        seen_ms=node.hooks.last_seen_ms,
-    )
 
 
 async def _move_listener(
@@ -578,17 +493,6 @@ async def _move_listener(
         raise Denied(why, hint=failure.hint or "") from failure
 
 
-async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> None:
-    """Switch every service to a new configuration.
-
-    Nothing yields to the event loop until new agents start, so no task sees a partial update.
-    """
-    node.use_config(config)
-    await agents.change(config.agents)
-    for use in node.late_followers:
-        use(config)
-
-
 def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> str | None:
     """Return a troubleshooting hint for a peer whose address no longer responds."""
     if node.trust.store.get(peer) is None:  # a fleet member, whose address comes from the fleet
@@ -601,11 +505,3 @@ def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> 
             ways.append(LOCAL_NETWORK_PERMISSION)
         ways += [node.hooks.lan_hint(), ELSEWHERE]
     return "; ".join(filter(None, ways))
-
-
-def _warnings(node: NodeContext) -> Iterator[str]:
-    yield from map(str, node.config.notes)
-    for warnings in node.warnings:
-        yield from warnings()
-    if error := node.router.error:
-        yield f"{error} ({error.hint})"

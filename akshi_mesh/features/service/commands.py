@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import click
 
+from akshi_mesh.api.findings import passed, warned
 from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import start_node, stop_node
 from akshi_mesh.cli.keep import keep, note_other_config
@@ -206,26 +207,25 @@ def remove(session: Session) -> None:
 
 
 def findings(home: Home, config: "Config | None") -> "list[Finding]":
-    """Report whether the node starts at boot. A missing unit is only reported for an assistant."""
+    """Report whether the node starts at boot.
+
+    That is the owner's choice, so nothing fails. A missing unit is only reported for an assistant.
+    """
     path = unit_path(home)
     if not os.path.exists(path):  # noqa: PTH110 - it never raises
         has_assistant = config and any(agent.builtin == ASSISTANT for agent in config.agents)
         if not (has_assistant and has_manager()):
             return []
-        return [_warning("not installed, so the assistant stays off after a reboot", _INSTALL)]
+        why = "not installed, so the assistant stays off after a reboot"
+        return [warned("service", why, _INSTALL)]
     if not _is_enabled(path):
-        return [_warning(f"{path.name} is disabled, and does not start with the machine", _INSTALL)]
+        why = f"{path.name} is disabled, and does not start with the machine"
+        return [warned("service", why, _INSTALL)]
     if _scope() and not lingering.is_enabled():
         remedy = lingering.remedy()
         why = f"{path.name} needs lingering, or else {lingering.CONSEQUENCE}; run: {remedy}"
-        return [_warning(why, remedy)]
-    why = f"{path.name} starts with the machine"
-    return [{"what": "service", "ok": True, "why": why, "remedy": ""}]
-
-
-def _warning(why: str, remedy: str) -> "Finding":
-    # This may be the owner's choice, so `doctor` does not fail for it.
-    return {"what": "service", "ok": True, "why": why, "remedy": remedy, "is_warning": True}
+        return [warned("service", why, remedy)]
+    return [passed("service", f"{path.name} starts with the machine")]
 
 
 def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = None) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from akshi_mesh.api.findings import failed, warned
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups.generations.files import Generations
 from identity.errors import AkshiError
@@ -44,11 +45,11 @@ def findings(home: Home) -> list[Finding]:
     try:
         stored = Generations.load(home)
     except AkshiError as error:
-        return [{"what": "generation", "ok": False, "why": str(error), "remedy": error.hint or ""}]
+        return [failed("generation", str(error), error.hint or "")]
     if stored.superseded_by:
         why = notice_of(stored.superseded_by).why
     elif stored.has_rival and stored.within(home_hooks().stored_group(home).id).has_rival:
         why = CONFLICT
     else:
         return []
-    return [{"what": "generation", "ok": True, "why": why, "remedy": TAKE_OVER, "is_warning": True}]
+    return [warned("generation", why, TAKE_OVER)]
