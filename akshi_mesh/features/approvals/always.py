@@ -65,10 +65,7 @@ class AlwaysAllow:
         return found or [await self.rule_for(id)]
 
     def _offering(self, info: ApprovalInfo) -> RemoteApproval:
-        """Return a peer's approval request if the peer offered an "always allow" rule for it.
-
-        Otherwise raise Denied with the reason.
-        """
+        """Return a peer's request if the peer offered a rule for it. Otherwise raise Denied."""
         peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
             raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST)

@@ -6,12 +6,13 @@ The user may have walked away from an open chat, so the delay is limited.
 """
 
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from typing import Final
 
 from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.operations import ATTEND_S
-from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
+from akshi_mesh.features.approvals.remote import RemoteApprovals
+from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
 
 HELD_MS_MAX: Final = 60_000  # measured from the request; capped at half of its timeout
@@ -24,9 +25,8 @@ class Attention:
 
     local: LocalApprovals
     remote: RemoteApprovals
-    _: KW_ONLY
-    tell: Callable[[RemoteApproval], None]  # notifies the requesting node
-    changed: Callable[[], None]
+    reads_shown: Callable[[bytes], bool]  # whether a peer understands a "shown" message
+    changed: Signal
 
     def __post_init__(self) -> None:
         self._tasks: dict[bytes, int] = {}  # task id -> time until which it counts as watched
@@ -58,7 +58,7 @@ class Attention:
             return False
         self._held = {id: end for id, end in self._held.items() if end > now_ms}
         self._held[row.id] = min(until_ms, now_ms + held_ms)  # a peer's clock may be ahead
-        self.changed()
+        self.changed.notify()
         return True
 
     def is_held(self, id: str) -> bool:
@@ -71,5 +71,5 @@ class Attention:
     def _hold_remote(self) -> None:
         if max(self._tasks.values(), default=0) > self.local.now_ms():
             for seen in self.remote.all():
-                if self._hold_if_attended(seen.approval):
-                    self.tell(seen)
+                if self._hold_if_attended(seen.approval) and self.reads_shown(seen.peer):
+                    self.remote.notify_viewed(seen)

@@ -262,10 +262,7 @@ def remove_rule(
 def _rules(
     session: Session, id: str, choice: str | None, *, is_by_script: bool
 ) -> list[AlwaysRule]:
-    """Return the "always allow" rules to offer for the approval request `id`.
-
-    With --yes (`is_by_script`) and no --choice, only the default rule is returned.
-    """
+    """Return the rules to offer. With --yes and no --choice, that is only the default rule."""
     if is_by_script and choice is None:
         return [session.call(operations.rule, id)]
     offered = session.call(operations.choices, id)
@@ -321,7 +318,6 @@ def _selected(
     *,
     everything: bool,
 ) -> list[ApprovalInfo]:
-    """Fetch the approval requests selected by the command-line arguments."""
     by_filter = agent is not None or capability is not None or everything
     if bool(ids) == by_filter:
         raise UsageError(
@@ -342,7 +338,6 @@ def _answer(
     *,
     ask: bool,
 ) -> None:
-    """Submit `decision` for each request, and print the results."""
     if not questions:
         output.note("no matching approval request is pending")
         return
@@ -371,11 +366,7 @@ def _answer(
 
 
 def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
-    """Show the requests and prompt the user to confirm the decision.
-
-    Raises:
-        Refused: The user did not confirm, or there is no terminal.
-    """
+    """Show the requests, and raise Refused unless the user confirms at a terminal."""
     is_interactive = sys.stdin.isatty()
     show = request_lines if is_interactive and decision == "approve" else brief
     for question in questions:  # the user must see a request in full before approving it

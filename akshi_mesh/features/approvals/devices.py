@@ -16,11 +16,12 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.approvals.always import AlwaysAllow
 from akshi_mesh.features.approvals.local import LocalApprovals
-from akshi_mesh.features.approvals.operations import AlwaysRule
 from akshi_mesh.features.approvals.remote import SCOPE_BYTES_MAX, AlwaysOffer, ApprovalAnswer
 from akshi_mesh.process.containment import contained
 from identity.errors import AkshiError
+from identity.keys import Did
 from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
 
@@ -32,13 +33,11 @@ class DeviceRules:
     """Offers "always allow" rules to the owner's other devices, and applies those they accept."""
 
     approvals: LocalApprovals
+    always: AlwaysAllow
     _: KW_ONLY
     may_write: Callable[[bytes], bool]  # whether a peer is an own device that understands offers
     may_choose: Callable[[bytes], bool]  # whether it also understands choices
-    rule_for: Callable[[str], Awaitable[AlwaysRule]]
-    choices_for: Callable[[str], Awaitable[list[AlwaysRule]]]
-    # Writes the rule, casts the vote and reloads the agent.
-    allow: Callable[[bytes, ApprovalAnswer, AlwaysRule], Awaitable[None]]
+    reload: Callable[[], Awaitable[object]]  # activates a new rule
     offered: Callable[[], None]  # called when another request is ready to send
     refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer was rejected
 
@@ -50,10 +49,7 @@ class DeviceRules:
         self.approvals.listen(self._changed)
 
     def offer(self, peer: bytes, row: Approval) -> AlwaysOffer | None:
-        """Return the "always allow" rules that `peer` may accept for the approval request `row`.
-
-        Return None while they are still being computed.
-        """
+        """Return the rules that `peer` may accept for `row`, or None until they are computed."""
         # A single device must not be able to bypass a quorum by writing a rule.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.may_write(peer):
             return AlwaysOffer()
@@ -63,11 +59,7 @@ class DeviceRules:
         return offer if self.may_choose(peer) else AlwaysOffer(offer.scope)
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Queue an "always allow" answer from the device `peer` to the approval request `row`.
-
-        Raises:
-            Denied: The peer was not offered a rule.
-        """
+        """Queue an "always" answer from `peer`. Raises Denied if it was offered no rule."""
         if self.offer(peer, row) == AlwaysOffer():
             raise Denied(NOT_OFFERED)
         self._answers[peer, row.id] = answer
@@ -76,10 +68,7 @@ class DeviceRules:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Offer "always allow" rules to the owner's other devices, and save the rules they accept.
-
-        Runs until cancelled.
-        """
+        """Compute the offers and save the accepted rules, until cancelled."""
         task_status.started()
         while True:
             changed = self._has_work.watch()
@@ -96,9 +85,11 @@ class DeviceRules:
         choices = []
         with contained("approval.offer_failed"):
             with suppress(OperatorError, AkshiError):  # this request has no default rule
-                scope = (await self.rule_for(id)).scope
+                scope = (await self.always.rule_for(f"self/{id}")).scope
             with suppress(OperatorError, AkshiError):
-                choices = [rule for rule in await self.choices_for(id) if rule.lines]
+                choices = [
+                    rule for rule in await self.always.choices_for(f"self/{id}") if rule.lines
+                ]
         if id in self._offers:
             texts = tuple("\n".join(rule.lines) for rule in choices if _fits(rule.scope))
             self._offers[id] = AlwaysOffer(scope if _fits(scope) else "", texts)
@@ -106,15 +97,18 @@ class DeviceRules:
             self.offered()
 
     async def _accept(self, peer: bytes, answer: ApprovalAnswer) -> None:
+        id = f"self/{answer.approval}"
         try:
-            # Recompute the rules. The device only selects one, and never supplies the text that is
-            # written.
-            choices = await self.choices_for(answer.approval) if self.may_choose(peer) else []
+            # Recompute the rules. The device only selects one, and never supplies its text.
+            choices = await self.always.choices_for(id) if self.may_choose(peer) else []
             rule = next((choice for choice in choices if choice.scope == answer.always), None)
-            rule = rule or await self.rule_for(answer.approval)
+            rule = rule or await self.always.rule_for(id)
             if rule.scope != answer.always or not self.may_write(peer):
                 raise Denied(NOT_OFFERED)
-            await self.allow(peer, answer, rule)
+            by = str(Did(peer))
+            await self.always.approve(id, answer.subject, after=rule.after, note=answer.note, by=by)
+            with contained("approval.rule_not_in_force", hint="akshi-node reload"):
+                await self.reload()
         except (OperatorError, AkshiError) as refusal:
             self.refuse(peer, answer.approval, str(refusal))
 

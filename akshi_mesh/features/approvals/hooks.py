@@ -18,7 +18,6 @@ EDITOR_COLUMNS = 72  # editor panels are narrow, and must not hide the end of a 
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register the `fsck` check for stored approvals."""
     hooks.check_approvals.fill(_check)
 
 

@@ -22,7 +22,7 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals import queue
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.reasons import why_of
-from akshi_mesh.features.approvals.store import ApprovalStore, no_approval
+from akshi_mesh.features.approvals.store import THROTTLE_MS, ApprovalStore, no_approval
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability
 from sandbox.audit import AuditEvent, AuditRecord
@@ -106,11 +106,7 @@ class LocalApprovals:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Maintain the approval requests in the background, until cancelled.
-
-        This closes expired requests, wakes calls that were queued to request approval, and notifies
-        listeners of approvals that have been used.
-        """
+        """Close expired requests, wake queued calls and report used approvals, until cancelled."""
         if self.prompts is not None:
             with contextlib.suppress(StorageUnavailable):
                 self.prompts.keep_only({approval.id for approval in self.table.open()})
@@ -264,14 +260,9 @@ class LocalApprovals:
     ) -> Approval:
         """Record a vote. The caller must have authenticated `operator`.
 
-        Args:
-            id: The request id.
-            operator: The DID of this node or one of its operators.
-            approves: True to approve, False to deny.
-            subject: The hash that the vote is bound to, or None to use the stored request's.
-            note: A message to the agent, which is escaped for display.
-            scope: What the "always allow" rule covers, if the user created one along with this
-                vote.
+        `subject` is the hash that the vote is bound to, or None to use the stored request's. `note`
+        goes to the agent, and is escaped for display. `scope` is what the "always allow" rule
+        covers, if the user created one along with this vote.
 
         Raises:
             NotFound: There is no such request.
@@ -318,10 +309,7 @@ class LocalApprovals:
             raise ApprovalRefused(why, hint="akshi-node approvals show ID")
 
     def expire(self) -> None:
-        """Close expired approval requests.
-
-        Also withdraws requests that are dated in the future because the system clock was wrong.
-        """
+        """Close expired requests, and withdraw those that a wrong clock dated in the future."""
         now_ms = self.clock.ms()
         next_ms = self.table.next_expiry_ms()
         if next_ms is None:
@@ -360,8 +348,7 @@ class LocalApprovals:
                     f"the call's earlier approval request cannot be read: {malformed.why}"
                 ) from None
             if last is not None and not _is_void(last):
-                # A replayed call picks up its earlier request, including any decision made in the
-                # meantime.
+                # A replayed call picks up its earlier request, and any decision made since.
                 if last.subject.hash == question.subject.hash:
                     return last.id
                 if last.is_open:
@@ -400,7 +387,7 @@ class LocalApprovals:
         if asker.startswith(_DEPLOYER):
             return None
         # Sending and cancelling tasks in a loop must not flood operators with requests.
-        if self.table.count_withdrawn(asker, since_ms=now_ms - 60_000) >= WITHDRAWN_MAX:
+        if self.table.count_withdrawn(asker, since_ms=now_ms - THROTTLE_MS) >= WITHDRAWN_MAX:
             return f"{WITHDRAWN_MAX} approval requests were withdrawn within a minute"
         denied_ms = self.table.denied_ms(asker, capability, now_ms=now_ms)
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
@@ -469,9 +456,9 @@ class LocalApprovals:
         return subject.agent if is_owners else f"{subject.agent} for others"
 
     def _notify(self, approval: Approval) -> None:
-        if self.prompts is not None and approval.state is not ApprovalState.PENDING:
-            self.prompts.remove(approval.id)
         if approval.state is not ApprovalState.PENDING:
+            if self.prompts is not None:
+                self.prompts.remove(approval.id)
             waiting = self._waiting.pop(approval.id, None)
             if waiting is not None:
                 waiting.set()

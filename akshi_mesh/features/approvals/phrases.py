@@ -189,7 +189,7 @@ def _action(verb: str, nouns: list[str], *, is_definite: bool) -> str:
     """Join a tool name's words, adding an article before a single singular noun."""
     if len(nouns) != 1 or not nouns[0].isalpha() or nouns[0].endswith("s"):
         return " ".join((verb, *nouns))
-    indefinite = "an" if nouns[0][0] in "aeio" else "a"
+    indefinite = "an" if nouns[0][0] in "aeio" else "a"  # "u" is left out, as in "a user"
     return f"{verb} {'the' if is_definite else indefinite} {nouns[0]}"
 
 

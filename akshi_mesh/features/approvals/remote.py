@@ -61,7 +61,6 @@ CREATE TABLE IF NOT EXISTS approvals_seen (
 ) STRICT, WITHOUT ROWID
 """
 SEEN_MAX: Final = 512  # stored requests; a peer may use only as many slots as remain free
-PER_PEER_MAX: Final = SEEN_MAX // 2  # the resulting limit if only one peer asks
 KEPT_MS: Final = 24 * 3_600_000  # how long a request is retained after it expires
 AHEAD_MS_MAX: Final = DAY_MS + 10 * 60_000  # see `_is_too_far_ahead`; allows 10 min of skew
 RETRY_S: Final = 10.0  # retransmission interval for unconfirmed answers
@@ -145,12 +144,9 @@ class ApprovalNotice(Record):
 
 
 class Seal(Protocol):
-    """A function that signs a vote on an approval request with this node's key.
+    """A function that signs a message for one peer with this node's key."""
 
-    It is only called when the operator explicitly votes.
-    """
-
-    def __call__(self, peer: bytes, answer: ApprovalAnswer, *, expires_ms: int) -> bytes: ...
+    def __call__(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,10 +232,7 @@ class RemoteApprovals:
                 await self._answered.wait()
 
     def send_answers(self, peer: bytes) -> None:
-        """Send `peer` the approval votes that it has not acknowledged.
-
-        Sending stops if the connection is down or its send queue is full.
-        """
+        """Send `peer` the votes that it has not acknowledged, until its link is full or down."""
         for (answer,) in self.database.rows(
             "SELECT answer FROM approvals_seen WHERE peer = ? AND answer IS NOT NULL", (peer,)
         ):
@@ -297,7 +290,7 @@ class RemoteApprovals:
         approval = seen.approval.at(self.now_ms())
         approval.check_vote(approves=approves, subject=subject)
         answer = ApprovalAnswer(id, approval.subject.hash, approves, note, always)
-        data = self.seal(peer, answer, expires_ms=approval.expires_ms)
+        data = self.seal(peer, Kind.APPROVAL, answer.encode(), expires_ms=approval.expires_ms)
         with self.database.transaction(fsync=True):
             self._change(
                 "UPDATE approvals_seen SET answer = ?, approves = ?, refusal = ''"
@@ -313,7 +306,8 @@ class RemoteApprovals:
         """Tell a peer that a user here is viewing its approval request. Delivery is best effort."""
         row = seen.approval
         message = ApprovalAnswer(row.id, row.subject.hash, approves=False, is_shown=True)
-        self.send(seen.peer, self.seal(seen.peer, message, expires_ms=row.expires_ms))
+        data = self.seal(seen.peer, Kind.APPROVAL, message.encode(), expires_ms=row.expires_ms)
+        self.send(seen.peer, data)
 
     def find(self, peer: bytes, id: str) -> RemoteApproval | None:
         """Return a peer's request, or None if it is unknown or the peer is no longer trusted."""
@@ -351,7 +345,8 @@ class RemoteApprovals:
     def _keep(self, peer: bytes, notice: ApprovalNotice, before: RemoteApproval | None) -> None:
         approval = notice.approval
         approves = before.approves if before else None
-        answer = self._waiting(peer, approval.id)
+        sql = "SELECT answer FROM approvals_seen WHERE peer = ? AND id = ?"
+        answer: bytes | None = self.database.value(sql, (peer, approval.id))
         own_vote = next((v for v in approval.votes if v.operator == self.me), None)
         has_counted = (
             own_vote is not None and approves is not None and own_vote.approves == approves
@@ -381,17 +376,8 @@ class RemoteApprovals:
         seen = RemoteApproval(peer, approval, notice.refusal, approves, waits)
         self._copy(replace(seen, offer=notice.offer, choices=notice.choices))
 
-    def _waiting(self, peer: bytes, id: str) -> bytes | None:
-        found: bytes | None = self.database.value(
-            "SELECT answer FROM approvals_seen WHERE peer = ? AND id = ?", (peer, id)
-        )
-        return found
-
     def _has_room(self, peer: bytes) -> bool:
-        """Return whether there is space to store another approval request from `peer`.
-
-        If the peer is at its limit, its closed and expired requests are deleted first.
-        """
+        """Return whether `peer` may store another request, deleting its closed ones if needed."""
         if self._is_free(peer):
             return True
         with self.database.transaction():
@@ -469,13 +455,6 @@ def _follows(after: Approval, before: Approval) -> bool:
     return is_same and after.changed_ms >= before.changed_ms and not (reopens or revives)
 
 
-class ApprovalOutbox(Protocol):
-    """A function that signs a message for one peer and sends it."""
-
-    def __call__(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bool:
-        """Sign and send a message. Return False if `peer` is disconnected or its queue is full."""
-
-
 @dataclass(eq=False, repr=False)
 class OperatorNotifier:
     """Sends this node's approval requests to remote operators, and receives their votes.
@@ -487,6 +466,7 @@ class OperatorNotifier:
     the action, and it arrives in time. All operators then get the new state.
 
     Attributes:
+        send: Sends a signed message. Returns False if there is no link, or its queue is full.
         operators: Returns the public keys of the current operators.
         lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
             Such requests are not sent to it.
@@ -498,8 +478,9 @@ class OperatorNotifier:
     """
 
     approvals: LocalApprovals
-    post: ApprovalOutbox
     _: KW_ONLY
+    seal: Seal
+    send: Callable[[bytes, bytes], bool]
     operators: Callable[[], Iterable[bytes]]
     lacks_long_tasks: Callable[[bytes], bool]
     reads_reasons: Callable[[bytes], bool]
@@ -509,8 +490,7 @@ class OperatorNotifier:
 
     def __post_init__(self) -> None:
         self._linked: set[bytes] = set()
-        # For each operator, the requests still to be sent, each with the reason why its answer was
-        # rejected.
+        # For each operator, the unsent requests, each with the reason for rejecting its answer.
         self._backlog: dict[bytes, dict[str, str]] = {}
         self.approvals.listen(self._changed)
 
@@ -635,7 +615,8 @@ class OperatorNotifier:
         if not self.reads_reasons(peer):
             notice = replace(notice, approval=without_reason_fields(notice.approval))
         end_ms = max(notice.approval.expires_ms, self.approvals.now_ms()) + NOTICE_LIFE_MS
-        return self.post(peer, Kind.APPROVAL_REQUEST, notice.encode(), expires_ms=end_ms)
+        data = self.seal(peer, Kind.APPROVAL_REQUEST, notice.encode(), expires_ms=end_ms)
+        return self.send(peer, data)
 
 
 def _has_voted(row: Approval, operator: str, answer: ApprovalAnswer) -> bool:

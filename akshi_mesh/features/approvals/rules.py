@@ -55,10 +55,7 @@ def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
 
 
 def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> Lines:
-    """Return the narrowest [agents.labels] allow rules that cover a call awaiting approval.
-
-    Raises MalformedInput.
-    """
+    """Return the narrowest [agents.labels] rules that cover a call. Raises MalformedInput."""
     function = info["function"]
     scope = scope_of(info)
     if function == SendTask.name and " " not in scope:
@@ -85,11 +82,7 @@ def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) 
 
 
 def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
-    """Return the rules of each "always allow" option for an approval request, narrowest first.
-
-    Raises:
-        Denied: No rule can be created.
-    """
+    """Return the rules of each "always allow" option, narrowest first. Raises Denied."""
     objection = info.get("objection")
     if not objection or info["function"] != UseTool.name:
         return [(rule_of(info)[1],)]
@@ -100,10 +93,7 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return a copy of an "always allow" `rule` with its user-facing description filled in.
-
-    `lines` are the entries that the rule adds to [agents.labels] for the approval request `info`.
-    """
+    """Return `rule` with a description of `lines`, the entries that it adds to [agents.labels]."""
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = describe_rules(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
@@ -165,25 +155,20 @@ def scope_of(info: ApprovalInfo) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RuleFile:
-    """Previews and writes "always allow" rules in the node's configuration file."""
+    """Previews and writes "always allow" rules in the node's configuration file.
+
+    The methods raise Denied if no rule can be created, or the file cannot be edited automatically.
+    """
 
     path: Path
 
     def preview(self, agent: str, capability: str, scope: str) -> AlwaysRule:
-        """Return how an "always allow" rule would change the configuration, without saving it.
-
-        Raises:
-            Denied: The file cannot be edited automatically.
-        """
+        """Return how a rule would change the configuration, without saving it."""
         with _denying():
             return _allow(ConfigEdit(self.path), agent, capability, scope)
 
     def choices(self, info: ApprovalInfo) -> list[AlwaysRule]:
-        """Return the "always allow" rules to offer for an approval request, narrowest first.
-
-        Raises:
-            Denied: No rule can be created.
-        """
+        """Return the rules to offer for an approval request, narrowest first."""
         agent = info["agent"]
         objection = info.get("objection")
         if not objection:
@@ -194,18 +179,11 @@ class RuleFile:
             return [explained(_with_lines(edit, agent, lines), lines, info) for lines in choices]
 
     def of_line(self, info: ApprovalInfo, line: str) -> AlwaysRule:
-        """Return the rule that adds `line` to [agents.labels] for a request. Raises Denied."""
+        """Return the rule that adds `line` to [agents.labels] for a request."""
         return explained(self.preview(info["agent"], LABELS, line), [line], info)
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return the default "always allow" rule for an approval request.
-
-        The broader options, which cover a whole folder or any call to a tool, are never the
-        default.
-
-        Raises:
-            Denied: No such rule can be created.
-        """
+        """Return a request's default rule, which never covers a whole folder or tool."""
         with _denying():
             has_network = _has_network(ConfigEdit(self.path), info)
         try:
@@ -219,13 +197,7 @@ class RuleFile:
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
-        """Save an "always allow" rule in the configuration file.
-
-        The resulting line must equal `shown`, the preview that the user confirmed.
-
-        Raises:
-            Denied: The file cannot be edited automatically, or the line would differ.
-        """
+        """Save a rule. Its line must equal `shown`, the preview that the user confirmed."""
         with _denying(), changing(self.path) as edit:
             if _allow(edit, agent, capability, scope).after != shown:
                 raise Denied(
@@ -234,10 +206,7 @@ class RuleFile:
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
-    """Return whether the call in an approval request may be able to reach the network.
-
-    This is assumed unless the call goes to an MCP server configured without network access.
-    """
+    """Return False only if the call goes to an MCP server that has no network access."""
     name = info["target"].partition("/")[0]
     return not any(
         spec.name == info["agent"] and server.name == name and not (server.network or server.url)

@@ -24,7 +24,6 @@ from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.operations import (
-    AlwaysRule,
     ApprovalChange,
     ApprovalInfo,
     SavedRule,
@@ -32,9 +31,7 @@ from akshi_mesh.features.approvals.operations import (
 from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import SCHEMA as SEEN_SCHEMA
 from akshi_mesh.features.approvals.remote import (
-    ApprovalAnswer,
     OperatorNotifier,
-    RemoteApproval,
     RemoteApprovals,
 )
 from akshi_mesh.features.approvals.rules import RuleFile, documents_rule
@@ -44,7 +41,6 @@ from akshi_mesh.features.approvals.store import ApprovalStore
 from akshi_mesh.features.approvals.views import ApprovalViews
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
-from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
 from identity.keys import Did, SigningKey
@@ -121,8 +117,8 @@ class ApprovalService:
         self.remote = RemoteApprovals(
             self.database,
             me=self._me,
-            seal=self._sealed,
-            send=lambda peer, envelope: self.send(peer, ENVELOPE, envelope),
+            seal=self._signed,
+            send=self._send_envelope,
             is_trusted=self.is_trusted,
             is_own=lambda id: bool(self.local.table.called(id)),
             now_ms=clock.ms,
@@ -145,29 +141,23 @@ class ApprovalService:
         self._changed = Signal()
         self.local.listen(lambda _: self._changed.notify())
         self.remote.listen(self._changed.notify)
-        self.attention = Attention(
-            self.local, self.remote, tell=self._tell_shown, changed=self._changed.notify
-        )
+        self.attention = Attention(self.local, self.remote, self.takes_choices, self._changed)
         self._connect_operators()
-
-    def _tell_shown(self, seen: RemoteApproval) -> None:
-        if self.takes_choices(seen.peer):
-            self.remote.notify_viewed(seen)
 
     def _connect_operators(self) -> None:
         self._devices: DeviceRules = DeviceRules(
             self.local,
+            self.always,
             may_write=lambda peer: self.operators.is_own_device(peer) and self.takes_offers(peer),
             may_choose=self.takes_choices,
-            rule_for=lambda id: self.always.rule_for(f"self/{id}"),
-            choices_for=lambda id: self.always.choices_for(f"self/{id}"),
-            allow=self._allow_for_device,
+            reload=self.reload,
             offered=lambda: self._notifier.send_queued_requests(),  # noqa: PLW0108 - late binding
             refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
         )
         self._notifier: OperatorNotifier = OperatorNotifier(
             self.local,
-            self._post,
+            seal=self._signed,
+            send=self._send_envelope,
             operators=self.operators.all,
             lacks_long_tasks=self.lacks_long_tasks,
             reads_reasons=self.reads_reasons,
@@ -177,7 +167,6 @@ class ApprovalService:
         )
 
     def change(self, config: ApprovalConfig) -> None:
-        """Apply a new operator configuration."""
         self.operators.config = config
         self.notify_new_operators()
 
@@ -189,10 +178,7 @@ class ApprovalService:
             self._notifier.operator_added(operator)
 
     def may_vote(self, operator: str) -> bool:
-        """Return whether the node with the DID `operator` may vote on approval requests.
-
-        This node, its owner's other devices and the configured operators may vote.
-        """
+        """Return whether the DID `operator` is this node, an own device or a configured voter."""
         return operator == self._me or any(
             operator == str(Did(key)) for key in self.operators.all()
         )
@@ -207,15 +193,6 @@ class ApprovalService:
             await nursery.start(self._devices.run)
             task_status.started()
         raise AssertionError("unreachable: the background tasks run until they are cancelled")
-
-    async def _allow_for_device(
-        self, peer: bytes, answer: ApprovalAnswer, rule: AlwaysRule
-    ) -> None:
-        id = f"self/{answer.approval}"
-        by = str(Did(peer))
-        await self.always.approve(id, answer.subject, after=rule.after, note=answer.note, by=by)
-        with contained("approval.rule_not_in_force", hint="akshi-node reload"):
-            await self.reload()
 
     async def watch(self, after: int | None) -> AsyncGenerator[ApprovalChange]:
         """Yield changes to approval requests since the cursor `after`, then follow new ones.
@@ -279,12 +256,7 @@ class ApprovalService:
         self.remote.send_answers(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Process an approval request or vote from `peer`. Return why it was rejected, or None.
-
-        Raises:
-            Malformed: The message is malformed.
-            StoreError: The message could not be stored, so the peer must resend it.
-        """
+        """Process a request or vote from `peer`, as the `take` methods in `remote.py` describe."""
         if envelope.kind is Kind.APPROVAL_REQUEST:
             return self.remote.take(peer, envelope)
         assert envelope.kind is Kind.APPROVAL, "the router only delivers these two kinds"
@@ -298,12 +270,8 @@ class ApprovalService:
     def _is_owner(self, operator: str) -> bool:
         return operator == self._me or self.operators.votes_as_owner(Did.parse(operator).public_key)
 
-    def _post(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bool:
-        data = self._signed(peer, kind, body, expires_ms=expires_ms)
-        return self.send(peer, ENVELOPE, data)
-
-    def _sealed(self, peer: bytes, answer: ApprovalAnswer, *, expires_ms: int) -> bytes:
-        return self._signed(peer, Kind.APPROVAL, answer.encode(), expires_ms=expires_ms)
+    def _send_envelope(self, peer: bytes, envelope: bytes) -> bool:
+        return self.send(peer, ENVELOPE, envelope)
 
     def _signed(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bytes:
         issued_ms = self.clock().wall_ms

@@ -6,6 +6,7 @@ agent's name; so do the `agent` arguments below.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 from akshi_mesh.api.errors import NotFound
@@ -36,6 +37,7 @@ CREATE TABLE IF NOT EXISTS approvals (
 )
 CLOSED_PER_AGENT_MAX: Final = 256  # closed requests to retain; the audit log has all of them
 CLOSED_MS_MAX: Final = 30 * 24 * 3_600_000
+THROTTLE_MS: Final = 60_000  # the period over which an agent's withdrawn requests are counted
 
 
 def no_approval(id: str) -> NotFound:
@@ -54,10 +56,7 @@ class ApprovalStore:
         self._database = database
 
     def save(self, approval: Approval, *, asker: str = "") -> None:
-        """Insert or replace the row for `approval`.
-
-        `asker` names the quota that the request counts against, by default that of its agent.
-        """
+        """Insert or replace a row. `asker` names its quota, which defaults to its agent's name."""
         subject = approval.subject
         self._database.execute(
             "INSERT OR REPLACE INTO approvals VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -76,11 +75,7 @@ class ApprovalStore:
         )
 
     def get(self, id: str) -> Approval | None:
-        """Return the request `id`, or None.
-
-        Raises:
-            MalformedApproval: The row cannot be decoded.
-        """
+        """Return the request `id`, or None. Raises MalformedApproval for a corrupt row."""
         found = self._database.value("SELECT record FROM approvals WHERE id = ?", (id,))
         return None if found is None else Approval.decode(found)
 
@@ -98,11 +93,7 @@ class ApprovalStore:
         return [id for (id,) in rows]
 
     def last_of_call(self, task_id: bytes, number: int) -> Approval | None:
-        """Return the latest approval request for a host call, or None.
-
-        Raises:
-            MalformedApproval: The row cannot be decoded.
-        """
+        """Return the latest request for a host call, or None. Raises MalformedApproval."""
         found = self._database.value(
             "SELECT record FROM approvals WHERE task_id = ? AND number = ?"
             # Withdrawn requests may be future-dated by a wrong clock, so sort them last.
@@ -149,17 +140,13 @@ class ApprovalStore:
         )
 
     def next_expiry_ms(self) -> int | None:
-        found: int | None = self._database.value(
-            "SELECT MIN(expires_ms) FROM approvals WHERE is_open"
-        )
+        sql = "SELECT MIN(expires_ms) FROM approvals WHERE is_open"
+        found: int | None = self._database.value(sql)
         return found
 
     def count_open(self, agent: str) -> int:
-        """Return the number of open requests from `agent`."""
-        count: int = self._database.value(
-            "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open", (agent,)
-        )
-        return count
+        sql = "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open"
+        return int(self._database.value(sql, (agent,)))
 
     def denied_ms(self, agent: str, capability: str, *, now_ms: int) -> list[int]:
         """Return the times at which the agent's recent requests for `capability` were denied.
@@ -180,7 +167,6 @@ class ApprovalStore:
         return denied
 
     def count_withdrawn(self, agent: str, *, since_ms: int) -> int:
-        """Return how many requests from `agent` were withdrawn since `since_ms`."""
         count: int = self._database.value(
             "SELECT COUNT(*) FROM approvals WHERE agent = ? AND NOT is_open AND changed_ms > ?"
             " AND standing = ?",
@@ -210,14 +196,11 @@ class ApprovalStore:
         self._database.execute(
             "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
             " AND NOT (standing = ? AND changed_ms > ?)",
-            (task_id, ApprovalState.WITHDRAWN.value, now_ms - 60_000),
+            (task_id, ApprovalState.WITHDRAWN.value, now_ms - THROTTLE_MS),
         )
 
     def check(self) -> list[str]:
-        """Return an error message for each corrupt row in the table of approval requests.
-
-        A row is corrupt if its request cannot be decoded, or disagrees with its ID or state column.
-        """
+        """Describe each row that cannot be decoded, or disagrees with its ID or state column."""
         problems: list[str] = []
         if not self._database.has_table("approvals"):
             return problems
@@ -237,8 +220,6 @@ class ApprovalStore:
         """Run a query for approval requests, skipping any row that cannot be decoded."""
         found: list[Approval] = []
         for (data,) in self._database.rows(sql, tuple(params)):
-            try:
+            with suppress(MalformedApproval):
                 found.append(Approval.decode(data))
-            except MalformedApproval:
-                continue
         return found

@@ -70,21 +70,14 @@ class ApprovalViews:
         self._numbering = trio.Lock()
 
     def find(self, id: str) -> ApprovalInfo:
-        """Return the request with this id or id prefix.
-
-        Raises:
-            NotFound: No request matches, or several do.
-        """
+        """Return the request with this ID or prefix. Raises NotFound unless exactly one matches."""
         peer, full_id = self._resolve(id)
         if peer is not None:
-            seen = self.remote.find(peer, full_id)
-            if seen is None:
-                raise no_approval(id)
-            return self._remote_info(seen)
-        row = self.approvals.table.get(full_id)
-        if row is None:
-            raise no_approval(id)
-        return self._local_info(row)
+            if seen := self.remote.find(peer, full_id):
+                return self._remote_info(seen)
+        elif row := self.approvals.table.get(full_id):
+            return self._local_info(row)
+        raise no_approval(id)
 
     def answer(
         self,
@@ -170,11 +163,7 @@ class ApprovalViews:
         return "on its way"
 
     async def read_prompt(self, id: str, offset: int) -> bytes:
-        """Return a piece of the prompt that a pending request summarizes.
-
-        Raises:
-            NotFound: There is no such request, or this node does not have its prompt.
-        """
+        """Return a piece of the prompt that a pending request summarizes. Raises NotFound."""
         peer, full_id = self._resolve(id)
         if peer is not None:
             raise NotFound(
@@ -192,11 +181,7 @@ class ApprovalViews:
         )
 
     def _resolve(self, text: str) -> tuple[bytes | None, str]:
-        """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
-
-        Raises:
-            NotFound: No request matches, or several do.
-        """
+        """Resolve an ID prefix to the requesting peer (None for this node) and the full ID."""
         who, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
             raise BadRequest(

@@ -105,7 +105,7 @@ def certificate_findings(config: "Config") -> "Iterator[Finding]":
 
 
 def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
-    """Check a broker's nats-server version. It fails if it is vulnerable and may be public."""
+    """Check a broker's nats-server version. Only a vulnerable one on a public address fails."""
     from akshi_mesh.transport.broker_url import BrokerUrl
 
     why = url + (version and f", nats-server {version}")

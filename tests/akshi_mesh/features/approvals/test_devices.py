@@ -6,6 +6,7 @@ import trio
 from akshi_mesh.config.model import ApprovalConfig
 from akshi_mesh.features.approvals.operations import AlwaysRule
 from akshi_mesh.features.approvals.remote import NO_OPERATOR, ApprovalAnswer
+from identity.envelope import Kind
 from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, answered, row, seen
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB
 
@@ -95,7 +96,8 @@ async def test_non_operator_gets_no_reply_to_guessed_answer(nursery):
     host, device, _ = await linked(nursery, is_device=True)
     host.store = host.store.without_approving(ALICE.public_key)
     guess = ApprovalAnswer(row(host).id, bytes(32), True)
-    sealed = device.service.remote.seal(NODE.public_key, guess, expires_ms=row(host).expires_ms)
+    seal = device.service.remote.seal
+    sealed = seal(NODE.public_key, Kind.APPROVAL, guess.encode(), expires_ms=row(host).expires_ms)
     host.net.carried.clear()
     assert host.net.deliver(ALICE.public_key, NODE.public_key, sealed) == NO_OPERATOR
     assert not host.net.carried

@@ -11,7 +11,6 @@ import trio.testing
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.approvals.remote import (
-    PER_PEER_MAX,
     RETRY_S,
     SEEN_MAX,
     ApprovalAnswer,
@@ -40,6 +39,7 @@ from tests.raising import raises_malformed
 from tests.sandbox.questions import question
 
 DAY_MS = 24 * 3_600_000
+PER_PEER_MAX = SEEN_MAX // 2  # a peer may use only as many slots as remain free
 
 # Limits on the operator's side
 

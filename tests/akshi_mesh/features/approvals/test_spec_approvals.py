@@ -61,7 +61,7 @@ def test_spec_limits_match_code() -> None:
     assert approvals.MEMORY_MS == 3_600_000
     assert f"of more than {approvals.SECRETS_MAX}" in words
     assert f"at most {approvals.SHOWN_BYTES_MAX:,} bytes" in words
-    assert f"at most {remote.PER_PEER_MAX} approval requests per peer" in words
+    assert f"at most {remote.SEEN_MAX // 2} approval requests per peer" in words
     assert f"every {remote.RETRY_S:.0f} s" in words
     for state in ApprovalState:
         assert state.value in PAGE
