@@ -79,11 +79,7 @@ class ChatPairing:
 
 
 class RunningChannel:
-    """A channel of a running node. With `pairing`, it first pairs a chat.
-
-    Attributes:
-        failures: the current failure of each loop.
-    """
+    """A channel of a running node. With `pairing`, it first pairs a chat."""
 
     def __init__(
         self, node: NodeContext, store: ChannelStore, pairing: ChatPairing | None = None
@@ -91,7 +87,7 @@ class RunningChannel:
         kind = KINDS[store.row.messenger]
         self.pairing = pairing
         self.outbox = ChatOutbox(node, store, kind.limits)
-        self.failures: dict[str, MessengerFailed] = {}
+        self.failures: dict[str, MessengerFailed] = {}  # the current failure of each loop
         self.menu = CommandMenu(store)
         self._node = node
         self._store = store

@@ -8,14 +8,12 @@ from akshi_mesh.features.approvals.operations import ApprovalInfo, Decision
 
 
 class ChatChoice(NamedTuple):
-    """One answer to an approval request.
+    """One answer to an approval request, with `label` on its button.
 
     Attributes:
-        label: the text of its button.
         words: the typed replies that select it, in lower case. The first one appears in the
             instructions and in the button's callback data, so it must not contain a space.
         outcome: the text that the request's message shows after this answer.
-        decision: the vote to cast.
         note: the note to attach to the vote. By default, the note names the channel.
         apply: called instead of casting the vote, with the request's reference ("NODE/ID") and the
             hash that was shown.

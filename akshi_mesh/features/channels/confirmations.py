@@ -26,8 +26,8 @@ from sandbox.pacing.signal import Signal
 from sync.errors import UnknownTask
 
 ENDED_MAX: Final = 16  # finished tasks to keep checking for late confirmations
-CHECK_S: Final = 2.0  # between looks at a running task, which can change with every token
-# A running task may go unchecked for 5 s, both before its change is seen and before it is due.
+CHECK_S: Final = 2.0  # between checks of a running task, which can change with every token
+# A running task may go unchecked for 5 s, so its changes fall due that much earlier.
 DUE_S: Final = chat.CONFIRM_S - 5.0
 _UNDOABLE: Final = " undoable"  # ends the key of a message whose turn can be undone
 
@@ -41,8 +41,8 @@ class ChatConfirmations:
         self._outbox = outbox
         self._ended: deque[ChatTask] = deque(maxlen=ENDED_MAX)
         self._changed = Signal()
-        self._checked_s: dict[str, float] = {}  # by the ID of an open task
-        self._due_s: dict[str, float] = {}
+        self._next_check_s: dict[str, float] = {}  # by the ID of an open task
+        self._due_s: dict[str, float] = {}  # when an open task's unsent changes must be sent
 
     async def fetch(self, task: ChatTask) -> list[Confirmation]:
         if not self._store.row.is_conversational:
@@ -54,7 +54,7 @@ class ChatConfirmations:
 
     def add(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
         """Add the confirmations that are not in the outbox yet, in the caller's transaction."""
-        self._checked_s.pop(task.id, None)
+        self._next_check_s.pop(task.id, None)
         self._due_s.pop(task.id, None)
         for notice in confirmations:
             if notice.condition:
@@ -72,11 +72,8 @@ class ChatConfirmations:
         now_s = trio.current_time()
         if now_s >= self._due_s.get(task.id, math.inf):
             await self.collect(task)
-        elif (
-            task.id not in self._due_s
-            and now_s >= self._checked_s.get(task.id, -math.inf) + CHECK_S
-        ):
-            self._checked_s[task.id] = now_s
+        elif task.id not in self._due_s and now_s >= self._next_check_s.get(task.id, now_s):
+            self._next_check_s[task.id] = now_s + CHECK_S
             if self._unsent(task, await self.fetch(task)):
                 self._due_s[task.id] = now_s + DUE_S
 

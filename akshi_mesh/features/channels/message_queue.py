@@ -61,11 +61,11 @@ class _Queued(NamedTuple):
     route: ChatRoute
 
 
+@dataclass(slots=True)
 class RetryCounter:
     """Counts the failed attempts to handle a message, and decides when to give up on it."""
 
-    def __init__(self) -> None:
-        self.count = 0
+    count: int = 0
 
     def give_up(self, failure: Exception) -> str:
         """Count a failure, and return a notice for the owner if the message should be dropped.

@@ -49,7 +49,7 @@ class OpenTasks:
         """Start timing `task` unless it is timed already, and forget the finished tasks."""
         still_open = set(self.store.tasks())
         self._since_s = {key: at_s for key, at_s in self._since_s.items() if key[0] in still_open}
-        self._age_s(task)
+        self._since_s.setdefault((task, ""), trio.current_time())
 
     async def is_asking(self, route: ChatRoute) -> bool:
         """Return whether `route` replies to a question that its task is still asking."""

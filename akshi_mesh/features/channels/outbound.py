@@ -40,18 +40,13 @@ def question_key(task_id: str, question_id: str) -> str:
 
 
 class AnswerCollector:
-    """Follows a channel's open tasks.
-
-    Attributes:
-        changed: notify this after opening a task.
-        working: the tasks that are running, as of the last check.
-    """
+    """Follows a channel's open tasks."""
 
     def __init__(
         self, node: NodeContext, store: ChannelStore, outbox: ChatOutbox, approvals: ChatApprovals
     ) -> None:
-        self.changed = Signal()
-        self.working: list[ChatTask] = []
+        self.changed = Signal()  # notify this after opening a task
+        self.working: list[ChatTask] = []  # the running tasks, as of the last check
         self.started_working = Signal()
         self.confirmations = ChatConfirmations(node, store, outbox)
         self._node = node
@@ -167,10 +162,8 @@ class AnswerCollector:
                 continue
             text = None
             if blob is None or blob.size <= 4 * ANSWER_CHARS_MAX:
-                try:
+                with suppress(NotFound):  # sending it as a file fails too, and tells the owner
                     text = (await content_of(self._node, info["id"], part)).decode(errors="replace")
-                except NotFound:  # sending it as a file fails too, and tells the owner
-                    text = None
             if text is None or len(text) + sum(map(len, texts)) > ANSWER_CHARS_MAX:
                 files.append(("answer.json" if kind == "data" else "answer.md", part))
             else:

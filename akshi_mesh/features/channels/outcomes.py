@@ -37,7 +37,7 @@ _OUTCOMES: Final = {
 
 
 def token_of(approval: str) -> str:
-    """Return a digest of "NODE/ID HASH" that fits into a button's 64 bytes of data."""
+    """Return a digest of a message's identifier that fits into a button's 64 bytes of data."""
     return hashlib.sha256(approval.encode()).hexdigest()[:32]
 
 

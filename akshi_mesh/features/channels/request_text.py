@@ -6,15 +6,16 @@ arguments.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
 from akshi_mesh.context.hooks import ApprovalText
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.channels.messenger import MessengerLimits
 from akshi_mesh.features.channels.rendering import TextSpan, bold, verbatim
 
-WHY = "why"  # as a reply to a request, this lists its sources
+WHY: Final = "why"  # as a reply to a request, this lists its sources
 # If a request has a single value with one of these names, the heading already says what it is.
-_OBVIOUS = frozenset({"fact", "message", "question", "reminder", "schedule", "text", "url"})
+_OBVIOUS: Final = ("fact", "message", "question", "reminder", "schedule", "text", "url")
 
 
 def request_spans(

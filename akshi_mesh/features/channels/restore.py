@@ -1,7 +1,7 @@
 """Prepare the channels in a backup's database for the restored node.
 
 The original node may have handled whatever was queued at the backup, so the queues are dropped.
-Only posts are sent again, because a repeated reminder does less harm than a lost one.
+Only posts are sent again, because a repeated reminder does less harm than a lost reminder.
 """
 
 import secrets
@@ -48,7 +48,7 @@ def restore_chats(database: Database, home: Home, keeps_chats: bool) -> list[str
 
 def _has_account(home: Home, row: ChannelRow) -> bool:
     account = (home.channels_path / row.name).glob("accounts/*/dc.db")
-    return row.messenger != "deltachat" or any(account)
+    return row.messenger != "deltachat" or any(account)  # other messengers store no account
 
 
 def _keep(store: ChannelStore) -> None:

@@ -42,7 +42,7 @@ class ChannelSetup:
         name: str | None,
         api_url: str | None,
         is_trusted: bool,
-        is_conversational: bool = False,
+        is_conversational: bool,
     ) -> PairingLink:
         """Store a channel without an owner, and start pairing. A failure leaves nothing behind."""
         name = name or messenger
@@ -55,7 +55,7 @@ class ChannelSetup:
         row = ChannelRow(name, messenger, target, is_trusted, is_conversational=is_conversational)
         async with self._adding:
             old = await self._free_name(row)
-            if old.awaits_new_pairing:
+            if old.awaits_new_pairing:  # a restore unpaired it, and its posts are still owed
                 row = replace(row, post_number=old.post_number, polled_ms=old.polled_ms)
             try:
                 wanted = replace(row, api_url=api_url or kind.api_url)

@@ -193,9 +193,8 @@ class ChannelStore:
         """Return the number up to which every post has left the outbox."""
         sql = """SELECT min(posts.number) - 1 FROM channel_messages JOIN posts
             ON content ->> 'post' = lower(hex(posts.id)) WHERE channel = ? AND content NOT NULL"""
-        number = (
-            self.database.value(sql, (self.name,)) if self.database.has_table("posts") else None
-        )
+        has_posts = self.database.has_table("posts")
+        number = self.database.value(sql, (self.name,)) if has_posts else None
         return self.row.post_number if number is None else int(number)
 
     # --- the inbox --------------------------------------------------------------------------------
@@ -315,9 +314,8 @@ class ChannelStore:
     def forget(self, key: str) -> None:
         """Delete a message's record, so that its key can be used again."""
         if self.by_key(key) is not None:
-            self._write(
-                "DELETE FROM channel_messages WHERE channel = ? AND key = ?", self.name, key
-            )
+            sql = "DELETE FROM channel_messages WHERE channel = ? AND key = ?"
+            self._write(sql, self.name, key)
 
     def by_key(self, key: str) -> KnownMessage | None:
         row = self.database.row(f"{_KNOWN} AND key = ?", (self.name, key))

@@ -33,10 +33,7 @@ class ShownRequest:
 
     @property
     def key(self) -> tuple[str, str]:
-        """A key that keeps an approval request from being shown twice.
-
-        It changes if the user's answer is rejected, so that the request is then shown again.
-        """
+        """Identifies a showing of the request. A rejected answer changes it, to show it again."""
         return self.id, self.info["answer_state"]
 
     def rules(self) -> list[AlwaysRule]:
@@ -86,10 +83,7 @@ class ShownRequest:
 
 
 class Attendance:
-    """Tells the node which tasks the user is watching in a chat.
-
-    The node then delays notifications about those tasks' approval requests.
-    """
+    """Tells the node which tasks the user is watching, which delays their notifications."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -24,9 +24,10 @@ class ConfirmationPrinter:
         self._since_s: dict[str, float] = {}  # when a task's first waiting confirmation was seen
 
     def is_due(self, task_id: str, *, will_block: bool) -> bool:
-        """Return whether a running task's confirmations should not wait for its end any longer.
+        """Return whether to print a running task's confirmations now, instead of at its end.
 
-        Nothing can be printed at a prompt, so with `will_block`, a whole change is due at once.
+        `will_block` means that the chat is about to prompt, and can print nothing until the user
+        answers. A change that is shown in full, in place of an approval, is then due at once.
         """
         waiting = self._waiting(task_id)
         if not waiting:

@@ -200,10 +200,7 @@ class TerminalChat:
     # --- messages ---------------------------------------------------------------------------------
 
     def _send(self, text: str) -> None:
-        """Send `text` and the attached files to the agent, and show its response.
-
-        If the agent has asked a question, this is the reply. Otherwise it starts a new task.
-        """
+        """Send `text` and the attached files as a reply or a new task, and show the response."""
         session = self._session
         turn = self._turn
         parts = [session.node().upload(text)]
@@ -220,7 +217,6 @@ class TerminalChat:
         self._follow(turn)
 
     def _begin(self, parts: list[dict[str, Any]]) -> ChatTurn:
-        """Send a new task."""
         self._name = name = self._name or secrets.token_hex(6)
         session = self._session
         message_id = secrets.token_hex(16)

@@ -44,10 +44,7 @@ class Mention:
 
     @classmethod
     def parse(cls, uri: str, cwd: str) -> Self:
-        """Parse the URI of a resource that the user mentioned in an editor prompt.
-
-        A file's path is made relative to `cwd` if it is inside that directory.
-        """
+        """Parse a resource's URI. A file's path is made relative to `cwd` if it is inside it."""
         rest, _, fragment = uri.partition("#")
         location, _, query = rest.partition("?")
         params = {key: values[0] for key, values in parse_qs(query).items()}

@@ -68,13 +68,9 @@ class EditorView:
     def choose(
         self, title: str, labels: Mapping[str, str], *, text: str, is_open: Callable[[], bool]
     ) -> str:
-        """Let the user choose "yes", "always" or "no". Return "" if no choice is made.
+        """Let the user choose a key of `labels`, and return "" if no choice is made.
 
-        Args:
-            title: the title of the prompt.
-            labels: the button label for each choice that is offered.
-            text: the details that the user should read first.
-            is_open: returns False once an answer is no longer needed.
+        The user should read `text` first. `is_open` returns False once no answer is needed.
         """
         self.pause()
         call = _call(secrets.token_hex(8), title)

@@ -12,7 +12,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.operations import NODE_COMMANDS, CommandReply
-from akshi_mesh.features.chat.undoing import TurnUndo
+from akshi_mesh.features.chat.undoing import undo_turn
 from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedule
@@ -35,6 +35,7 @@ from sync.tasks.device_context import DeviceContext
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
+YEAR_SHOWN_MS: Final = 180 * 86_400_000  # a date this far from today is ambiguous without its year
 
 
 @dataclass(eq=False, repr=False)
@@ -170,9 +171,8 @@ class NodeCommands:
         ]
         if not choices:
             return CommandReply(current, "akshi-node models add PROVIDER")
-        more = [f"… and {len(choices) - LISTED_MAX} more"] if len(choices) > LISTED_MAX else []
         how = "To switch: /model NAME, or /model default"
-        return CommandReply("\n".join([current, "", *choices[:LISTED_MAX], *more, "", how]))
+        return CommandReply("\n".join([current, "", *_shortened(choices), "", how]))
 
     async def _switch_model(self, typed: str) -> CommandReply:
         self._require_trust("switch the model")
@@ -339,13 +339,12 @@ class NodeCommands:
             return CommandReply("That turn has no change left to undo.")
         self._record(f"asked to undo the changes of task {task_id.hex()}")
         try:
-            why_not = await TurnUndo(self.node).undo(self.spec.name, task_id)
+            why_not = await undo_turn(self.node, self.spec.name, task_id)
         except PortRefused as refused:
             raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
         if why_not:
             return CommandReply(f"{self._line(why_not)} The next /undo concerns an earlier turn.")
-        more = [f"… and {len(quotes) - LISTED_MAX} more"] if len(quotes) > LISTED_MAX else []
-        listed = [*map(self._quoted, quotes[:LISTED_MAX]), *more]
+        listed = _shortened([self._quoted(quote) for quote in quotes])
         return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
 
     # --- wording ----------------------------------------------------------------------------------
@@ -370,7 +369,7 @@ class NodeCommands:
     def _time(self, at_ms: int) -> str:
         zone = zone_named(self.spec.timezone or LOCAL)
         moment = datetime.fromtimestamp(at_ms / 1_000, UTC).astimezone(zone)
-        is_far = abs(at_ms - wall_ms()) > 180 * 86_400_000
+        is_far = abs(at_ms - wall_ms()) > YEAR_SHOWN_MS
         year = f" {moment.year}" if is_far else ""
         return f"{moment:%a} {moment.day} {moment:%b}{year} {moment:%H:%M}"
 
@@ -379,6 +378,11 @@ class NodeCommands:
             return str(zone)
         port = self.node.ports.assistant
         return (port.local_zone_name() if port else "") or f"{datetime.now().astimezone():%Z}"
+
+
+def _shortened(lines: Sequence[str]) -> list[str]:
+    more = [f"… and {len(lines) - LISTED_MAX} more"] if len(lines) > LISTED_MAX else []
+    return [*lines[:LISTED_MAX], *more]
 
 
 def _total(amounts: Iterable[Money]) -> str:
@@ -395,6 +399,7 @@ def _total(amounts: Iterable[Money]) -> str:
             sums[amount.currency] = sums.get(amount.currency, 0) + amount.micro
     texts = []
     for currency, micro in sums.items():
-        decimals = 2 if micro >= MICRO // 100 else min(6, 8 - len(str(micro)))
+        leading_zeros = 6 - len(str(micro))  # after the decimal point
+        decimals = 2 if micro >= MICRO // 100 else min(6, leading_zeros + 2)
         texts.append(f"{micro / MICRO:.{decimals}f} {currency}")
     return " + ".join(texts) or "nothing"

@@ -5,6 +5,7 @@ import re
 from collections import deque
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -13,7 +14,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.chat import unshown
 from akshi_mesh.features.chat.operations import COMMAND_S, CommandReply
-from akshi_mesh.features.chat.undoing import TurnUndo
+from akshi_mesh.features.chat.undoing import finish_interrupted
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
@@ -49,11 +50,12 @@ class ChatService:
 
     def mark_shown(self, target: str, task_id: str, number: int) -> None:
         """Queue a report for the agent's node, so that a chat need not wait for that node."""
-        report = (target, f"{task_id} {number}")
-        if not _SHOWN.fullmatch(report[1]):
+        argument = f"{task_id} {number}"
+        report = (target, argument)
+        if not _SHOWN.fullmatch(argument):
             raise BadRequest("expected a task's full id, and the number of a confirmation")
         if report not in self._reported:
-            with suppress(trio.WouldBlock):  # the owner then gets a second copy
+            with suppress(trio.WouldBlock):  # if the report is lost, the changes are posted again
                 self._report.send_nowait(report)
                 self._reported.append(report)
 
@@ -181,6 +183,5 @@ def build(node: "NodeContext") -> ChatService:
     service = ChatService(node)
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)
     node.hooks.expect_shown.fill(service.unshown.add)
-    node.runs += (service.unshown.run, service.send_reports)
-    node.runs.append(TurnUndo(node).finish_interrupted)
+    node.runs += (service.unshown.run, service.send_reports, partial(finish_interrupted, node))
     return service

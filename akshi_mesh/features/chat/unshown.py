@@ -64,16 +64,17 @@ class UnshownChanges:
                 with trio.move_on_at(self._due_s[oldest]):
                     await self._added.wait()
                 continue
-            self._due_s[oldest] = new_due_s  # in case this fails
-            with contained("confirmation.not_posted", task=oldest[0].hex()):
-                await self._post(*oldest)
+            self._due_s[oldest] = new_due_s  # the time of the retry, if posting fails
+            task_id, number = oldest
+            with contained("confirmation.not_posted", task=task_id.hex()):
+                await self._post(task_id, number)
 
     async def _post(self, task_id: bytes, first: int) -> None:
         """Post a task's confirmations from the number `first` on, if one of them must be seen."""
         task = self.node.tasks.received.get(task_id)  # None if its conversation was deleted
         listed = await self.node.call(tasks.confirmations, task_id.hex()) if task else []
         changes = [item for item in listed if item.number >= first and not item.condition]
-        # A long post is cut, so the changes that must be seen come first.
+        # Changes with `lines` replaced an approval, and come first because a long post is cut.
         changes.sort(key=lambda item: not item.lines)
         with self.node.database.transaction():
             self.remove(task_id, max((item.number for item in listed), default=first))

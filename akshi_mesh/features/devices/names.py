@@ -11,16 +11,12 @@ from identity.keys import Did
 
 @dataclass(frozen=True, slots=True)
 class LocalNames:
-    """Gives each member a name that no other node has here.
-
-    Attributes:
-        reserved: returns the names of the configured approvers, which no new device may take.
-    """
+    """Gives each member a name that no other node has here."""
 
     state: GroupState
     trust: TrustedNodes
     me: bytes
-    reserved: Callable[[], Collection[object]]
+    reserved: Callable[[], Collection[object]]  # the configured approvers' names
 
     def in_group(self, device: GroupDevice) -> list[str]:
         """Return every name that `device` has had in the group. The last one is current."""

@@ -31,18 +31,14 @@ FLUSH_S: Final = 0.1  # lets the links write a roster before the removal closes 
 
 @dataclass(frozen=True, slots=True)
 class GroupRemovals:
-    """Drafts records for the command line to sign, and applies the signed ones.
-
-    Attributes:
-        settle: applies the group's records to this node, and sends them to the other members.
-    """
+    """Drafts records for the command line to sign, and applies the signed ones."""
 
     state: GroupState
     node: NodeContext
     listing: GroupListing
     names: LocalNames
     exchange: GroupExchange
-    settle: Callable[[], None]
+    settle: Callable[[], None]  # applies the group's records here, and sends them to the members
 
     def plan(self, names: Sequence[str], keep: Sequence[str], *, retired: bool) -> RemovalPlan:
         group = require_group(self.state)

@@ -1,6 +1,6 @@
 """Find the pairs of devices that can only connect through one third device."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import combinations
 from typing import Final, NamedTuple
 
@@ -35,7 +35,7 @@ def indirect_pairs(state: GroupState, node: NodeContext) -> Iterator[IndirectPai
     local = {key for key in contacts if key == node.me or is_on_this_machine(node, key)}
     for first, second in combinations(contacts, 2):
         pair = {first, second}
-        if pair <= local or _share_broker(contacts, first, second):
+        if pair <= local or set(contacts[first].brokers) & set(contacts[second].brokers):
             continue
         link = node.links.info(min(pair - {node.me})) if node.me in pair else None
         if link and link.state == "up" and link.via is None:
@@ -50,7 +50,3 @@ def indirect_pairs(state: GroupState, node: NodeContext) -> Iterator[IndirectPai
 
 def _is_listening(contact: DeviceContact) -> bool:
     return any(dialable(contact, hostnames=True, loopback=False))
-
-
-def _share_broker(contacts: Mapping[bytes, DeviceContact], first: bytes, second: bytes) -> bool:
-    return not set(contacts[first].brokers).isdisjoint(contacts[second].brokers)

@@ -14,10 +14,6 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def note_webhook(session: Session) -> None:
-    """Warn that a device whose dashboard access was removed may still receive notifications.
-
-    The device may be subscribed to the notification webhook, so this only applies if one is set.
-    """
     from akshi_mesh.cli import output
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.notify.config import NotifyConfig

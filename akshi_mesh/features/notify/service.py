@@ -15,7 +15,7 @@ import json
 import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Final, NoReturn, get_args
 
@@ -64,46 +64,32 @@ CREATE TABLE IF NOT EXISTS notified_runs (
 log = structlog.get_logger()
 
 
+@dataclass(eq=False, repr=False)
 class NotifyService:
     """Delivers notifications. Start it with ``await nursery.start(notify.run)``.
 
-    Args:
-        config: the [notify] section.
+    Attributes:
         changes: yields the pending approval requests, then every change to one.
         secrets: adds credentials to requests.
         cleaned: redacts secrets from a string.
-        tasks: detects task events.
-        unattended: detects the outcomes of scheduled tasks, and failures that nobody has seen.
         dashboard: returns the base URL for links, or an empty string.
         keep: saves [notify] settings and reloads the node.
-        announcer: finds and describes unread posts.
         sinks: further destinations for failures and new devices, which deliver on their own.
     """
 
-    def __init__(
-        self,
-        config: NotifyConfig,
-        changes: Callable[[], AsyncGenerator[Waiting]],
-        *,
-        secrets: SecretsPort,
-        cleaned: Callable[[str], str],
-        tasks: TaskEventPoller | None = None,
-        unattended: UnattendedPoller | None = None,
-        dashboard: Callable[[], str] = str,
-        keep: Callable[[Mapping[str, object]], Awaitable[None]] | None = None,
-        announcer: PostAnnouncer | None = None,
-        sinks: Sequence[NoticeSink] = (),
-    ) -> None:
-        self._announcer = announcer
-        self._sinks = sinks
-        self._config = config
-        self._changes = changes
-        self._secrets = secrets
-        self._cleaned = cleaned
-        self._tasks = tasks
-        self._unattended = unattended
-        self._dashboard = dashboard
-        self._keep = keep
+    config: NotifyConfig
+    changes: Callable[[], AsyncGenerator[Waiting]]
+    _: KW_ONLY
+    secrets: SecretsPort
+    cleaned: Callable[[str], str]
+    tasks: TaskEventPoller | None = None
+    unattended: UnattendedPoller | None = None
+    dashboard: Callable[[], str] = str
+    keep: Callable[[Mapping[str, object]], Awaitable[None]] | None = None
+    announcer: PostAnnouncer | None = None
+    sinks: Sequence[NoticeSink] = ()
+
+    def __post_init__(self) -> None:
         self._events: dict[tuple[str, str], NotifyEvent] = {}  # not sent yet, by kind and path
         self._notified: set[tuple[str, str]] = set()  # pending requests that were already sent
         self._is_new = Signal()
@@ -116,14 +102,14 @@ class NotifyService:
         task_status.started()
         while True:
             async with trio.open_nursery() as nursery:
-                if self._config.is_on:
+                if self.config.is_on:
                     nursery.start_soon(self._send_notifications)
-                    if "approval" in self._config.events:
+                    if "approval" in self.config.events:
                         nursery.start_soon(self._collect)
-                    if self._announcer is not None:
-                        nursery.start_soon(self._watch_posts, self._announcer)
-                if self._tasks is not None and (self._config.is_on or self._active_sinks()):
-                    nursery.start_soon(self._watch_tasks, self._tasks)
+                    if self.announcer is not None:
+                        nursery.start_soon(self._watch_posts, self.announcer)
+                if self.tasks is not None and (self.config.is_on or self._active_sinks()):
+                    nursery.start_soon(self._watch_tasks, self.tasks)
                 await self._is_changed.wait()
                 nursery.cancel_scope.cancel()
             self._events.clear()
@@ -131,17 +117,16 @@ class NotifyService:
 
     @property
     def is_on(self) -> bool:
-        return self._config.is_on
+        return self.config.is_on
 
     def change(self, config: NotifyConfig) -> None:
-        """Apply a reloaded configuration."""
-        if config != self._config:
-            self._config = config
+        if config != self.config:
+            self.config = config
             self._is_changed.notify()
 
     def sinks_changed(self) -> None:
         """Start or stop watching tasks, if only the notice sinks need that."""
-        if not self._config.is_on:
+        if not self.config.is_on:
             self._is_changed.notify()
 
     async def set(
@@ -160,17 +145,17 @@ class NotifyService:
             raise BadRequest(why) from malformed
         if format == "text" and url.path == "/":
             raise BadRequest(f"add the name of a topic to the address: {url.origin}/TOPIC")
-        name = name or self._config.name
+        name = name or self.config.name
         sent = await self.test(NotifyConfig(webhook=url, format=format, name=name))
-        assert self._keep is not None, "the node runs"
+        assert self.keep is not None, "the node runs"
         values = {"webhook": str(url), "format": format, "name": name, "details": details or None}
-        await self._keep({**values, "events": list(get_args(Event))})
+        await self.keep({**values, "events": list(get_args(Event))})
         return sent
 
     async def test(self, config: NotifyConfig | None = None) -> SentTest:
         """Send a test to each destination in `config` or [notify]. Raises Unreachable."""
-        config = config or self._config
-        link = self._dashboard()
+        config = config or self.config
+        link = self.dashboard()
         if not config.is_on:
             raise Denied("no notifications are set up", hint="akshi-node notify set --ntfy URL")
         text = f"{_name_of(config)}: notifications from this node will arrive here\n{link}".strip()
@@ -180,9 +165,8 @@ class NotifyService:
         return SentTest(tuple(senders), has_link=bool(link))
 
     async def turn_off(self) -> None:
-        """Turn notifications off by removing `webhook` and `desktop` from [notify]."""
-        assert self._keep is not None, "the node runs"
-        await self._keep({"webhook": None, "desktop": None})
+        assert self.keep is not None, "the node runs"
+        await self.keep({"webhook": None, "desktop": None})
 
     def announce_device(self, sentence: str) -> None:
         """Notify the owner that a device joined their device group; it may be an intruder's."""
@@ -195,17 +179,17 @@ class NotifyService:
     def _announce(self, event: NotifyEvent) -> None:
         with contained("notify.failed"):
             self._give_to_sinks(event)
-        if self._config.is_on:
+        if self.config.is_on:
             self._enqueue(event, is_open=True)
 
     def _active_sinks(self) -> list[NoticeSink]:
-        return [sink for sink in self._sinks if sink.is_on()]
+        return [sink for sink in self.sinks if sink.is_on()]
 
     def _give_to_sinks(self, event: NotifyEvent) -> None:
         for sink in self._active_sinks():
             public = replace(event, sentence=event.public or event.sentence, parts=())
-            node = _name_of(self._config)
-            notice = notice_of([public], node=node, dashboard="", cleaned=self._cleaned)
+            node = _name_of(self.config)
+            notice = notice_of([public], node=node, dashboard="", cleaned=self.cleaned)
             sink.put(OwnerNotice(f"{event.kind} {event.id}", notice.title, notice.text))
 
     async def _watch_posts(self, announcer: PostAnnouncer) -> NoReturn:
@@ -220,7 +204,7 @@ class NotifyService:
             await trio.sleep(READ_WAIT_S)
             with contained("notify.failed"):
                 events = [
-                    announcer.event_of(post, details=self._config.details)
+                    announcer.event_of(post, details=self.config.details)
                     for post in posts.unannounced()
                     if post.number <= (newest or 0)
                 ]
@@ -230,28 +214,28 @@ class NotifyService:
                     self._enqueue(event, is_open=True)
 
     async def _collect(self) -> None:
-        async with aclosing(self._changes()) as changes:
+        async with aclosing(self.changes()) as changes:
             async for request in changes:
                 brief = f"{request.who} on {request.place}: {request.what}"
                 sentence = request.sentence or brief
-                if self._config.details:
+                if self.config.details:
                     sentence = request.detailed or sentence
                 if request.reason:
                     sentence += f" ({request.reason})"
-                if self._config.is_brief:
+                if self.config.is_brief:
                     sentence = brief
-                parts = request.parts if self._config.details else ()
+                parts = request.parts if self.config.details else ()
                 path = f"/approvals/{request.node}/{request.id}"
-                is_private = request.is_private and self._config.details
+                is_private = request.is_private and self.config.details
                 event = NotifyEvent(
                     "approval", request.id, request.who, sentence, path, parts, is_private
                 )
                 self._enqueue(event, is_open=request.is_open, is_held=request.is_held)
 
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
-        if self._unattended is not None:
+        if self.unattended is not None:
             with contained("notify.failed"):
-                self._unattended.reset()
+                self.unattended.reset()
         while True:
             with contained("notify.failed"):
                 self._poll_tasks(tasks)
@@ -261,8 +245,8 @@ class NotifyService:
             await wait_tick(POLL_S)
 
     def _poll_tasks(self, tasks: TaskEventPoller) -> None:
-        config = self._config
-        unattended = self._unattended
+        config = self.config
+        unattended = self.unattended
         if unattended is not None:
             self._poll_unattended(unattended)
         if not config.is_on or {"question", "end"}.isdisjoint(config.events):
@@ -274,7 +258,7 @@ class NotifyService:
                 self._enqueue(event, is_open=is_open)
 
     def _poll_unattended(self, unattended: UnattendedPoller) -> None:
-        config = self._config
+        config = self.config
         events = config.events if config.is_on else ()
         polled = replace(config, events=(*events, "failure")) if self._active_sinks() else config
         for event in unattended.poll(polled):
@@ -326,17 +310,17 @@ class NotifyService:
             await trio.sleep(PAUSE_S)
 
     def _record_delivery(self, events: Sequence[NotifyEvent]) -> None:
-        if self._unattended is not None:
-            self._unattended.delivered(events)
-        if self._announcer is not None:
+        if self.unattended is not None:
+            self.unattended.delivered(events)
+        if self.announcer is not None:
             post_ids = [bytes.fromhex(event.id) for event in events if event.kind == "post"]
-            self._announcer.posts().mark_announced(post_ids)
+            self.announcer.posts().mark_announced(post_ids)
 
     def _message(self, events: list[NotifyEvent]) -> Notice:
-        if self._config.is_brief:
-            return notice_of(events, node="", dashboard="", cleaned=self._cleaned)
-        node = _name_of(self._config)
-        return notice_of(events, node=node, dashboard=self._dashboard(), cleaned=self._cleaned)
+        if self.config.is_brief:
+            return notice_of(events, node="", dashboard="", cleaned=self.cleaned)
+        node = _name_of(self.config)
+        return notice_of(events, node=node, dashboard=self.dashboard(), cleaned=self.cleaned)
 
     def _senders(self, config: NotifyConfig) -> dict[str, Callable[[Notice], Awaitable[None]]]:
         """Return a delivery function for each configured destination, by display name."""
@@ -349,7 +333,7 @@ class NotifyService:
 
     async def _send(self, message: Notice) -> None:
         """Send `message` to every destination. Raises Unreachable only if all of them fail."""
-        senders = self._senders(self._config).values()
+        senders = self._senders(self.config).values()
         failures: list[str] = []
         for send in senders:
             try:
@@ -366,7 +350,7 @@ class NotifyService:
         place = f"{url.host}:{url.port}"
         headers = {
             secret.header: secret.value
-            for secret in self._secrets.injections(SECRETS_USER, url, "POST")
+            for secret in self.secrets.injections(SECRETS_USER, url, "POST")
         }
         if config.format == "json":
             headers["Content-Type"] = "application/json"

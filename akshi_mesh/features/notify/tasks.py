@@ -32,10 +32,7 @@ class TaskEventPoller:
     """Detects task events by comparing the open tasks with the previous poll.
 
     Attributes:
-        views: this node's tasks.
-        me: this node's public key.
         devices: returns the keys of the owner's other nodes.
-        name_of: returns a node's name.
         has_private_data: returns whether a local task may have read private data.
     """
 

@@ -36,7 +36,6 @@ class UnattendedPoller:
     Call `reset` before the first `poll`.
 
     Attributes:
-        tasks: looks up and describes tasks.
         schedules: returns each schedule's recent tasks.
         is_seen: returns whether a command, page or program has fetched a task's failure.
     """
