@@ -18,7 +18,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import folders, operations, store
 from akshi_mesh.features.backups.health import TURN_ON
 from akshi_mesh.features.backups.operations import CopyResult
-from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
+from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
 from akshi_mesh.process.home import did_of
 from identity.errors import IdentityError
 from identity.keys import Did, SigningKey
@@ -38,7 +38,9 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     home = session.home
     group = home_hooks().stored_group(home)
     before = _settings_if_readable(session)
-    folder = str(_check_folder(session, to)) if to else before.folder if before else ""
+    folder = before.folder if before else ""
+    if to:
+        folder = str(_check_folder(session, to))
     me = did_of(home).public_key
     if group.id is not None and me not in group.full_devices and not folder:
         why = "your other devices hold no copies of a host-only device"
@@ -51,6 +53,7 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
             raise UsageError("to agree without a terminal, add --yes")
         where = ", ".join(places) or "the devices that you add"
         click.confirm(f"Keep sealed copies of this node on {where}?", abort=True, err=True)
+    # A new recovery code is only made if neither the group nor earlier copies have one.
     expected = group.id or (before.permit.recovery if before else None)
     code = "" if expected else format_recovery_code(secrets.token_bytes(SECRET_BYTES))
     recovery = read_recovery_key(str(Did(expected))) if expected else recovery_key(code)
@@ -58,7 +61,7 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
         Path(folder).mkdir(mode=0o700, exist_ok=True)
         Path(folder, store.MARKER).write_text(MARKER_TEXT)
     name = group.names.get(me) or _host_name()
-    CopySettings(1, CopyPermit.sign(recovery, me, name), folder).save(home)
+    CopySettings(VERSION, CopyPermit.sign(recovery, me, name), folder).save(home)
     if code:
         output.note(f"recovery code: {code}")
         output.note("write it on paper now: it is shown only once, and nothing else opens a copy")
@@ -109,7 +112,7 @@ def turn_off(session: Session) -> None:
     session.require_home()
     CopySettings.path_in(session.home).unlink(missing_ok=True)
     if session.home.is_held():
-        session.call(operations.copy)
+        session.call(operations.copy)  # the node rereads the settings, and stops
     session.answer(CopyResult(is_on=False), text="this node makes no more copies")
     me = shlex.quote(str(did_of(session.home)))
     output.note(f"existing copies stay; on each holder, delete them with `backup --delete {me}`")
@@ -152,7 +155,7 @@ def recovery_key_of_copies(session: Session) -> SigningKey | None:
 
 
 def note_copies(session: Session) -> None:
-    """After the device group has changed, say how to turn copies on, if they are not."""
+    """After the device group has changed, say how to turn copies on if none are being made."""
     settings = _settings_if_readable(session)
     if settings is None:
         output.hint(f"to keep copies of this node on your other devices: {TURN_ON}")

@@ -22,15 +22,11 @@ from identity.keys import Did
 
 @dataclass(frozen=True, slots=True)
 class ChosenCopy:
-    """A copy whose signatures have been verified.
-
-    Attributes:
-        witnesses: The nodes on this machine, which may know more about the copy's device.
-    """
+    """A copy whose signatures have been verified."""
 
     path: Path
     parts: list[CopyPart]
-    witnesses: list[Home]
+    witnesses: list[Home]  # the nodes on this machine, which may know more about its device
 
     @property
     def device(self) -> bytes:
@@ -57,14 +53,16 @@ def choose_copy(session: Session, path: Path | None, who: str | None, *, asks: b
         devices = held_devices(session.home, home_hooks().stored_group(session.home), who or "")
         root = store.held_folder(session.home)
         folders = [store.folder_of(root, key) for key in (devices if asks else devices[:1])]
-        path = _select([copy for folder in folders for copy in store.copies_in(folder)], asks)
+        copies = [copy for folder in folders for copy in store.copies_in(folder)]
+        path = _select(copies, asks=asks)
     elif copies := _copies_below(path):
-        path = _select(copies, asks)
+        path = _select(copies, asks=asks)
     path = path.resolve()
     with output.progress("verifying the copy"):
         parts = sealed.verify_copy(path)
     if who is not None and store.folder_of(path.parents[1], parts[0].device) != path.parent:
         raise sealed.InvalidCopy(path, f"it was signed by {Did(parts[0].device)}, not by {who}")
+    # The witnesses are this node, the default node, and any node whose home holds the copy.
     homes = [session.home, Home.find(None, os.environ)]
     holders = (Home(parent, session.home.runtime_dir) for parent in path.parents)
     homes += (home for home in holders if path.is_relative_to(store.held_folder(home)))
@@ -80,7 +78,7 @@ def _copies_below(path: Path) -> list[StoredCopy]:
     return store.copies_in(folders[0] if folders else path)
 
 
-def _select(copies: list[StoredCopy], asks: bool) -> Path:
+def _select(copies: list[StoredCopy], *, asks: bool) -> Path:
     copies = sorted(copies, key=lambda copy: -copy.received_ms)
     if not asks or len(copies) == 1:
         return copies[0].path

@@ -129,6 +129,7 @@ def restore(
     sources = {"FILE": file is not None, "--from": from_ is not None}
     _require_one(sources, hint="akshi-node backup --list")
     modes = {"--check": check, "--data-only": data_only}
+    # --in-place and --keep-chats can be combined with each other, so they count as one mode.
     modes["--in-place" if in_place else "--keep-chats"] = in_place or keep_chats
     if any(modes.values()):
         _require_one(modes, hint="")

@@ -1,4 +1,4 @@
-"""The file `backup.json`, in which a backup describes itself."""
+"""The file `backup.json`, which holds the metadata of a backup."""
 
 import hashlib
 import json
@@ -40,19 +40,15 @@ class SavedFolder:
 
     @property
     def is_valid(self) -> bool:
-        parts = self.path.split("/")
-        return (
-            1 < len(self.path) <= _PATH_CHARS_MAX
-            and not parts[0]
-            and not {"", ".", ".."}.intersection(parts[1:])
-            and _is_path(self.path)
-            and _STORED.fullmatch(self.stored) is not None
-        )
+        root, *names = self.path.split("/")
+        is_normal = not root and {"", ".", ".."}.isdisjoint(names)
+        is_usable = 1 < len(self.path) <= _PATH_CHARS_MAX and _is_path(self.path)
+        return is_normal and is_usable and _STORED.fullmatch(self.stored) is not None
 
 
 @dataclass(frozen=True, slots=True)
 class BackupContents:
-    """What a backup says about itself. A thief may have written it, so `take` checks each type.
+    """The metadata of a backup. The backup may be forged, so `take` validates each field.
 
     Attributes:
         home: The path of the home that was backed up.

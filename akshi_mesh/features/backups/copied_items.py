@@ -43,10 +43,10 @@ _SCHEDULE: Final[Mapping[str, tuple[type, ...]]] = {
 
 @dataclass(slots=True)
 class CopiedItems:
-    """What a copy holds.
+    """The data in a copy that another node can add.
 
     Attributes:
-        items: The facts and the schedules, each after the name of its agent.
+        items: The facts and the schedules, as (agent name, item) pairs.
         malformed: The number of rows that could not be read.
         assistants: The names of the built-in assistants.
         configured: The number of schedules in runtime.toml.

@@ -1,7 +1,7 @@
 """`restore --data-only`: add a copy's facts, reminders and notes to this node's assistant.
 
-The same pass over the copy runs twice: as a preview that changes nothing, and then for what the
-owner has accepted. The features that store an item check it, because a thief may have written it.
+The same pass over the copy runs twice: first as a preview that changes nothing, and then to add the
+accepted items. The copy may be forged, so the feature that stores an item validates it.
 """
 
 import os
@@ -13,7 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
@@ -43,20 +43,20 @@ _FULL: Final = {
 }
 
 
+class _NewItem(NamedTuple):
+    noun: str
+    description: str
+    add: "Callable[[_Tally], None]"  # adds the item, and counts the outcome in another tally
+
+
 @dataclass(slots=True)
 class _Tally:
-    """The result of one pass.
-
-    Attributes:
-        new: Each new item's noun, its description, and a function that adds it to another tally.
-        present: The number of items that this node already has.
-        left_out: The number of items that cannot be added, by noun and reason.
-    """
+    """The result of one pass."""
 
     is_preview: bool
-    new: "list[tuple[str, str, Callable[[_Tally], None]]]" = field(default_factory=list)
-    present: int = 0
-    left_out: Counter[tuple[str, str]] = field(default_factory=Counter)
+    new: list[_NewItem] = field(default_factory=list)
+    present: int = 0  # the items that this node already has
+    left_out: Counter[tuple[str, str]] = field(default_factory=Counter)  # by noun and reason
 
 
 def add_data(
@@ -77,8 +77,8 @@ def add_data(
         _preview_items(preview, node, device, copied, agents)
         _preview_notes(preview, session.home, copy, contents, agents)
         show = output.note if session.as_json else output.print_wrapped
-        for noun, description, _ in preview.new:
-            show(f"{noun} {description}")
+        for item in preview.new:
+            show(f"{item.noun} {item.description}")
         _note_left_out(preview)
         if preview.new and not yes:
             if not sys.stdin.isatty():
@@ -87,8 +87,8 @@ def add_data(
             question = f"Add {_counted(preview)} from the copy of {exact(name)}?"
             click.confirm(question, abort=True, err=True)
         done = _Tally(is_preview=False, present=preview.present)
-        for _, _, add in preview.new:
-            add(done)
+        for item in preview.new:
+            item.add(done)
     _report(session, done, preview)
 
 
@@ -134,7 +134,7 @@ def _add_item(
     noun = _noun(item)
     if outcome == "new":
         description = f"for {agent} ({exact(_details(item))}): {exact(item.text)}"
-        tally.new.append((noun, description, partial(_add_item, node, device, agent, item)))
+        tally.new.append(_NewItem(noun, description, partial(_add_item, node, device, agent, item)))
     elif outcome == "present":
         tally.present += 1
     elif outcome == "full":
@@ -239,11 +239,11 @@ def _add_note(note: CopiedNote, tally: _Tally) -> None:
     description = exact(f"{note.root}/{below}")
     if below != note.below:
         description += f" (beside {exact(note.below)}, which differs and is kept)"
-    tally.new.append(("note", description, partial(_add_note, note)))
+    tally.new.append(_NewItem("note", description, partial(_add_note, note)))
 
 
 def _counts(tally: _Tally) -> dict[str, int]:
-    counts = Counter(noun for noun, _, _ in tally.new)
+    counts = Counter(item.noun for item in tally.new)
     return {noun: counts[noun] for noun in _NOUNS}
 
 

@@ -50,11 +50,13 @@ def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Back
     """Yield the pieces that turn the full copy with this `index` into `entries`."""
     stored = json.loads((index / _FILES).read_bytes())
     files = {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
-    # A file brings its folders along, even if they have no entries, as in a folder at its limit.
-    is_folder = {str(up): True for entry in entries for up in PurePosixPath(entry.name).parents}
+    # A file's parents still exist even without entries of their own, which a size limit may drop.
+    paths = [PurePosixPath(entry.name) for entry in entries]
+    is_folder = {str(parent): True for path in paths for parent in path.parents}
     is_folder |= {entry.name: entry.is_folder for entry in entries}
     for name, old in list(files.items()):
-        if is_folder.get(name) != (old is None):  # deleted, or changed between file and folder
+        was_folder = old is None
+        if is_folder.get(name) != was_folder:  # deleted, or changed between file and folder
             del files[name]
             yield BackupPiece(PieceKind.DELETED, name)
     with (index / _HASHES).open("rb") as hashes:

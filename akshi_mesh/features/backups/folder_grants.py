@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
 from akshi_mesh.config.toml_text import KeyPath
+
+_DEPTH_MAX: Final = 6  # the longest key path that `_paths` matches
 
 
 def relative_grants(edit: ConfigEdit) -> dict[str, str]:
@@ -49,6 +51,6 @@ def _paths(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str, bool]]:
 def _strings(value: object, key_path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
     if isinstance(value, str) and "\0" not in value:
         yield key_path, value
-    elif isinstance(value, dict | list) and len(key_path) < 6:
+    elif isinstance(value, dict | list) and len(key_path) < _DEPTH_MAX:
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             yield from _strings(item, (*key_path, key))

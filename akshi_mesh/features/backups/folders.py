@@ -67,7 +67,7 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
     """List `folder` breadth first, without hidden files, links, caches and the node's `home`."""
     listing = FolderListing()
     root = os.path.realpath(folder)
-    closed = home and os.path.realpath(home)
+    skipped_home = home and os.path.realpath(home)
     pending: deque[tuple[str, ...]] = deque([()])
     names_left = NAMES_MAX
     while pending and not listing.is_cut:
@@ -81,7 +81,7 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
         names_left -= len(children)
         listing.is_cut = names_left < 0
         for child in children:
-            if is_skipped(child.name) or child.path == closed:
+            if is_skipped(child.name) or child.path == skipped_home:
                 continue
             below = (*parent, child.name)
             try:
@@ -108,6 +108,7 @@ def choose_files(folder: Path, listing: FolderListing) -> tuple[list[ListedFile]
     """Return what fits into a backup, and up to three sentences about the rest."""
 
     def rank(file: ListedFile) -> tuple[bool, bool, int]:
+        """Put notes first, then other files, then directories; each from the smallest up."""
         is_note = file.below[-1].lower().endswith(_NOTE_SUFFIXES)
         return file.is_directory, not is_note, file.size_bytes
 

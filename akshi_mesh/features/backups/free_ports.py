@@ -14,7 +14,7 @@ from identity.errors import AkshiError
 from identity.files import replace_file
 
 LOOPBACK: Final = "127.0.0.1"
-TRIES_MAX: Final = 100  # ports after the usual one, which are easier to recognize than random ones
+TRIES_MAX: Final = 100  # consecutive ports to try; a nearby port is easier to recognize
 _HTTP_SECTIONS: Final = ("dashboard", "clients")
 
 
@@ -52,7 +52,7 @@ def _change_ports(edit: ConfigEdit, taken: set[int]) -> Iterator[str]:
 
 def _free_port(wanted: int, taken: set[int]) -> int:
     """Return the first free port from `wanted` on, and add it to `taken`."""
-    if not wanted:
+    if not wanted:  # port 0 lets the kernel choose
         return wanted
     for port in range(wanted, min(wanted + TRIES_MAX, 1 << 16)):
         if port not in taken and not _bind_error("", port):

@@ -9,7 +9,6 @@ import os
 import secrets
 import shlex
 import shutil
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -122,12 +121,16 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
         for saved, folder in zip(contents.folders, folders, strict=True)
     }
     notes += _repoint_grants(home, staged, contents, moves)
-    waiting = _prepare_database(staged, contents, options, moves, notes)
+    tasks_held = _prepare_database(staged, contents, options, moves, notes)
     _move_files(staged.path, home.path)
-    did = str(did_of(home))
-    busy = contents.without_database
     return Restored(
-        did, str(home.path), contents.made_ms, waiting, busy, tuple(notes), tuple(folders)
+        did=str(did_of(home)),
+        home=str(home.path),
+        made_ms=contents.made_ms,
+        tasks_held=tasks_held,
+        without_database=contents.without_database,
+        notes=tuple(notes),
+        folders=tuple(folders),
     )
 
 
@@ -224,7 +227,7 @@ def _move_files(staged: Path, home: Path) -> None:
 
     The node's key is moved last, so that an interrupted restore does not look like a complete node.
     """
-    stamp = time.time_ns() // 1_000_000
+    stamp = wall_ms()
     for folder, _, files in os.walk(staged):
         for name in (*files, "."):
             flush_path(Path(folder, name))

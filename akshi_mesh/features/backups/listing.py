@@ -77,9 +77,8 @@ def _stored(
 ) -> Iterator[CopyInfo]:
     for copy in store.copies_in(folder):
         size_bytes = sum(path.stat().st_size for path in copy.files())
-        yield CopyInfo(
-            name, str(Did(device)), holder, copy.received_ms, size_bytes, str(copy.path), is_frozen
-        )
+        did = str(Did(device))
+        yield CopyInfo(name, did, holder, copy.received_ms, size_bytes, str(copy.path), is_frozen)
 
 
 def _row(copy: CopyInfo) -> Sequence[str]:

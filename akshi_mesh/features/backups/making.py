@@ -65,6 +65,7 @@ async def make_part(
         CommandFailed, OSError: The part could not be made.
     """
     home = node.home
+    # A full part needs a copy of the database, and then the part itself.
     needed_bytes = SPARE_BYTES + (0 if base else 2 * home.database_path.stat().st_size)
     if shutil.disk_usage(home.path).free < needed_bytes:
         raise OSError("the disk is nearly full")
@@ -76,14 +77,14 @@ async def make_part(
             reader = stack.enter_context(closing(node.database.reader()))
             pinned_ms = await trio.to_thread.run_sync(_pin, node.database, reader)
         order = PackOrder(
-            RELEASE,
-            str(home.path),
-            node.config.source or "",
-            permit,
-            str(folder),
-            base.id if base else sealed.NO_BASE,
-            str(base.path_in(home).parent) if base else "",
-            pinned_ms,
+            release=RELEASE,
+            home=str(home.path),
+            config=node.config.source or "",
+            permit=permit,
+            folder=str(folder),
+            base=base.id if base else sealed.NO_BASE,
+            base_index=str(base.path_in(home).parent) if base else "",
+            pinned_ms=pinned_ms,
         )
         result = await _run_packer(order)
     return await trio.to_thread.run_sync(_finish, node, folder, result), result.left_out
@@ -107,7 +108,7 @@ def _pin(database: Database, reader: Database) -> int:
     """
     pinned_ms = wall_ms()
     reader.execute("BEGIN")
-    reader.rows("SELECT count(*) FROM sqlite_schema")
+    reader.rows("SELECT count(*) FROM sqlite_schema")  # the first read takes the snapshot
     if database.checkpoint():
         return pinned_ms
     reader.execute("ROLLBACK")

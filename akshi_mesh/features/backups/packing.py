@@ -31,6 +31,7 @@ PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.t
 COPIES_MAX: Final = 10  # attempts to copy a database that its agent keeps changing
 STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
 LEFT_OUT_MAX: Final = 20  # sentences
+_WAL_HEADER_BYTES: Final = 32  # the header changes whenever SQLite resets the log
 _ENCODER_KEY: Final = ("embeddings", "model_path")
 
 
@@ -107,7 +108,7 @@ def take_snapshot(
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
         snapshot = HomeSnapshot(Path(folder), wall_ms())
-        _add_databases(home, snapshot, copies_databases)
+        _add_databases(home, snapshot, copies_databases=copies_databases)
         spellings = _add_config(home, config, snapshot) if config.source else {}
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
@@ -122,7 +123,7 @@ def take_snapshot(
             snapshot.add(path, path.name)
         if any(home.workspaces_path.glob("[!.]*/*")):
             snapshot.notes.append("workspaces are not backed up; save any patches that you need")
-        _add_accounts(home, snapshot, copies_databases)
+        _add_accounts(home, snapshot, copies_databases=copies_databases)
         saved = _add_folders(home, config, snapshot)
         busy = tuple(snapshot.without_database)
         contents = BackupContents(str(home.path), snapshot.made_ms, busy, saved, spellings)
@@ -157,7 +158,7 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
     return tuple(saved)
 
 
-def _add_accounts(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -> None:
+def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
     """Add the directory of each Delta Chat core, which is untrusted and may be running."""
     for folder in sorted(home.channels_path.glob("*/accounts")):
         name = str(folder.parent.relative_to(home.path))
@@ -172,14 +173,8 @@ def _add_accounts(home: Home, snapshot: HomeSnapshot, copies_databases: bool) ->
         ]
         snapshot.add_limited(folder.parent, name, listing)
         for file in databases[:1]:  # a core has one account
-            entries = [
-                BackupEntry(
-                    f"{name}/{paths[file]}{suffix}",
-                    folder.parent,
-                    (*file.below[:-1], f"dc.db{suffix}"),
-                )
-                for suffix in ("", "-wal")
-            ]
+            both = (paths[file], paths[file].with_name("dc.db-wal"))
+            entries = [BackupEntry(f"{name}/{path}", folder.parent, path.parts) for path in both]
             if not copies_databases:
                 snapshot.entries += entries
                 snapshot.live_databases += entries
@@ -193,7 +188,7 @@ def _copy_account(entries: list[BackupEntry], snapshot: HomeSnapshot) -> bool:
 
     def state() -> tuple[int, bytes]:
         with log.open() or BytesIO() as file:
-            return database.path.lstat().st_mtime_ns, file.read(32)
+            return database.path.lstat().st_mtime_ns, file.read(_WAL_HEADER_BYTES)
 
     for _ in range(COPIES_MAX):
         with suppress(PermissionError, FileNotFoundError):
@@ -210,7 +205,7 @@ def _copy_account(entries: list[BackupEntry], snapshot: HomeSnapshot) -> bool:
     return False
 
 
-def _add_databases(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -> None:
+def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
     # Copy the node's database before the agents' databases. A task that finishes in between is
     # then paused after a restore. In the opposite order, it would count as finished although its
     # changes were missing from the agent's database.
@@ -243,10 +238,7 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, copies_databases: bool) -
 
 
 def _catch_up(home: Home, copy: Path) -> None:
-    """Run the `on_backup` hooks, which update `copy`, the backup's copy of the node's database.
-
-    The hooks bring over state that has changed in the live database since the copy was made.
-    """
+    """Let the `on_backup` hooks add to `copy` what has since changed in the node's database."""
     if not copy.exists():
         return
     with (
@@ -293,7 +285,7 @@ def copy_database(path: Path, folder: Path) -> list[Path]:
 
     def state() -> tuple[int, bytes]:
         with log.open("rb") if log.exists() else open(os.devnull, "rb") as file:  # noqa: PTH123
-            return path.stat().st_mtime_ns, file.read(32)
+            return path.stat().st_mtime_ns, file.read(_WAL_HEADER_BYTES)
 
     for _ in range(COPIES_MAX):
         before = state()
@@ -334,9 +326,9 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
         if not path.exists():
             snapshot.left_out.append(f"agent {spec.name}: {path} does not exist")
             continue
+        key = "source" if spec.source else "wasm_path"
         target_path = home.package_path(spec.path)
         if not spec.command and target_path.startswith(f"{spec.name}/"):  # see `_packages`
-            key = "source" if spec.source else "wasm_path"
             edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{target_path}")
             continue
         if spec.command:  # native agents cannot run inside a home, so keep the original path
@@ -345,15 +337,11 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
             snapshot.notes.append(
                 f"agent {spec.name}: only its sources are backed up; back up {path} separately"
             )
-        elif (
-            path.is_relative_to(folder)
-            and path != folder
-            and not path.is_relative_to(folder / FOLDERS)
-        ):
+        elif folder in path.parents and not path.is_relative_to(folder / FOLDERS):
             name = str(path.relative_to(folder))
         else:
             name = f"{PROGRAMS}/{spec.name}/{path.name}"
-            edit.set((*edit.agent(spec.name), "source" if spec.source else "wasm_path"), name)
+            edit.set((*edit.agent(spec.name), key), name)
         libraries = path.parent / LIBRARIES
         paths = {name: path}
         if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():

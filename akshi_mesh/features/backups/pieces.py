@@ -17,14 +17,14 @@ from typing import IO, Final
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups.disk_space import require_space
+from akshi_mesh.features.backups.folders import is_skipped
 from identity.files import make_private_directory
 
 DATA_BYTES_MAX: Final = 1 << 20  # in one piece; this bounds the memory of a backup and a restore
 LEVELS_MAX: Final = 128  # of a path in a new backup; `shutil.rmtree` recurses
 _LEVELS_READ_MAX: Final = 512  # early releases wrote deeper paths
 _OFFSET_MAX: Final = 1 << 40  # no home has a file of a terabyte
-_HEADER: Final = struct.Struct(">BHQqI")
-_SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # these can be regenerated
+_HEADER: Final = struct.Struct(">BHQqI")  # kind, name size, offset, modified_ns, data size
 _READ_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # opening a FIFO would block
 
 
@@ -90,7 +90,7 @@ def entries_of(path: Path, name: str, note: Callable[[str], None]) -> Iterator[B
     while pending:
         below = pending.pop()
         stored = PurePosixPath(name, *below)
-        if stored.name.startswith(".") or stored.name in _SKIPPED_NAMES:
+        if is_skipped(stored.name):
             continue
         if len(stored.parts) > LEVELS_MAX:
             note(f"{'/'.join(stored.parts[:3])}: skipped files that are nested too deeply")

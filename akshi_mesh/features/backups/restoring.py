@@ -176,9 +176,9 @@ def _listening_nodes(session: Session, homes: Sequence[Home]) -> dict[Did, Addre
 
 
 def _introduce(restored: Session, neighbors: Mapping[Did, Address]) -> None:
-    """Tell the restored node where its devices on this machine listen.
+    """Tell the restored node where the owner's other nodes on this machine listen.
 
-    They dial the dead machine's address, and may have accepted no connections from that machine.
+    Those nodes still dial the lost machine's address, so the restored node has to dial them.
     """
     with suppress(OperatorError, AkshiError):  # `report_restore` reports a bad configuration
         trusted = restored.call(trust_operations.list_)

@@ -17,6 +17,7 @@ def copies_to_keep(received_ms: Iterable[int], now_ms: int) -> set[int]:
     times = sorted(received_ms)
     kept = set(times[-1:])
     for period_ms in PERIODS_MS:
+        # Going backward, the earliest time of each period overwrites the later ones.
         firsts = sorted({at_ms // period_ms: at_ms for at_ms in reversed(times)}.values())
         kept.update(first for first, later in pairwise(firsts) if now_ms - later < period_ms)
         kept.update(firsts[-1:])

@@ -33,7 +33,7 @@ POLL_S: Final = 300.0  # a change is on a holder within 15 minutes, even if one 
 PAUSE_S: Final = 2.0  # between offers, since a device that keeps reconnecting causes them
 TELL_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
 FULL_MS: Final = 7 * DAY_MS  # differences grow, so a change after this long starts a new full copy
-ERASED_MS: Final = 23 * 3_600_000  # the same after an erasure; with the polling, within a day
+ERASED_MS: Final = 23 * 3_600_000  # replaces FULL_MS after an erasure, to purge it within a day
 ERROR_CHARS_MAX: Final = 300
 OTHER_GROUP: Final = (
     "this node has joined another device group; enter that group's recovery code: "
@@ -52,23 +52,19 @@ def usable_base(parts: tuple[MadePart, ...], now_ms: int, *, has_erased: bool) -
 
 
 class CopySender:
-    """Makes this node's copies under one set of `settings`, and sends them.
-
-    Attributes:
-        destinations: The keys of the other devices, and `FOLDER` if the owner has named one.
-    """
+    """Makes this node's copies under one set of `settings`, and sends them."""
 
     def __init__(self, node: "NodeContext", settings: CopySettings) -> None:
         self.settings = settings
         self.progress = CopyProgress.load(node.home, settings)
-        self.destinations: Collection[bytes] = ()
+        self.destinations: Collection[bytes] = ()  # the other devices, and perhaps `FOLDER`
         self._node = node
         # What the newest copy and its full part were made from. The owner may have changed or
         # erased something while the node was stopped, so both count as outdated at first.
         self._copied: tuple[int, bytes] | None = None
         self._erasures: int | None = None
         self._has_packer_failed = False  # perhaps because the index of the full part is damaged
-        self._confirmed: set[bytes] = set()  # those that verified the newest copy on this link
+        self._confirmed: set[bytes] = set()  # destinations that have the newest copy
         self._making = trio.Lock()
         self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
         self._linked = Signal()
@@ -220,7 +216,8 @@ class CopySender:
             with ExitStack() as stack:
                 copy = OutgoingCopy(stack, files)
                 if key != FOLDER:
-                    return HolderState(key, parts[-1].made_ms, await copy.send_to(node, key))
+                    is_same_machine = await copy.send_to(node, key)
+                    return HolderState(key, parts[-1].made_ms, is_same_machine)
                 folder = Path(self.settings.folder)
                 await trio.to_thread.run_sync(
                     copy.store_in, folder, node.me, abandon_on_cancel=True

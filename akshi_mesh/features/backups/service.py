@@ -1,7 +1,8 @@
-"""Run this node's automatic copies, and hold those of the owner's other devices."""
+"""Run this node's automatic copies, and hold the copies of the owner's other devices."""
 
 import shutil
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -63,7 +64,8 @@ class BackupsService:
                 self._sender.stop()
                 self._sender = None
             if settings is None and own_folder(home).exists():
-                await trio.to_thread.run_sync(shutil.rmtree, own_folder(home), True)
+                delete = partial(shutil.rmtree, own_folder(home), ignore_errors=True)
+                await trio.to_thread.run_sync(delete)
             elif settings is not None and self._sender is None:
                 self._sender = CopySender(self._node, settings)
                 self._nursery.start_soon(self._sender.run)
@@ -88,8 +90,13 @@ class BackupsService:
             why = "" if has_copy else state.error or "it is offline"
             name = sender.health.holder_name(state.key)
             deliveries.append(CopyDelivery(name, has_copy, why, state.is_same_machine))
-        left_out = sender.progress.left_out
-        return CopyResult(True, newest.made_ms, newest.size_bytes, tuple(deliveries), left_out)
+        return CopyResult(
+            is_on=True,
+            made_ms=newest.made_ms,
+            size_bytes=newest.size_bytes,
+            deliveries=tuple(deliveries),
+            left_out=sender.progress.left_out,
+        )
 
     def last_copy(self) -> "LastCopy | None":
         return self._sender.health.last_copy() if self._sender else None

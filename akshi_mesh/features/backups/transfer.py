@@ -34,6 +34,7 @@ CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
 SILENCE_S: Final = 300.0  # for one chunk on a slow link, or to verify a large part on a slow disk
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
 MACHINE_BYTES: Final = 16
+_PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
 _OFFSET: Final = struct.Struct(">Q")
 _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -48,14 +49,10 @@ def machine_id() -> bytes:
 
 
 class OutgoingCopy:
-    """The open files of a copy, which stay readable if a newer copy replaces them meanwhile.
-
-    Attributes:
-        is_missing: Whether the destination turned out not to have the whole copy already.
-    """
+    """The open files of a copy, which stay readable if a newer copy replaces them meanwhile."""
 
     def __init__(self, stack: ExitStack, parts: Sequence[tuple[PartOffer, Path]]) -> None:
-        self.is_missing = False
+        self.is_missing = False  # whether the destination turned out to lack part of the copy
         self._offers = [offer for offer, _ in parts]
         self._files = [stack.enter_context(path.open("rb")) for _, path in parts]
 
@@ -174,10 +171,9 @@ def parse_offers(parts: object) -> list[PartOffer]:
     if isinstance(parts, list) and 0 < len(parts) <= len(sealed.PART_NAMES):
         for part in parts:
             match part:
-                case [str(part_id), int(size)] if (
-                    _PART_ID.fullmatch(part_id) and 0 < size < 1 << 50
-                ):
-                    offers[part_id] = PartOffer(bytes.fromhex(part_id), size)
+                case [str(part_id), int(size)]:
+                    if _PART_ID.fullmatch(part_id) and 0 < size < _PART_BYTES_LIMIT:
+                        offers[part_id] = PartOffer(bytes.fromhex(part_id), size)
         if len(offers) == len(parts):
             return list(offers.values())
     raise StreamRefused("the list of parts is malformed")

@@ -1,4 +1,7 @@
-"""Add a schedule from another device's copy, for `restore --data-only`. It is untrusted."""
+"""Add a schedule from the copy of another device, for `restore --data-only`.
+
+A thief may have written the copy, so every field is validated.
+"""
 
 import json
 from dataclasses import dataclass, replace
@@ -32,6 +35,8 @@ _SAME: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ScheduleAdder:
+    """Adds copied schedules to `stored`, unless they are there already or were delivered."""
+
     node: NodeContext
     stored: StoredSchedules
 
@@ -73,7 +78,7 @@ def parse_copied(
     is_in_range = 0 <= (copied.due_ms or 0) <= DUE_MS_MAX
     if not (is_in_range and copied.text.strip() and len(copied.text) <= TEXT_CHARACTERS_MAX):
         raise MalformedInput("its text or time is out of range")
-    zone_named(copied.timezone or LOCAL)
+    zone_named(copied.timezone or LOCAL)  # raises for an unknown zone
     try:
         rule = _parse_rule(copied)
         scope = None if copied.scope is None else Scope.decode(copied.scope)

@@ -65,12 +65,12 @@ class ScheduleChanges:
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         found, label = self._find(agent, words, when)
         if self._is_decided(found):
+            schedule = found[0]
             with suppress(MalformedInput):  # a bad time; `change` reports it once the label applies
-                moved = None if when is None else self._moved(found[0], when)
-                if self._changes_nothing(found[0], moved):
-                    return ScheduleSearch("", label)
-                is_snooze = self._is_snooze(found[0], moved)
-                return ScheduleSearch(_target(found[0], is_snooze=is_snooze), label, is_snooze)
+                moved = None if when is None else self._moved(schedule, when)
+                if not self._changes_nothing(schedule, moved):
+                    is_snooze = self._is_snooze(schedule, moved)
+                    return ScheduleSearch(_target(schedule, is_snooze=is_snooze), label, is_snooze)
         return ScheduleSearch("", label)
 
     @refuse_without_storage()
@@ -129,8 +129,9 @@ class ScheduleChanges:
             text = f"Nothing changed: {len(found)} match. A word of the time also selects one."
             return ScheduleReport(text, "\n".join(_lines(found)))
         schedule, *duplicates = found
-        others = f"One of {len(found)} identical ones changed; call again for another. "
-        others = others if duplicates else ""
+        others = ""
+        if duplicates:
+            others = f"One of {len(found)} identical ones changed; call again for another. "
         try:
             moved = None if when is None else self._moved(schedule, when)
             if self._changes_nothing(schedule, moved):
@@ -158,12 +159,9 @@ class ScheduleChanges:
         parse: Callable[[str], Rule] = partial(
             moving.moved_rule, schedule, now_ms=now_ms, zone=zone
         )
-        rule = (
-            parse_conversational(when, now_ms, zone, parse)
-            if self.is_conversational
-            else parse(when)
-        )
-        moved = replace(schedule, rule=rule, timezone="" if timezone == LOCAL else timezone)
+        if self.is_conversational:
+            parse = partial(parse_conversational, now_ms=now_ms, zone=zone, parse=parse)
+        moved = replace(schedule, rule=parse(when), timezone="" if timezone == LOCAL else timezone)
         is_in_place = self._is_in_place(schedule, moved)
         self.schedules.check_limits(moved, now_ms, replaced=schedule if is_in_place else None)
         return moved

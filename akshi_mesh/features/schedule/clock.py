@@ -33,14 +33,10 @@ SETTLED_MS: Final = round(SETTLED_S * 1_000)  # how long a jump must last before
 
 
 class DuePlan(NamedTuple):
-    """The time from which a schedule's due time was computed: its creation, or its last run.
-
-    Attributes:
-        original_ms: The value of `at_ms` before a backward jump changed it, or None.
-    """
+    """The time from which a schedule's due time was computed: its creation, or its last run."""
 
     at_ms: int
-    original_ms: int | None = None
+    original_ms: int | None = None  # the value of `at_ms` before a backward jump changed it
 
 
 class Jump(NamedTuple):
@@ -57,13 +53,10 @@ class Jump(NamedTuple):
     undone: range = range(0)
 
     def replanned(self, plan: DuePlan, now_ms: int, *, is_cron: bool, is_task: bool) -> DuePlan:
-        """Return `plan`, adjusted to the clock after this jump.
+        """Return a schedule's `plan`, adjusted to this jump, after which the clock shows `now_ms`.
 
-        Args:
-            plan: The schedule's current plan.
-            now_ms: The wall clock after the jump.
-            is_cron: Whether the schedule names calendar times, rather than a delay or interval.
-            is_task: Whether the schedule starts a task, rather than posting a reminder.
+        A schedule `is_cron` if it names calendar times, rather than a delay or an interval. It
+        `is_task` if it starts a task, rather than posting a reminder.
         """
         if plan.original_ms is not None and plan.original_ms <= now_ms:
             return DuePlan(plan.original_ms)  # the clock has come forward again

@@ -123,16 +123,14 @@ class ConfiguredSchedules:
         if due_ms > now_ms:
             return (due_ms - now_ms) / 1_000
         is_early = self.clock.may_be_early(state.done_ms, due_ms, is_once=False)
-        done_ms, _, until_ms, note = occurrence_of(
-            times, now_ms if is_early else due_ms, now_ms, schedule.zone
-        )
+        due = occurrence_of(times, now_ms if is_early else due_ms, now_ms, schedule.zone)
         # Other agents may want to handle an unreachable model themselves, so they must opt in.
-        if not (schedule.wait_for_model or self.is_assistant(agent_of(schedule_id))):
-            until_ms = 0
+        waits = schedule.wait_for_model or self.is_assistant(agent_of(schedule_id))
+        until_ms = due.wait_until_ms if waits else 0
         if self.runs.skips(schedule_id, state.task, is_early=is_early):
-            self._set_plan(schedule_id, DuePlan(done_ms))
+            self._set_plan(schedule_id, DuePlan(due.done_ms))
         else:
-            self._start(schedule_id, {}, done_ms=done_ms, wait_until_ms=until_ms, note=note)
+            self._start(schedule_id, {}, done_ms=due.done_ms, wait_until_ms=until_ms, note=due.note)
         return 0.0
 
     def _poll_journal(self, schedule_id: str, state: ScheduleState) -> float:
@@ -206,11 +204,8 @@ class ConfiguredSchedules:
         shown = self._view.shown(
             journal, besides=self.author_of(agent_of(schedule_id)), now_ms=self.runs.clock().wall_ms
         )
-        seen: dict[bytes, int] = dict(
-            self.database.rows(
-                "SELECT log, entries FROM schedule_entries WHERE agent = ?", (schedule_id,)
-            )
-        )
+        sql = "SELECT log, entries FROM schedule_entries WHERE agent = ?"
+        seen: dict[bytes, int] = dict(self.database.rows(sql, (schedule_id,)))
         self._log_count = len(shown)
         # A log may show fewer entries than before, after a fork; those are not counted again.
         new = {key: entries - seen.get(key, 0) for key, entries in shown.items()}
@@ -236,11 +231,7 @@ class ConfiguredSchedules:
         return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms(), None, None)
 
     def _begin(self, schedule_id: str) -> ScheduleState:
-        """Store and return the initial state of a new or changed schedule.
-
-        The schedule starts now, so past due times and existing journal entries do not trigger a
-        task.
-        """
+        """Store a new or changed schedule, whose past due times and entries trigger no task."""
         state = self.initial_state(schedule_id)
         with self.database.transaction():
             self._forget(schedule_id)

@@ -1,7 +1,8 @@
-"""Read a time as the assistant's tools do, whose result the node confirms to the owner.
+"""Parse a time for the assistant's tools, which accept more than `schedule add`.
 
-`schedule add` has to keep its documented readings and refusals. So this module rewrites what the
-tools read differently into text that the common parser knows, and adds the end of a repetition.
+The tools may guess, because the node confirms the result to the owner. `schedule add` has to keep
+its documented readings and refusals. So this module rewrites an ambiguous time into text that the
+common parser knows, and adds the end of a repetition, such as "until Friday".
 """
 
 import re
@@ -26,9 +27,11 @@ from sandbox.formats.schedule_words import MONTHS, SHORTEST_MONTH_DAYS, WEEKDAYS
 _END_FORMS: Final = "a repeating time, and then until DAY, for N days, or for N times"
 _DAY_END: Final = time(23, 59)
 _SHORTEST_DAY_MS: Final = 23 * 3_600_000
+# A time from 1:00 to 5:59 without a leading zero, am or pm. It may mean the afternoon.
 _NIGHT_CLOCK: Final = re.compile(
     r"(?:(?<![\w:+-])|(?<=\d)T)([1-5]):(\d\d)(?::\d\d)?(?![\d:]| ?[ap]\.?m)", re.IGNORECASE
 )
+# "15.02." or "15.02.2027".
 _DOTTED_DATE: Final = re.compile(r"(?<!at )\b(\d\d?)\.(0?[1-9]|1[0-2])\.(\d{4})?(?!\d)")
 # "Every day 3 times" may mean three times a day, so it is not an end.
 _END: Final = re.compile(
@@ -91,6 +94,7 @@ def _with_end(
         raise MalformedInput("would end after the first time; leave out how long each one lasts")
 
     def due(number: int) -> datetime:
+        """Return the local time of the rule's occurrence `number`, where 0 is now."""
         at_ms = now_ms
         for _ in range(number):
             at_ms = rule.after(at_ms, zone or MACHINE_ZONE) or at_ms

@@ -1,4 +1,4 @@
-"""Work out what follows from a due time, for stored and configured schedules alike. No I/O."""
+"""Compute the next due time once a schedule is due, and how late it is. No I/O."""
 
 from datetime import tzinfo
 from typing import Final, NamedTuple
@@ -26,6 +26,7 @@ def occurrence_of(times: Times, due_ms: int, now_ms: int, zone: tzinfo | None) -
     if next_ms is not None and next_ms <= now_ms:
         done_ms = now_ms
         next_ms = times.after(now_ms, zone or MACHINE_ZONE)
+    # A run stops waiting for its model halfway to the next run.
     wait_ms = MODEL_WAIT_MS if next_ms is None else min(MODEL_WAIT_MS, (next_ms - now_ms) // 2)
     note = ""
     if now_ms - due_ms >= LATE_MS:

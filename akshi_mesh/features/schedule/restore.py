@@ -1,6 +1,6 @@
 """Hold or skip the tasks that fell due after a backup, which the original node may have run.
 
-Reminders are left alone, because a repeated one does less harm than a lost one.
+Reminders are left alone, because a repeated reminder does less harm than a lost reminder.
 """
 
 from collections.abc import Iterator

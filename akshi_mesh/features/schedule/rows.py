@@ -184,28 +184,19 @@ def select(
 
 
 def _decode(row: dict[str, Any]) -> StoredSchedule:
+    """Convert the columns that need it. The others have the name and type of their field."""
     conversation = DeviceContext.parse(row["conversation"])
     assert conversation is not None, "`insert` wrote it"
-    once = Once(row["due_ms"] or 0, is_delay=bool(row["is_delay"]))
-    return StoredSchedule(
-        number=row["number"],
-        agent=row["agent"],
-        name=row["name"],
-        kind=row["kind"],
+    once = Once(row["due_ms"] or 0, is_delay=bool(row.pop("is_delay")))
+    plan = DuePlan(row.pop("planned_ms"), row.pop("original_ms"))
+    label = row["label"]
+    row.update(
         rule=once if row["rule"] == "once" else parse_repeating(row["rule"]),
-        timezone=row["timezone"],
-        text=row["text"],
         conversation=conversation,
-        creator=row["creator"],
         is_by_agent=bool(row["is_by_agent"]),
         is_silent=bool(row["is_silent"]),
-        label=None if row["label"] is None else Label(*map(frozenset, json.loads(row["label"]))),
+        label=None if label is None else Label(*map(frozenset, json.loads(label))),
         scope=None if row["scope"] is None else Scope.decode(row["scope"]),
-        due_ms=row["due_ms"],
-        task=row["task"],
-        last_ms=row["last_ms"],
-        plan=DuePlan(row["planned_ms"], row["original_ms"]),
-        held=row["held"],
-        typed_urls=row["typed_urls"],
         has_baseline=None if row["has_baseline"] is None else bool(row["has_baseline"]),
     )
+    return StoredSchedule(**row, plan=plan)

@@ -25,7 +25,7 @@ from sandbox.capabilities.labels import LabelPort, LabelStep, TaskLabel
 from sandbox.formats.plain_text import replace_unprintable, truncate
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.origins import UNTYPED
-from sync.clock import Moment
+from sync.clock import DAY_MS, Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask
 from sync.storage.database import Database
@@ -87,7 +87,6 @@ _LATER_WATCH: Final = (
     f" report, answer exactly {QUIET}"
 )
 _PAGE_DIGEST: Final = re.compile(r"(?m)^(Page digest: [0-9a-f]{16})\nNOTHING_TO_REPORT\Z")
-_DAY_MS: Final = 86_400_000
 _PAUSED: Final = (
     "\n\n(This watcher has paused itself. To resume it, tell the assistant how often to check.)"
 )
@@ -96,7 +95,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewRun:
-    """A task that a schedule starts.
+    """A task that a schedule starts. See `StoredSchedule` for the fields that they share.
 
     Attributes:
         creator: The device whose current rights the run has.
@@ -104,8 +103,6 @@ class NewRun:
         is_typed: Whether the owner typed `text`, rather than an agent.
         conversation: Where the result is delivered, if anywhere.
         note: A remark to add to the result, unless it is a watcher's.
-        typed_urls: As in `StoredSchedule`.
-        has_baseline: As in `StoredSchedule`.
         last_task: The schedule's previous run.
     """
 
@@ -228,7 +225,7 @@ class RunTracker:
         """Return the line in which a quiet run identified the page that it read, or ""."""
         task = self.task(task_id)
         # A condition may depend on the date, so the model judges the page on each day.
-        if task is None or task.created_ms // _DAY_MS != self.clock().wall_ms // _DAY_MS:
+        if task is None or task.created_ms // DAY_MS != self.clock().wall_ms // DAY_MS:
             return ""
         # The next run does not inherit the label. Digits cannot instruct it, but could hold data.
         stored = self.labels.of_task(task.id)

@@ -37,11 +37,7 @@ log = structlog.get_logger()
 
 @dataclass(eq=False, repr=False)
 class StoredSchedules:
-    """Stores schedules, and acts on those that are due.
-
-    Attributes:
-        on_added: Called when the next due time may have become earlier.
-    """
+    """Stores schedules, and acts on those that are due."""
 
     runs: RunTracker
     _: KW_ONLY
@@ -49,6 +45,7 @@ class StoredSchedules:
     is_own_device: Callable[[bytes], bool]
     has_agent: Callable[[str], bool]
     is_configured: Callable[[str], bool]
+    # Called when the next due time may have become earlier.
     on_added: Callable[[], None] = field(default=lambda: None, init=False)
     _may_resume: bool = field(default=True, init=False)
 
@@ -94,9 +91,8 @@ class StoredSchedules:
 
     def watcher_of(self, task_id: bytes) -> StoredSchedule | None:
         """Return the watcher that started an unfinished task."""
-        watcher = (
-            self.find(schedule_id) if (schedule_id := self.runs.schedule_of(task_id)) else None
-        )
+        schedule_id = self.runs.schedule_of(task_id)
+        watcher = self.find(schedule_id) if schedule_id else None
         # A schedule in runtime.toml can have an ID that `find` takes for a name.
         return watcher if watcher and watcher.kind == "watch" and watcher.task == task_id else None
 

@@ -23,6 +23,7 @@ _DAY_PARTS: Final = {
     "night": (20, range(18, 24)),
 }
 _NIGHT_HOURS: Final = range(6)
+_DAY_MINUTES: Final = 24 * 60
 _CARDINALS: Final = (
     "one two three four five six seven eight nine ten eleven twelve thirteen fourteen fifteen "
     "sixteen seventeen eighteen nineteen twenty thirty forty fifty sixty seventy eighty ninety"
@@ -154,10 +155,9 @@ def split_clock(
 
     def is_next(hour: int) -> bool:
         assert now is not None
-        at = hour * 60 + minutes
-        return (
-            at // 60 % 24 not in _NIGHT_HOURS and (at - now.hour * 60 - now.minute - 1) % 1440 < 720
-        )
+        minute_of_day = (hour * 60 + minutes) % _DAY_MINUTES
+        minutes_ahead = (minute_of_day - now.hour * 60 - now.minute) % _DAY_MINUTES
+        return minute_of_day // 60 not in _NIGHT_HOURS and 0 < minutes_ahead <= _DAY_MINUTES // 2
 
     is_alone = now is not None and _FILLER.issuperset(rest)
     text = " ".join((*rest, "at", found[3]))
@@ -193,7 +193,7 @@ def _split_clock(
         if 1 <= hour <= 12:
             readings = list(filter(is_meant, (hour % 12, hour % 12 + 12)))
         if len(readings) != 1:
-            early, minute = divmod((hour * 60 + (minutes or 0)) % 720, 60)
+            early, minute = divmod((hour * 60 + (minutes or 0)) % (_DAY_MINUTES // 2), 60)
             choice = f"{early:02}:{minute:02} or {early + 12}:{minute:02}"
             if minutes is None:
                 # The assistant's tools need the leading zero for a time at night.

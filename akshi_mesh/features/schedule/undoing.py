@@ -25,15 +25,11 @@ SavedRows = dict[str, dict[str, Any]]  # by table and column; a BLOB is a list w
 
 @dataclass(eq=False, repr=False)
 class ScheduleUndo:
-    """Stores a change as the schedule's number, its earlier rows, and its new time if it has one.
-
-    Attributes:
-        confirm: Tells the owner of a change that is not recorded, given a sentence and a quote.
-    """
+    """Stores a change as the schedule's number, its earlier rows, and any new time."""
 
     stored: StoredSchedules
     turns: Callable[[], TurnLog]
-    confirm: Callable[[TaskRun, str, str], None]
+    confirm: Callable[[TaskRun, str, str], None]  # takes a sentence and a quote; records nothing
 
     def __post_init__(self) -> None:
         self._db = self.stored.runs.database
@@ -53,7 +49,7 @@ class ScheduleUndo:
                 now_ms=now_ms,
             )
         return has_time and self.turns().may_show(
-            task, _whole(sentence, old, new), is_schedule=True
+            task, _described(sentence, old, new), is_schedule=True
         )
 
     def save(self, schedule: StoredSchedule) -> SavedRows:
@@ -83,14 +79,11 @@ class ScheduleUndo:
             return
         labels = self.turns().ports.labels
         label = labels.current(task.id) if labels else None
-        change = _whole(sentence, old, new)
+        change = _described(sentence, old, new)
         is_approved = new is not None and new.kind != "remind"  # whatever the task has read
         is_steered = label is None or undoable.has_read_untrusted(label)
-        if (
-            is_approved
-            or not is_steered
-            or not self.turns().may_show(task, change, is_schedule=True)
-        ):
+        replaces_approval = is_steered and not is_approved
+        if not (replaces_approval and self.turns().may_show(task, change, is_schedule=True)):
             change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
         record = {"number": schedule.number, "rows": saved, "time": new and _time_of(new)}
         self.turns().add(task, change, schedule=json.dumps(record))
@@ -105,11 +98,12 @@ class ScheduleUndo:
         )
         if pending and _time_of(pending) != record["time"]:
             raise MalformedInput(f"the schedule {pending.name} has been moved since")
-        if current is None and record["rows"] and record["time"]:
+        was_moved = record["rows"] and record["time"]
+        if current is None and was_moved:
             raise MalformedInput("a schedule that it moved has ended or been canceled since")
         if current is not None:
             self.stored.remove(current)
-        if not record["rows"]:
+        if not record["rows"]:  # the change created the schedule
             return
         row = record["rows"]["stored_schedules"]
         if self.stored.is_taken(f"{row['agent']}/{row['name']}"):
@@ -119,16 +113,15 @@ class ScheduleUndo:
             row |= {"last_ms": current.last_ms, "due_ms": None}
         for table, values in record["rows"].items():
             marks = ", ".join("?" * len(values))
-            self._db.execute(
-                f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})",  # noqa: S608 - from `save`
-                [
-                    bytes.fromhex(*item) if isinstance(item, list) else item
-                    for item in values.values()
-                ],
-            )
+            sql = f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})"  # noqa: S608 - from `save`
+            self._db.execute(sql, [_from_saved(value) for value in values.values()])
         if why := self.stored.obstacle_to(next(select(self._db, "number = ?", number))):
             raise MalformedInput(f"the schedule {row['name']} cannot return, because {why}")
         self.stored.resume_paused()
+
+
+def _from_saved(value: object) -> object:
+    return bytes.fromhex(*value) if isinstance(value, list) else value
 
 
 def _time_of(schedule: StoredSchedule) -> list[object]:
@@ -137,7 +130,9 @@ def _time_of(schedule: StoredSchedule) -> list[object]:
     return [str(schedule.rule), schedule.timezone, due_ms]
 
 
-def _whole(sentence: str, old: StoredSchedule | None, new: StoredSchedule | None) -> UndoableChange:
+def _described(
+    sentence: str, old: StoredSchedule | None, new: StoredSchedule | None
+) -> UndoableChange:
     """Describe a change in full. `sentence` has the new time, or that of a canceled schedule."""
     if old and new:
         text = new.text

@@ -1,12 +1,12 @@
 """The generations that a home knows, stored in security/generations.cbor."""
 
 import secrets
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Final, Self
 
 from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import wall_ms
 from identity.cbor import Between, Length, Record
 from identity.device_records import DEVICES_MAX, ID_BYTES
 from identity.errors import FileMissing, Malformed
@@ -17,6 +17,7 @@ from identity.keys import SigningKey
 
 VERSION: Final = 1
 KNOWN_MAX: Final = 2 * DEVICES_MAX  # a device has one current generation, except in a conflict
+# The file also holds `own`, `superseded_by` and its small other fields.
 FILE_BYTES_MAX: Final = (KNOWN_MAX + 3) * GENERATION_BYTES_MAX
 
 
@@ -27,7 +28,7 @@ class Generations(Record):
     Attributes:
         group: The public half of the recovery key that signed all of them, or empty.
         own: The generation that this home runs as. Only the recovery code sets it.
-        known: Those that other nodes have shown, unless another of them supersedes it.
+        known: The generations that other nodes presented, except for superseded ones.
         superseded_by: The generation for which this node stood down.
     """
 
@@ -109,7 +110,7 @@ def sign_generation(device: bytes, recovery: SigningKey, earlier: Iterable[bytes
         device=device,
         id=secrets.token_bytes(ID_BYTES),
         earlier=earlier,
-        now_ms=time.time_ns() // 1_000_000,
+        now_ms=wall_ms(),
     )
 
 
