@@ -147,7 +147,10 @@ class MessageRouter:
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
     async def commit(self, change: Callable[[], ResultT]) -> ResultT:
-        """Run the database update `change`, and return its result. See `CommitWindow.commit`."""
+        """Run the database update `change`, possibly sharing a transaction with other updates.
+
+        Return its result once it is committed. See `CommitWindow.commit`.
+        """
         return await self.window.commit(change)
 
     def handle(self, *kinds: Kind, by: EnvelopeHandler) -> None:

@@ -55,7 +55,10 @@ class StepWatch:
     """Detects wall-clock jumps by comparing against a monotonic clock."""
 
     def __init__(self, now: Moment, *, stored_ms: int) -> None:
-        """`stored_ms` is the latest wall-clock time that an earlier run of the node saved."""
+        """Start watching for clock jumps.
+
+        `stored_ms` is the latest wall-clock time that an earlier run of the node saved.
+        """
         self._last = now
         self._ahead_ms = stored_ms - now.wall_ms if is_correction(now.wall_ms, stored_ms) else 0
 
@@ -90,13 +93,17 @@ class SteadyClock:
 
 
 class SettledClock:
-    """A wall clock in milliseconds that accepts a large jump only after it has lasted an hour.
+    """A wall clock in milliseconds that accepts a large jump only once it has persisted for an
+    hour.
 
     This prevents irreversible deletions when the system clock is briefly years ahead.
     """
 
     def __init__(self, clock: Callable[[], Moment], *, start_ms: int | None = None) -> None:
-        """Start at `start_ms` or the wall-clock time. `clock` must keep counting during suspend."""
+        """Start at `start_ms`, or at the wall-clock time.
+
+        `clock` must keep counting during suspend.
+        """
         self._clock = clock
         self._since = clock()
         self._stepped_at_s = 0.0

@@ -79,7 +79,10 @@ ANSWERS_WAITING_MAX = 80
 
 
 class EngineOutput(Protocol):
-    """Performs the side effects of committed transactions. Its methods neither block nor raise."""
+    """The interface through which the sync engine sends messages and reports events.
+
+    It performs the side effects of committed transactions. Its methods neither block nor raise.
+    """
 
     def send(self, peer: bytes, message_type: int, body: bytes) -> bool:
         """Queue a message for the link; return False if there is no link or its queue is full."""
@@ -99,15 +102,24 @@ class EngineOutput(Protocol):
         """
 
     def refused(self, peer: bytes, why: str) -> None:
-        """Tell the operator why a signed message was rejected. The peer may not be at fault."""
+        """Tell the operator that a signed message from `peer` was rejected for the reason `why`.
+
+        Unlike `misbehaved`, this does not imply that the peer violated the protocol.
+        """
 
     def fork_found(self, fork: journal_events.ForkFound) -> None: ...
 
     def revoked(self, author: bytes, revocation: bytes) -> None:
-        """Stop trusting the key `author`, whose owner signed `revocation`."""
+        """Stop trusting the key `author`, which its owner revoked.
+
+        `revocation` is the signed proof.
+        """
 
     def deliver_to_operator(self, peer: bytes, opened: envelope.Envelope) -> None:
-        """Deliver a verified message about an approval or an audit log check."""
+        """Deliver a verified message from `peer` that is addressed to this node's operator.
+
+        Such messages concern approvals or audit log checks, rather than tasks or journals.
+        """
 
     def flush_soon(self) -> None:
         """Schedule a call to `SyncEngine.flush` for after the queued messages have been handled."""
@@ -404,7 +416,10 @@ class SyncEngine:
     def read(
         self, peer: bytes, messages: Sequence[tuple[int, bytes]], *, is_late: Callable[[], bool]
     ) -> ReadMessages:
-        """Parse and verify a peer's messages. Nothing changes until `take` applies the result."""
+        """Parse and verify a peer's messages, without changing any task or journal.
+
+        Pass the result to `take` to apply it.
+        """
         now = self._clock()
         complaints = list[Callable[[], None]]()
         high_ms = self.tasks.clock_high_ms(now)
@@ -475,7 +490,14 @@ class SyncEngine:
     def _read(
         self, peer: bytes, message_type: int, body: bytes, now: Moment, high_ms: int
     ) -> Sequence[task_events.Event | _FromPeers]:
-        """Convert a message to events, or none if its type is unknown. Raises IdentityError."""
+        """Parse a peer's message into events, verifying the signature if the message is an
+        envelope.
+
+        A message of an unknown type produces no events.
+
+        Raises:
+            IdentityError: the message is invalid and must have no effect.
+        """
         if message_type == ENVELOPE:
             return self._envelope(peer, body, now, high_ms)
         if message_type == SYNC:
@@ -567,7 +589,10 @@ class SyncEngine:
         return handled
 
     def _posted(self, peer: bytes, data: bytes, now: Moment) -> Sequence[task_events.Event]:
-        """Verify an envelope that came by mail, and return its events. Raises IdentityError."""
+        """Verify a signed message that arrived through a broker's mailbox, and return its events.
+
+        Raises IdentityError if the message is invalid.
+        """
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind not in _BY_MAIL or author != peer or needs_link(data):
@@ -602,7 +627,10 @@ class SyncEngine:
                 self._output.flush_soon()
 
     def _hold(self, effect: Send) -> bool:
-        """Hold a message that must wait for an fsync or an earlier one. Return whether it must."""
+        """Hold back an outgoing message if it must wait for an fsync or for an earlier message.
+
+        Return False if the caller should send the message now.
+        """
         database = self._database
         must_wait = database.flushed < database.required or effect.peer in self._held
         # Messages to this node are committed later in the same WAL, so they need not wait.

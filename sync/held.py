@@ -22,7 +22,10 @@ class HeldMessages:
         return peer in self._queues
 
     def add(self, message: Send, *, until: int) -> bool:
-        """Queue `message` until the database is flushed to `until`. Return False if full."""
+        """Queue `message` until the database is on disk up to the position `until`.
+
+        Return False if the queue is full.
+        """
         size = self._bytes.get(message.peer, 0) + _size_of(message)
         if size > HELD_BYTES_MAX:
             return False
@@ -31,7 +34,10 @@ class HeldMessages:
         return True
 
     def take(self, flushed: int) -> list[Send]:
-        """Remove and return, in order, the messages that waited for at most position `flushed`."""
+        """Remove and return the messages that may now be sent, in order for each peer.
+
+        `flushed` is the position up to which the database is on disk.
+        """
         released = []
         for peer, queue in list(self._queues.items()):
             while queue and queue[0][0] <= flushed:

@@ -80,7 +80,11 @@ def pack_hello(
 
 
 def unpack_hello(body: bytes) -> Hello:
-    """Decode a hello, ignoring the unknown fields that newer nodes may send. Raises Malformed."""
+    """Read a peer's first message; unknown fields are ignored, since newer nodes may send them.
+
+    Raises:
+        Malformed: not a map with an epoch of 16 bytes.
+    """
     fields = cbor.loads(body)
     epoch = fields.get(_EPOCH) if isinstance(fields, dict) else None
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES:

@@ -14,7 +14,10 @@ CLOCK_HINT: Final = "compare the clocks of both machines: date"
 
 
 class PeerClocks:
-    """The last time that each connected peer reported. `clock` should count during suspend."""
+    """The last time reported by each connected peer.
+
+    `clock` should keep counting during suspend.
+    """
 
     def __init__(self, clock: Callable[[], Moment]) -> None:
         self._clock = clock
@@ -22,7 +25,10 @@ class PeerClocks:
         self.greeted: set[bytes] = set()  # peers that sent a time, and so accept repeated hellos
 
     def heard(self, peer: bytes, wall_ms: int) -> None:
-        """Record a peer's time. A repeat comes from a reprocessed message, and is ignored."""
+        """Record a peer's time.
+
+        A repeated value comes from a reprocessed message, and is ignored.
+        """
         last = self._heard.get(peer)
         if last is None or last.wall_ms != wall_ms:
             self._heard[peer] = Moment(self._clock().mono_s, wall_ms)

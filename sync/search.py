@@ -95,7 +95,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Ranking:
-    """The best hits in one slice of the index. `after` is the next slice's `Part.below`, if any."""
+    """The best search hits in one slice of the index.
+
+    If `after` is set, pass it as `Part.below` to search the next slice.
+    """
 
     hits: list[SearchHit]
     after: int | None = None
@@ -194,7 +197,10 @@ class SearchIndex:
         return True
 
     def _follow_holes(self, database: Database, source: Database, until_s: float) -> bool:
-        """Update the index for removed entries and filled gaps. Return False on timeout."""
+        """Update the index for journal entries that were removed, or that arrived out of order.
+
+        Return False on timeout.
+        """
         seen = {log: rest for log, *rest in database.rows("SELECT * FROM holes")}
         for log, journal, *now in source.rows(
             "SELECT id, journal, removed, filled FROM journal_logs WHERE removed OR filled"
@@ -507,7 +513,10 @@ def _best(
     limit: int,
     now_ms: int,
 ) -> list[SearchHit]:
-    """Return the top `limit` visible hits of the query `ranked`, with ties in journal order."""
+    """Run the search query `ranked`, and return its top `limit` hits that are not hidden.
+
+    Ties are broken by journal order.
+    """
     limit = max(0, min(limit, RESULTS_MAX))
     view = JournalView(source)
     count = limit + _SPARE
@@ -569,7 +578,10 @@ class Embedder(Protocol):
         """An identifier that changes whenever the model's embeddings would change."""
 
     def embed(self, texts: Sequence[str]) -> list[bytes]:
-        """Return a fixed-length embedding for each string, encoded by `quantised`. May block."""
+        """Return a fixed-length embedding for each string, encoded by `quantised`.
+
+        This may block.
+        """
 
 
 class HashingEmbedder:

@@ -9,7 +9,10 @@ from typing import Any, Protocol
 
 
 class SqlConnection(Protocol):
-    """The part of `storage.database.Database` that the task and journal engines may use."""
+    """The interface through which the task and journal engines run SQL and transactions.
+
+    `Database` implements it.
+    """
 
     commits: int
     before_commit: list[Callable[[], None]]

@@ -118,11 +118,17 @@ class PeerSupport:
         return advertised is not None and name in advertised[1]
 
     def lacks(self, peer: bytes, feature: Feature) -> bool:
-        """Return whether `peer` is known not to support `feature`. False if it never connected."""
+        """Return whether `peer` is known not to support `feature`.
+
+        False if it has never connected.
+        """
         return feature in self.lacking(peer)
 
     def require(self, peer: bytes, feature: Feature, *, name: str) -> None:
-        """Raise `PeerTooOld` if `peer`, called `name`, is known not to support `feature`."""
+        """Raise `PeerTooOld` if `peer` is known not to support `feature`.
+
+        `name` is the peer's display name in the error message.
+        """
         if self.lacks(peer, feature):
             raise self.too_old(peer, feature, name=name)
 

@@ -80,7 +80,10 @@ class NodeConnection:
                 return event.status
 
     async def read(self) -> bytes:
-        """Return the next chunk of the body, or b"" at its end. Raises OSError or MalformedHttp."""
+        """Return the next chunk of the response body, or b"" at its end.
+
+        Raises OSError or MalformedHttp.
+        """
         assert self._head is not None, "no response is being read"
         event = await self._event()
         if isinstance(event, bytes):

@@ -38,7 +38,10 @@ def check_listener(connected: socket.socket) -> None:
 
 
 def other_users_listening_on(host: str, port: int) -> list[str]:
-    """Return the names of the `strangers` who are listening on this address."""
+    """Return the names of other local users who are listening on this address.
+
+    Root and the user in the AKSHI_NODE_USER environment variable are trusted, and are not listed.
+    """
     return strangers(socket_owner_uids(_lines(), host, port))
 
 

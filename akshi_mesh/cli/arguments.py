@@ -28,7 +28,11 @@ STDIN_BYTES_MAX = 1 << 20  # Larger input must be sent as a file.
 
 
 def span_s(text: str) -> float:
-    """Parse a nonzero duration such as ``90s``, ``1h30m`` or ``15 min``. Raises UsageError."""
+    """Parse a duration such as ``90s``, ``1h30m``, ``15 min`` or ``7d`` into seconds.
+
+    Raises:
+        UsageError: `text` is not a duration, or it is zero.
+    """
     if _SPAN.fullmatch(short := _short(text)):
         seconds = sum(float(count) * _UNITS_S[unit] for count, unit in _PART.findall(short))
         if 0 < seconds <= SPAN_S_MAX:
@@ -94,7 +98,11 @@ def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
 
 
 def given_text(text: str) -> str:
-    """Return `text`, or standard input for `-`. Raises UsageError if too long or not UTF-8."""
+    """Return `text`, or standard input if `text` is `-`.
+
+    Raises:
+        UsageError: the input is not UTF-8 or too long.
+    """
     if text == "-":
         data = sys.stdin.buffer.read(STDIN_BYTES_MAX + 1)
     else:
@@ -108,7 +116,11 @@ def given_text(text: str) -> str:
 
 
 def given_file(path: Path, *, bytes_max: int) -> bytes:
-    """Return at most the first `bytes_max` bytes of the file at `path`. Raises UsageError."""
+    """Return at most the first `bytes_max` bytes of the file at `path`.
+
+    Raises:
+        UsageError: the file cannot be read.
+    """
     try:
         with path.open("rb") as file:
             return file.read(bytes_max)

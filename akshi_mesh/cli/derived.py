@@ -32,7 +32,10 @@ _READERS: Final[Mapping[Form, Callable[[str], object]]] = {
 def operation_command(
     app: click.Group, operation: "Operation[..., ResultT]", print_result: Callable[[ResultT], None]
 ) -> None:
-    """Register a command that calls `operation`, and prints with `print_result` or as JSON."""
+    """Register a CLI command that calls `operation`.
+
+    The command prints the result with `print_result`, or as JSON if `--json` is given.
+    """
 
     def show(session: Session, result: ResultT, _: Given) -> None:
         if session.as_json:

@@ -532,7 +532,10 @@ class ApprovalTable:
 def _read_approval(
     section: Section, granted: frozenset[Capability], *, voters: int
 ) -> Mapping[Capability, ApprovalRule]:
-    """Return the approval rule of each granted capability, or {} without [agents.approval]."""
+    """Parse [agents.approval] into an approval rule for each granted capability.
+
+    The result is empty if the agent has no such section.
+    """
     table = section.table("approval")
     timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
     rules: dict[Capability, ApprovalRule] = {}
@@ -570,7 +573,10 @@ _NO_MONEY: Final = Money.parse("0USD")  # placeholder for an amount reported as 
 
 
 def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy | None:
-    """Parse an agent's budget from [agents.spend]. Return None if that is missing or invalid."""
+    """Parse an agent's budget from [agents.spend], or return None if that table is missing.
+
+    If the table is invalid, report the error and return None.
+    """
     spend = section.table("spend")
     if "spend" not in section:
         if Capability.SPEND in granted:

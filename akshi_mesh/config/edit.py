@@ -47,7 +47,11 @@ class ConfigEdit:
         self._text = text.replace("\r\n", "\n")
 
     def agent(self, name: str) -> KeyPath:
-        """Return the key path of the agent `name`, such as ``("agents", 2)``. Raises UsageError."""
+        """Return the key path of the agent `name`, such as ``("agents", 2)``.
+
+        Raises:
+            UsageError: The file has no such agent.
+        """
         agents = self.values.get("agents")
         for number, agent in enumerate(agents if isinstance(agents, list) else ()):
             if isinstance(agent, dict) and agent.get("name") == name:
@@ -66,7 +70,10 @@ class ConfigEdit:
         return copy.deepcopy(found)
 
     def set(self, key_path: KeyPath, value: object, *, inline: bool = False) -> None:
-        """Set `key_path` to a value. A mapping becomes a section, unless `inline` is true."""
+        """Set `key_path` to a value.
+
+        A mapping becomes a section, or an inline table if `inline`.
+        """
         self._change(key_path, _plain(value), inline=inline)
 
     def append(self, key_path: KeyPath, value: object) -> None:
@@ -95,7 +102,11 @@ class ConfigEdit:
         return self.values != self._values_read
 
     def check(self) -> Config:
-        """Validate and return the edited configuration. Raises ConfigError."""
+        """Validate and return the edited configuration.
+
+        Raises:
+            ConfigError: it is not valid.
+        """
         files = DiskFiles(self.path.parent)
         return read_config(self.text, file=self.path.name, files=files, source=str(self.path))
 

@@ -85,7 +85,10 @@ def _check_minimum(root: Section, config: Config) -> None:
 
 
 def _read_sections(root: Section) -> dict[type, object]:
-    """Parse the sections that belong to features, such as [dashboard], keyed by dataclass."""
+    """Parse the top-level sections that belong to features, such as [dashboard].
+
+    Each parsed section is a dataclass instance, and is keyed by its class in the result.
+    """
     found = {}
     for feature in each("config"):
         for name, shape in feature.SECTIONS.items():

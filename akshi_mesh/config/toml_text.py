@@ -130,7 +130,11 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
 
 
 def toml_values(text: str, *, file: str) -> dict[str, Any]:
-    """Parse TOML `text`, or raise a ConfigError whose message names `file`."""
+    """Parse TOML `text` into a dict. `file` is the file name to use in error messages.
+
+    Raises:
+        ConfigError: `text` is not valid TOML.
+    """
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as failure:

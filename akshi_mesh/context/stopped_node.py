@@ -52,7 +52,10 @@ class StoppedNode:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Run `operation`, which must support a stopped node, with the owner's permissions."""
+        """Run `operation` with the owner's permissions.
+
+        It must be one that supports a stopped node.
+        """
         assert operation.offline, f"{operation.name} needs a running node"
         service = self.service(operation.feature)
         result: ResultT = await operation.run(service, OWNER, operation.bind(*args, **kwargs))

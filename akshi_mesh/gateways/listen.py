@@ -64,7 +64,11 @@ def listening(
 
 
 def tls_of(config: ListenerConfig, section: str) -> ServerCertificate | None:
-    """Load the listener's TLS certificate, if it has one. Raises Unavailable if it is unusable."""
+    """Load the listener's TLS certificate, or return None if it has none.
+
+    Raises:
+        Unavailable: The certificate is unusable.
+    """
     return None if config.tls_cert is None else ServerCertificate(config, section)
 
 

@@ -88,7 +88,10 @@ class _NoTunnel(RequestFailed):
 
 @dataclass(frozen=True, slots=True)
 class StreamedBody:
-    """A request body that is sent in chunks. Each call of `chunks` returns a fresh iterator."""
+    """A request body that is sent in chunks.
+
+    Calling `chunks` returns a fresh iterator over them.
+    """
 
     size_bytes: int
     chunks: Callable[[], Iterable[bytes]]

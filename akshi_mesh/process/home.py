@@ -230,7 +230,10 @@ class _InHome:
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """A node's home directory: its paths and its lock. Constructing one performs no I/O."""
+    """A node's home directory, which holds its keys, configuration and data.
+
+    This class provides its paths and its lock. Constructing an instance performs no I/O.
+    """
 
     path: Path
     runtime_dir: Path | None = None  # $XDG_RUNTIME_DIR
@@ -271,7 +274,11 @@ class Home:
 
     @classmethod
     def find(cls, typed: Path | None, environ: Mapping[str, str]) -> Self:
-        """Return the home at `typed` (the `--home` option), or else the default for `environ`."""
+        """Locate the node's home directory.
+
+        The first of these is used: `typed` (the `--home` option), $AKSHI_HOME_DIR,
+        $XDG_DATA_HOME/akshi, or ~/.local/share/akshi.
+        """
         named = environ.get("AKSHI_HOME_DIR", "")
         data = environ.get("XDG_DATA_HOME", "")
         if typed is not None:
@@ -360,7 +367,8 @@ class Home:
     def created(self) -> Iterator[list[Path]]:
         """Create the home and hold its lock. If the block raises, remove everything that is new.
 
-        Yields the list of new paths, to which the block appends the files that it creates.
+        Yields:
+            The list of new paths, to which the block appends the files that it creates.
         """
         made = self.make_lockable()
         with self.lock():  # a command that fails to lock must remove nothing

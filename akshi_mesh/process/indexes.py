@@ -137,7 +137,10 @@ def _add_go(found: Indexes, variables: dict[str, str]) -> None:
 
 
 def _add_all(found: Indexes, installer: str, texts: Sequence[str]) -> list[Url]:
-    """Call `_add` for each of `texts`, and return the indexes that an agent can use."""
+    """Add rules to `found` that allow the package indexes at the URLs `texts`.
+
+    Return the parsed URLs of the indexes that an agent can use.
+    """
     urls = [_add(found, installer, text) for text in texts]
     return [url for url in urls if url is not None]
 

@@ -534,7 +534,11 @@ class HandshakeTimestamps:
         self._clock_us = clock_us
 
     def next_timestamp(self, peer: bytes, *, above: int) -> int:
-        """Raises DialFailed if the disk is not writable, since no timestamp may then be sent."""
+        """Return a timestamp for `peer` that is higher than `above` and all sent before.
+
+        Raises:
+            DialFailed: the node cannot write to its disk, so it must not send a timestamp.
+        """
         try:
             return self._raise_sent(peer, above)
         except StorageUnavailable as error:
@@ -554,10 +558,11 @@ class HandshakeTimestamps:
         return timestamp
 
     def accept(self, peer: bytes, timestamp: int) -> bool:
-        """Store `timestamp` if it is the highest from `peer`, and return whether it was stored.
+        """Store a handshake `timestamp` from `peer`, and return whether the handshake may proceed.
 
-        If the disk is not writable, the handshake must fail, because the same timestamp could be
-        accepted again after a crash.
+        The result is False if the timestamp is not higher than all earlier ones, which indicates a
+        replay. It is also False if the disk is not writable, because the same timestamp could then
+        be accepted again after a crash.
         """
         try:
             return self._raise_accepted(peer, timestamp)

@@ -42,7 +42,10 @@ class Demand:
         self._until.pop(peer, None)
 
     def take_ended(self, now: float) -> list[bytes]:
-        """Remove and return the peers whose dialing period has expired, unless work is pending."""
+        """Remove and return the peers that no longer need to be dialed.
+
+        These are the peers whose dialing period has expired and for which no work is pending.
+        """
         ended: list[bytes] = []
         while self._until and next(iter(self._until.values())) <= now:
             peer = next(iter(self._until))

@@ -34,7 +34,10 @@ class AddressMissing(AkshiError):
 
 
 class MalformedAddress(AkshiError, ValueError):
-    """The text is not an address of a node."""
+    """The text is not an address of a node.
+
+    Raised when an address is parsed, before any connection is tried.
+    """
 
     def __init__(self, text: str, *, why: str) -> None:
         super().__init__(f"address {text!r}: {why}")

@@ -581,7 +581,11 @@ def owners(static: bytes) -> tuple[bytes, ...]:
 
 
 def known_static(key: bytes) -> bytes:
-    """Convert a handshake's Ed25519 key to X25519, with a cache. Raises HandshakeFailed."""
+    """Convert the Ed25519 public key in a handshake message to X25519. The result is cached.
+
+    Raises:
+        HandshakeFailed: `key` is not a valid Ed25519 key.
+    """
     try:
         return known_x25519_public(key)
     except MalformedKey as failure:

@@ -52,7 +52,10 @@ def mail_subject(receiver: bytes, *, sender: bytes) -> str:
 
 
 def permissions(name: str, *, api: str = API) -> list[str]:
-    """Return the subjects on which the node `name` must publish to send and fetch mail."""
+    """Return the NATS subject patterns on which the node `name` needs publish permission.
+
+    They let it send and fetch mail: messages that the broker stores for offline nodes.
+    """
     return [
         f"{MAIL_SUBJECT}.*.{name}",
         f"{api}.CONSUMER.INFO.{STREAM}.{name}",
@@ -65,7 +68,10 @@ def permissions(name: str, *, api: str = API) -> list[str]:
 
 
 async def make_stream(session: BrokerSession, *, replicas: int = 1, api: str = API) -> None:
-    """Create the stream that stores mail, unless it exists. Raises MailRefused."""
+    """Create the JetStream stream that stores messages for offline nodes, unless it exists.
+
+    Raises MailRefused.
+    """
     if await has_stream(session, STREAM, api=api):
         return
     config = {

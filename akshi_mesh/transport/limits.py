@@ -154,7 +154,10 @@ class GrantCheckLimit:
         self._sources = SourceBudgets(burst=GRANT_LOOKS_PER_SOURCE_MAX, per_s=1.0)
 
     def may_look(self, source: str | None, now: float) -> bool:
-        """Return whether another grant from `source` may be verified now. If so, count it."""
+        """Return whether the rate limit allows verifying another signed grant from `source`.
+
+        If so, the check counts against the limit.
+        """
         is_within = source is None or self._sources.take(source, now)
         return is_within and self._all.take(now)
 

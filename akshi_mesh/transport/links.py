@@ -430,10 +430,12 @@ class Links:
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
     def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
-        """Call `LiveLink.widen`, once `peer` has announced support for large windows.
+        """Enlarge the flow control window for journal sync with `peer`, if the network path allows.
 
-        `has_wide_circuits` is whether it also supports them on connections relayed by a third node,
-        both as an endpoint and as the relay.
+        Call this only if the peer has announced support for large windows. `has_wide_circuits` is
+        whether it also supports them on connections relayed by a third node, both as an endpoint
+        and as the relay. On such a connection, the window is enlarged only if the peer or the relay
+        has that support.
         """
         if live := self._current.get(peer):
             live.has_wide_circuits = has_wide_circuits

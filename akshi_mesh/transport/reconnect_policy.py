@@ -253,7 +253,11 @@ class ReconnectPolicy:
         return list(self._peers)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Return the effects of `event`. Raises AkshiError if it asks for a link to this node."""
+        """Process `event`, and return the effects.
+
+        Raises:
+            AkshiError: the event asks for a link of the node to itself.
+        """
         match event:
             case PeerWanted(peer, had_link):
                 self._want(peer, now, had_link=had_link)

@@ -206,7 +206,11 @@ class Relay:
         return stream
 
     def take(self, sender: bytes, body: bytes) -> None:
-        """Process a relay message of a peer. Raises MalformedRecord."""
+        """Process a relay message of a peer.
+
+        Raises:
+            MalformedRecord: the message is malformed.
+        """
         frame = Frame.loads(body)
         place = sender, frame.circuit
         if frame.kind is RelayKind.OPEN:

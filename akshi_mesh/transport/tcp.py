@@ -61,7 +61,12 @@ class TcpTransport:
         *,
         task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
     ) -> NoReturn:
-        """Raises AddressMissing if this machine has no such address. Port 0 picks a free port."""
+        """Accept connections at `address`; if its port is 0, the system chooses one.
+
+        Raises:
+            AddressMissing: this machine has no such address.
+            AkshiError: the address cannot be used for another reason.
+        """
 
         async def serve(stream: trio.SocketStream) -> None:
             try:

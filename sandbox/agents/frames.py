@@ -121,7 +121,10 @@ class FrameLog:
 
 
 def take_batch(answers: Iterable[Answer]) -> list[Answer]:
-    """Take the next AHEAD_MAX results, or fewer if their size reaches AHEAD_BYTES first."""
+    """Take the next batch of host call results from `answers`.
+
+    The batch ends after AHEAD_MAX results, or as soon as its size reaches AHEAD_BYTES.
+    """
     batch = list[Answer]()
     size = 0
     for answer in islice(answers, AHEAD_MAX):

@@ -129,7 +129,13 @@ class Supervisor:
         self._close_audit(gone)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
-        """Run a task in its agent. See `Agent.run_task`."""
+        """Run a task in its agent once a worker is free, and return its outcome.
+
+        `is_begun` means that the caller has already stored the task as running.
+
+        Raises:
+            AgentBusy: The agent's queue is full.
+        """
         if self._stopped_why is not None:
             return AttemptInterrupted(self._stopped_why)
         self._ran.notify()
@@ -172,7 +178,11 @@ class Supervisor:
         return 0 if runner is None else runner.task_slots
 
     def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
-        """See `Agent.storing`."""
+        """Return a context manager that delays releasing the task's lock on the agent's data.
+
+        Wrap it around both `run_task` and the commit of the task's outcome, so that the next task
+        only gets the lock after that commit.
+        """
         runner = self._runners.get(agent)
         return contextlib.nullcontext() if runner is None else runner.storing(task_id)
 

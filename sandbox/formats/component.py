@@ -67,7 +67,11 @@ def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
 
 
 def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
-    """Yield (kind, start offset, end offset, content) of each section. Raises MalformedInput."""
+    """Yield (kind, start offset, end offset, content) for each section.
+
+    Raises:
+        MalformedInput: A section is truncated or of an unknown kind.
+    """
     rest = _Bytes(wasm, len(MAGIC))
     while rest.at < len(wasm):
         began = rest.at

@@ -31,7 +31,11 @@ _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan
 
 
 def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
-    """Parse strict JSON. Raises MalformedInput if it is invalid or exceeds `chars_max`."""
+    """Parse `text` as strict JSON.
+
+    Raises:
+        MalformedInput: It is invalid, or longer than `chars_max`.
+    """
     if len(text) > chars_max:
         raise MalformedInput(f"JSON exceeds {chars_max} characters")
     check_depth(text)
@@ -140,7 +144,11 @@ def check_parts(parts: object) -> str:
 
 
 def check_ids(ids: object) -> tuple[str, ...]:
-    """Validate an array of task ids, and remove duplicates. Raises MalformedInput."""
+    """Validate an array of task ids (64 lowercase hex digits each), and remove duplicates.
+
+    Raises:
+        MalformedInput: `ids` is not an array of at most IDS_MAX task ids.
+    """
     if not isinstance(ids, list) or len(ids) > IDS_MAX:
         raise MalformedInput(f"expected an array of at most {IDS_MAX} task ids")
     for id in ids:

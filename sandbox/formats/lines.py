@@ -19,7 +19,11 @@ class LineSplitter:
         self._size = 0
 
     def feed(self, piece: bytes) -> list[bytes]:
-        """Return the lines that `piece` completes. Raises LineTooLong, even for a partial line."""
+        """Return the lines that `piece` completes, without their line ends.
+
+        Raises:
+            LineTooLong: a line, complete or not, is longer than `bytes_max`.
+        """
         first, *others = piece.split(b"\n")
         self._begun.append(first)
         self._size += len(first)

@@ -171,7 +171,10 @@ def progress_note(token: str | int, step: int, text: str) -> Json:
 
 
 def request_meta() -> Json:
-    """Return the `_meta` field that the newest MCP revision expects in each client request."""
+    """Return the `_meta` field that the newest MCP revision expects in each client request.
+
+    It holds the protocol version, and this client's name, version and capabilities.
+    """
     about = {"protocolVersion": NEWEST, "clientInfo": program_info(), "clientCapabilities": {}}
     return {f"{META}{key}": value for key, value in about.items()}
 

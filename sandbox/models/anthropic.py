@@ -52,7 +52,9 @@ _KINDS: Final = {
 
 
 def read_messages(body: object) -> ModelRequest:
-    """Parse the body of `POST /messages`. `read_prompt` validates the values later.
+    """Parse the body of `POST /messages`.
+
+    This checks the structure; `read_prompt` checks values.
 
     Raises:
         MalformedInput: The request is malformed, or uses an unsupported feature.
@@ -258,7 +260,10 @@ def _blocks_after_the_text(answer: Answer) -> Iterator[Json]:
 
 
 def _input(arguments: str) -> Json:
-    """Parse tool call `arguments` into an `input` object, wrapping any other kind of string."""
+    """Parse a model's tool call `arguments` into the `input` object of a `tool_use` block.
+
+    If the string is not a JSON object, return `{"arguments": arguments}`.
+    """
     try:
         found = ArgumentReader().read(arguments)
     except MalformedInput:

@@ -148,7 +148,10 @@ def _with_whole_text(message: Json) -> Json:
 
 
 def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
-    """Apply the default `effort`, and fit Anthropic's thinking budget into `max_tokens`."""
+    """Apply the default reasoning `effort` to an Anthropic request.
+
+    Also adjust its thinking token budget to fit the output limit `max_tokens`.
+    """
     thinking = body.get("thinking") or {}
     output = body.get("output_config") or {}
     budget = thinking.get("budget_tokens")
@@ -283,7 +286,10 @@ class _Check:
         return found | ({"anthropic-beta": ",".join(kept)} if kept else {})
 
     def _kept(self, table: Json, keys: Set[str]) -> Json:
-        """Copy an object, without fields outside `keys` that may cause an action or extra cost."""
+        """Copy a JSON object, dropping unknown fields that might cause an action or extra cost.
+
+        The fields in `keys` are known, and are always kept.
+        """
         kept = {}
         for key, value in table.items():
             if key in keys or not known.is_suspect(key, value):

@@ -109,7 +109,10 @@ class ModelWriter(ABC):
         yield self._text(part)
 
     def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - used by subclasses
-        """Yield events that show a status note apart from the reply, if the API has such events."""
+        """Yield stream events that show the status note `text` separately from the model's reply.
+
+        The default yields nothing, for model APIs that have no suitable event type.
+        """
         return iter(())
 
     def end(self, answer: Answer) -> Iterator[Event]:
@@ -264,7 +267,10 @@ def state_of(answer: Answer) -> str:
 
 
 def restore_state(message: Json, text: object, reader: ArgumentReader) -> None:
-    """Add the reasoning state in `text` to `message`, if `text` came from `state_of`."""
+    """Decode the model's reasoning state from `text`, and add it to `message`.
+
+    Text that is not in the format of `state_of` is ignored.
+    """
     if not isinstance(text, str) or not text.startswith(STATE):
         return
     state = table_of(reader.read(text.removeprefix(STATE)), "reasoning")

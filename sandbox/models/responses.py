@@ -110,7 +110,10 @@ def _offered(body: Json) -> list[Json]:
 
 
 def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
-    """Flatten OpenAI's tool namespaces. Return the tools, and a map to their original names."""
+    """Flatten OpenAI's tool namespaces.
+
+    Return the tools, and a map back to their original names.
+    """
     tools = []
     grouped = {}
     for entry in offered:
@@ -178,7 +181,11 @@ def _message(role: object, content: object) -> Json:
 
 
 def _add(messages: list[Json], message: Json) -> None:
-    """Append `message`, or merge assistant text into a preceding message with only tool calls."""
+    """Append `message` to a conversation.
+
+    Assistant text that directly follows a message with only tool calls is merged into that message
+    instead.
+    """
     last = messages[-1] if messages else {}
     if message["role"] == "assistant" and "tool_calls" in last and not last["content"]:
         last["content"] = message["content"]

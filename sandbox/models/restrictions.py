@@ -82,7 +82,10 @@ def _name(value: object, field: str) -> str:
 
 
 def _unknown_restrictions(body: Json) -> Iterator[tuple[str, str]]:
-    """Yield (top-level key, dotted path) for unknown fields that seem to restrict routing."""
+    """Yield (top-level key, dotted path) for unknown fields that seem to restrict routing.
+
+    Such fields limit where the provider may send a prompt.
+    """
     todo: list[tuple[tuple[str, ...], Any]] = [
         ((key,), value) for key, value in body.items() if key not in _OWN
     ]

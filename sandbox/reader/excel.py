@@ -104,7 +104,10 @@ class _Workbook:
         yield from ()
 
     def learn_formats(self, part: str) -> Iterator[Block]:
-        """Like `learn_texts`, for the workbook's date, currency and strikethrough styles."""
+        """Load the workbook's date, currency and strikethrough styles from the ZIP member `part`.
+
+        This yields nothing. It is a generator so that `guarded` can turn its errors into warnings.
+        """
         root = self._archive.tree(part)
         kinds = {**dict.fromkeys(_DATES, "date"), _DURATION: "duration"}
         currencies = dict.fromkeys(_DOLLARS, "$")

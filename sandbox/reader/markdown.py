@@ -99,5 +99,8 @@ def _lines_of(token: Token) -> tuple[int, int]:
 
 
 def _cells(line: str) -> list[str]:
-    """Split a table row into cells. The parser would drop cells beyond the header's width."""
+    """Split a Markdown table row into cells.
+
+    The Markdown parser is not used for this, because it drops any cells beyond the header's width.
+    """
     return [cell.replace("\\|", "|") for cell in _BAR.split(line.strip().removeprefix("|"))]

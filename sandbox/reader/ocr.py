@@ -29,7 +29,10 @@ GAP: Final = re.compile(
 
 
 class Recognised(NamedTuple):
-    """An OCR result. A page with a high mean confidence (`is_sure`) may still have unread lines."""
+    """An OCR result.
+
+    `is_sure` is true if the page's mean confidence is high. Even then, it may have unread lines.
+    """
 
     text: str
     is_sure: bool

@@ -122,7 +122,10 @@ class Archive:
         return found
 
     def main(self, usual: str) -> str:
-        """Return the name of the main document's ZIP member, or `usual` if none is declared."""
+        """Return the name of the ZIP member that holds the main document.
+
+        If the archive does not declare one, return `usual`.
+        """
         parts = self.related().values()
         return next((name for kind, name in parts if kind == "officeDocument"), usual)
 
@@ -148,7 +151,10 @@ def relationship_of(element: Element) -> str:
 
 
 def marks_in(properties: Element | None, marks: int = PLAIN) -> int:
-    """Return the formatting flags `marks`, updated from an Office XML `properties` element."""
+    """Return the formatting flags `marks`, updated from an Office XML `properties` element.
+
+    The flags record formatting such as strikethrough and superscript.
+    """
     if properties is None:
         return marks
     for prop in properties:  # Word and Excel

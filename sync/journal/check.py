@@ -151,7 +151,10 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
 
 
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:
-    """Return `node`'s stored fleet membership, even if expired. Raises IdentityError if corrupt."""
+    """Return the stored fleet membership of `node`, even if expired.
+
+    Raises IdentityError if corrupt.
+    """
     if not database.has_table("journal_members"):  # older releases did not create it
         return None
     chain = JournalStore(database, network=network).membership(node)
@@ -292,7 +295,11 @@ def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) ->
 def _subtrees(
     database: SqlConnection, log: Log, holes: Sequence[Hole], size: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Like `complete_subtrees`, for a log's first `size` entries outside of its `holes`."""
+    """Yield (block number, Merkle root) for each full block in a log's first `size` entries.
+
+    A block is an aligned range of SUBTREE entries. Blocks that end in `holes`, the ranges of
+    missing entries, are skipped.
+    """
     holes = [hole for hole in holes if hole.end <= size]
     begins = [Frontier(), *(hole.after for hole in holes)]
     for begin, end in zip(begins, [*(hole.start for hole in holes), size], strict=True):

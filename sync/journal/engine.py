@@ -287,7 +287,11 @@ class JournalEngine(JournalWriter):
         return sorted(theirs - mine)
 
     def counts(self) -> dict[str, int]:
-        """Return the number of links, of logs still to fetch, and of cached peer log sizes."""
+        """Return the sizes of the engine's in-memory tables, for status reports.
+
+        They count connected peers ("links"), logs with entries still to fetch ("wants"), and the
+        log sizes remembered for peers ("known").
+        """
         return {
             "links": len(self._sharing.links),
             "wants": len(self._wants),
@@ -493,7 +497,10 @@ class JournalEngine(JournalWriter):
         return effects
 
     def _is_closed_to(self, link: JournalLink, log: Log) -> bool:
-        """Return whether a former fleet member wrote `log`, and this peer may not extend it."""
+        """Return whether the peer on `link` is barred from extending a former fleet member's log.
+
+        Return False if `log` was not written by a former fleet member or one of its agents.
+        """
         admission = self._sharing.admission
         name = log.name
         is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
@@ -610,7 +617,10 @@ class JournalEngine(JournalWriter):
     # --- holes --------------------------------------------------------------------------------
 
     def _ask_for_holes(self, link: JournalLink) -> list[Effect]:
-        """Request the next gaps in our logs from the peer. Each is requested once per link."""
+        """Ask the peer on `link` for the next ranges of entries that are missing from our logs.
+
+        Each gap is requested once per link.
+        """
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
         effects: list[Effect] = []

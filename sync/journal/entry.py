@@ -69,7 +69,10 @@ def check_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class LogName:
-    """Identifies one author's log in one journal. `epoch` is the random ID of its node's run."""
+    """Identifies the log that one author wrote to one journal during one run of its node.
+
+    `epoch` is the random ID of that run.
+    """
 
     journal: str
     author: bytes
@@ -155,7 +158,11 @@ class Entry:
         return cls.parse(data).time if time is None else time
 
     def encode(self) -> bytes:
-        """Return the bytes to hash. Raises JournalError if they are too long or invalid Unicode."""
+        """Return the bytes of the entry, which are hashed into the log's tree.
+
+        Raises:
+            JournalError: longer than `ENTRY_BYTES_MAX`, or text that is not Unicode.
+        """
         fields: dict[int, cbor.Value] = {
             1: self.time,
             2: self.nonce,
@@ -253,7 +260,10 @@ def wall_of(time: int) -> int:
 
 
 def due_until(wall_ms: int) -> int:
-    """Return the highest hybrid timestamp that is visible at `wall_ms`."""
+    """Return the highest hybrid logical clock timestamp that is visible at the time `wall_ms`.
+
+    Journal entries with later timestamps stay hidden.
+    """
     return time_at(wall_ms + AHEAD_MS_MAX + 1) - 1
 
 
@@ -264,7 +274,9 @@ class HybridClock:
         self._last = last
 
     def saw(self, *times: int, wall_ms: int) -> None:
-        """Advance the clock past these timestamps, except any more than 5 minutes ahead."""
+        """Advance the clock past these timestamps, ignoring any more than 5 minutes in the
+        future.
+        """
         due = due_until(wall_ms)
         self._last = max(self._last, max((time for time in times if time <= due), default=0))
 
@@ -280,7 +292,10 @@ class HybridClock:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Previous(Record):
-    """The last known state of the log that the same author wrote in its node's previous run."""
+    """A reference to the log that the same author wrote in its previous process run.
+
+    It holds that run's ID (epoch), and the log's last known size and Merkle root.
+    """
 
     epoch: Epoch
     size: Size
@@ -423,7 +438,11 @@ class ForkProof:
 
     @classmethod
     def of_heads(cls, one: Checkpoint, two: Checkpoint, *, network: str) -> Self:
-        """Build a proof from two checkpoints. Raises JournalError unless they are contradictory."""
+        """Build a proof that a log has forked from two contradictory signed checkpoints.
+
+        Raises:
+            JournalError: the checkpoints do not contradict each other.
+        """
         pair = sorted((one.raw, two.raw))
         return cls.parse(_Heads(_TWO_HEADS, *pair).encode(), network=network)
 

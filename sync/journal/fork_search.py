@@ -37,7 +37,10 @@ class ForkLocated:
 
 @dataclass(frozen=True, slots=True)
 class UnsignedEntries:
-    """A search result: the peer's entries did not verify, and no fork explains that."""
+    """A search result: the peer must have sent log entries that their author never signed.
+
+    The entries did not verify, and no second history signed by the author explains that.
+    """
 
 
 @dataclass(slots=True)
@@ -51,7 +54,10 @@ Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
 
 
 class ForkSearch:
-    """Runs the searches for forks, at most one per peer and log."""
+    """Finds the first entry at which a peer's copy of a log differs from this node's copy.
+
+    At most one search runs per peer and log.
+    """
 
     def __init__(self, store: JournalStore, *, network: str) -> None:
         self._store = store
@@ -79,7 +85,9 @@ class ForkSearch:
         return Probe(log.id, size - 1)
 
     def answer(self, peer: bytes, leaf: Leaf, now_s: float) -> Outcome:
-        """Process a peer's response to a probe. Return None if it is unsolicited or inconclusive.
+        """Process a Merkle proof that `peer` sent to help locate where two copies of a log differ.
+
+        Return None if it is unsolicited or inconclusive.
 
         Raises JournalError or IdentityError if the response is invalid.
         """
@@ -115,7 +123,10 @@ class ForkSearch:
         search: _Search,
         now_s: float,
     ) -> Outcome:
-        """Compare the peer's verified Merkle path with ours. Return the next probe or a result."""
+        """Compare the peer's verified Merkle path with our copy of `log`, to narrow down a fork.
+
+        Return the next probe to send, or the result of the search.
+        """
         theirs, ours = heads
         if leaf.index < log.whole_from:
             raise EntriesRemoved(f"entry {leaf.index} is not stored on this node")

@@ -33,7 +33,10 @@ class MemberPolicy(Protocol):
         """Return the fleet membership certificate that `node` presented, or empty bytes."""
 
     def open(self, chain: bytes, node: bytes) -> Membership | None:
-        """Verify `node`'s membership in a known fleet, even if expired. Return None if invalid."""
+        """Verify `node`'s membership in a known fleet, even if it has expired.
+
+        Return None if invalid.
+        """
 
     def may_write(self, membership: Membership, journal: str) -> bool:
         """Return whether `membership` is currently valid and has a tag with access to `journal`."""

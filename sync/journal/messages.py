@@ -111,7 +111,9 @@ class Have(Record):
     bounds: tuple[bytes, bytes] | None
 
     def to_value(self) -> dict[int, cbor.Value]:
-        """Encode the message. The rows share one byte string, since there are often a thousand."""
+        """Encode the message, packing the rows into one byte string since there are often a
+        thousand.
+        """
         rows = pack_rows(self.rows)
         return {1: rows} if self.bounds is None else {1: rows, 2: b"".join(self.bounds)}
 
@@ -241,7 +243,10 @@ def encode(message: Message) -> bytes:
 
 
 def parse(data: bytes) -> Message:
-    """Decode a journal message, without verifying signatures. Raises JournalError."""
+    """Decode a journal message without verifying signatures.
+
+    Raises JournalError if it is malformed.
+    """
     try:
         fields: Any = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
         number = fields.pop(0, None) if type(fields) is dict else None
@@ -304,7 +309,10 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class SendSync:
-    """An instruction to send a message. If it is lost, the next reconciliation recovers."""
+    """An instruction to send a journal sync message to a peer.
+
+    Losing it is harmless: the next comparison of the two nodes' logs finds what is missing.
+    """
 
     peer: bytes
     body: bytes
@@ -360,7 +368,9 @@ class Policy(Protocol):
         """Return whether the journal is shared and the peer has the permission `journal:NAME`."""
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
-        """Return whether to store entries written by `node` and by its attested agents."""
+        """Return whether to store entries written by `node` and by the agents that it attests
+        to.
+        """
 
     def sponsor_of(self, peer: bytes) -> bytes:
         """Return the node whose storage quota `peer`'s journal entries count against.

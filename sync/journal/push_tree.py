@@ -33,14 +33,20 @@ Writer = tuple[str, bytes]  # a journal and one of its authors
 
 
 class PushTree:
-    """Tracks each journal writer's eager peers, which are sent its new entries immediately."""
+    """Tracks, for each journal writer, which peers are sent its new entries immediately.
+
+    These are the "eager" peers of the Plumtree broadcast protocol.
+    """
 
     def __init__(self, me: bytes) -> None:
         self._me = me
         self._learned: dict[tuple[bytes, Writer], bool] = {}  # whether the peer is eager
 
     def eager(self, writer: Writer, peers: Collection[bytes]) -> list[bytes]:
-        """Choose `writer`'s eager peers among the connected `peers` that share its journal."""
+        """Choose which peers get `writer`'s new entries immediately.
+
+        `peers` are all connected peers that share the journal.
+        """
         near = self._near(peers)
         others = [peer for peer in peers if peer not in near]
         eager = [peer for peer in near if self._learned.get((peer, writer), True)]

@@ -72,7 +72,10 @@ class NodeQuotas:
     def claim(
         self, author: bytes, entries: Sequence[bytes] = (), *, is_new_log: bool = False
     ) -> Full | None:
-        """Charge the entries that the caller is about to store, or return `Full`."""
+        """Charge the entries that the caller is about to store.
+
+        Return `Full` if they exceed a quota.
+        """
         node = self._store.node_of(author)
         sponsor = node if node == self._me else self._policy.sponsor_of(node)
         # This node gets its own entries back after a restore, and must not lose any of them.

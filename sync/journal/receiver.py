@@ -41,14 +41,20 @@ class NothingNew:
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Earlier entries are missing from our log. The sender has at least `size` entries."""
+    """Received entries could not be appended, because earlier ones are missing from our log.
+
+    `size` is the index just past the received entries, so the sender has at least that many.
+    """
 
     size: int
 
 
 @dataclass(frozen=True, slots=True)
 class NotAdmitted:
-    """The author may not write to the journal, unless a trusted node attests to it later."""
+    """The received entries were not stored, because their author may not write to the journal.
+
+    A later attestation of the author by a trusted node could change that.
+    """
 
     log: LogName
 
@@ -96,12 +102,18 @@ class Admission:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def passes_on(self, journal: str, author: bytes) -> bool:
-        """Return whether `author`'s logs may be forwarded. Former fleet members' logs may be."""
+        """Return whether `author`'s logs in `journal` may be forwarded to peers.
+
+        Logs of former fleet members may be forwarded too.
+        """
         node = self._store.node_of(author)
         return self.admits_node(journal, node) or self._store.membership(node) is not None
 
     def takes(self, journal: str, author: bytes, source: EntrySource) -> bool:
-        """Return whether this node accepts `author`'s entries in `journal` from `source`."""
+        """Return whether this node accepts `author`'s entries in `journal` from `source`.
+
+        `source` is the sending peer, and the fleet membership certificate sent with the entries.
+        """
         return self.admits(journal, author) or self._takes_member(
             journal, self._store.node_of(author), source
         )
@@ -171,7 +183,11 @@ class Admission:
                 self._new_author = log.author
 
     def forget_unused(self) -> None:
-        """Delete the attestation that `take_attestation` last stored, if its agent has no log."""
+        """Delete the attestation that `take_attestation` last stored, if its agent has no log.
+
+        An attestation states which node runs an agent. Agent keys cost nothing to create, so unused
+        attestations could otherwise fill the disk.
+        """
         if self._new_author is not None:
             self._store.forget_attestation(self._new_author)
             self._new_author = None
@@ -189,7 +205,10 @@ class EntryReceiver:
         self._network = network
 
     def take(self, message: Entries, *, peer: bytes, shared: frozenset[str], now: Moment) -> Intake:
-        """Verify and store a peer's entries. `shared` lists the journals shared with that peer."""
+        """Verify and store a peer's entries.
+
+        `shared` is the set of journals shared with that peer.
+        """
         source = EntrySource(peer, message.membership)
         intake = self._take(message, source, shared=shared, now=now)
         if isinstance(intake, Stored):
@@ -347,7 +366,10 @@ class EntryReceiver:
 
 
 def _batch(message: Entries, edge: Frontier) -> Batch:
-    """Validate and hash the entries in `message` that follow the Merkle frontier `edge`."""
+    """Validate and hash the entries in `message` that come after the first `edge.size` of the log.
+
+    `edge` is the Merkle frontier of those earlier entries.
+    """
     fresh = message.entries[edge.size - message.start :]
     times = [Entry.time_of(data) for data in fresh]
     leaves = [leaf_hash(data) for data in fresh]

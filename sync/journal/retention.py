@@ -24,7 +24,9 @@ class JournalRetention:
         self._quotas = quotas
 
     def trim(self, journal: str, keep: Keep, *, now_ms: int) -> int:
-        """Remove one batch of the entries that exceed the limit `keep`, and return the count."""
+        """Remove one batch of entries that exceed the retention limit `keep`, and return the
+        count.
+        """
         if keep.age_ms:
             return self._remove(self._too_old(journal, now_ms - keep.age_ms, now_ms))
         return self._remove(self._too_many(journal, keep.size_bytes))
@@ -63,7 +65,10 @@ class JournalRetention:
                 yield log, end
 
     def _too_many(self, journal: str, size_bytes: int) -> Iterator[tuple[Log, int]]:
-        """Like `_too_old`, for one batch of the oldest entries that exceed `size_bytes`."""
+        """Select the oldest entries to remove so that `journal` shrinks toward `size_bytes`.
+
+        Yield (log, index of the first entry to keep) pairs, for at most one batch of entries.
+        """
         surplus = self._store.held_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES) - size_bytes
         ends: dict[bytes, int] = {}
         for key, seq, length in self._store.oldest(journal, REMOVED_MAX) if surplus > 0 else ():

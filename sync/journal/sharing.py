@@ -73,7 +73,10 @@ class Sharing:
         self.refresh()
 
     def refresh(self, *, beyond: int = 0) -> None:
-        """Reload the cached summaries of the changed logs, if there are more than `beyond`."""
+        """Reload the cached summaries of the journal logs that have changed.
+
+        Do nothing unless more than `beyond` logs have changed.
+        """
         if len(self._store.changed) <= beyond:
             return
         for key, state in sorted(self._store.changed_states().items()):
@@ -219,7 +222,10 @@ class Sharing:
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
-        """Return whether `journal` is in sync with the peer, including this node's own entries."""
+        """Return whether `journal` is in sync with the peer on `link`.
+
+        It is not if the peer has refused entries written by this node or its agents.
+        """
         return link.is_level and journal in link.shared and not self.is_refused(link, journal)
 
     def send_proof(self, link: "JournalLink", log: Log) -> Effect:
@@ -324,7 +330,10 @@ class Sharing:
         return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
 
     def announcement(self, link: "JournalLink") -> list[Effect]:
-        """Build the message that tells a peer which logs have grown, unless it has caught up."""
+        """Build the message that tells the peer on `link` which logs have new entries.
+
+        Logs on which the peer has caught up are omitted.
+        """
         logs = [log for log in map(self._store.log, sorted(link.news)) if log is not None]
         link.news.clear()
         link.announce_at = math.inf
@@ -351,7 +360,11 @@ class LinkBudget:
     repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
-        """Count a request for `log` from index `start`. Return False if it exceeds a limit."""
+        """Count a request for `log`'s entries from index `start`, and return whether to serve it.
+
+        Return False if the peer has repeated this request too often, or made too many different
+        ones, in the current period.
+        """
         if len(self.served) >= KNOWN_MAX:
             return False
         count = self.served[log, start] = self.served.get((log, start), 0) + 1
@@ -440,13 +453,20 @@ class JournalLink:
         self.known[log] = max(size, self.known.get(log, 0))
 
     def announce(self, log: bytes, now_s: float) -> None:
-        """Schedule an announcement that `log` has grown."""
+        """Schedule a message that tells this peer that `log` has new entries.
+
+        If ROWS_MAX logs are already pending, the peer finds out at the next full comparison of
+        logs.
+        """
         if len(self.news) < ROWS_MAX:  # otherwise the next reconciliation finds it
             self.news.add(log)
             self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
 
     def may_look(self, rows: int) -> bool:
-        """Charge the comparison of `rows` logs to the peer's budget. Return False if exhausted."""
+        """Count the work of comparing `rows` log summaries against the peer's rate limit.
+
+        Return False if the peer has already reached the limit.
+        """
         if self.budget.looked >= max(LOOKED_MAX, 4 * self.rows):
             return False
         self.budget.looked += LOOK_ROWS + rows
@@ -459,7 +479,10 @@ class JournalLink:
 
 
 def remember(table: dict[Writer, None], key: Writer) -> bool:
-    """Add `key` to a bounded set that evicts its oldest key. Return whether it is new."""
+    """Add `key` to the ordered set `table`, evicting the oldest key if the set is full.
+
+    Return False if `key` was already present.
+    """
     if key in table:
         return False
     if len(table) >= REFUSED_MAX:

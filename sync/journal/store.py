@@ -213,7 +213,10 @@ class Staged:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """A batch of entries from finished tasks to publish. `is_all` is false if more are waiting."""
+    """A batch of journal entries from finished tasks, ready to be published.
+
+    `is_all` is false if more are waiting.
+    """
 
     entries: list[tuple[bytes, Staged]]
     is_all: bool
@@ -263,7 +266,10 @@ class JournalStore:
         return log if log is not None and log.name.journal in journals else None
 
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
-        """Return the log that `author` is writing to `journal` in `run`, unless it is frozen."""
+        """Return the log that `author` is writing to `journal` in the node run with ID `run`.
+
+        Return None if there is no such log, or if it is frozen because of conflicting histories.
+        """
         return _log(
             self._db.row(
                 f"{_LOG} WHERE l.author = ? AND n.name = ? AND l.run = ? AND l.frozen_at IS NULL",
@@ -287,7 +293,10 @@ class JournalStore:
         return int(self._db.value(sql, (author,)))
 
     def logs_of(self, node: bytes) -> int:
-        """Count the logs of `node`, its agents, and the nodes to which it delegated access."""
+        """Count the logs charged to `node`'s quota.
+
+        These are its own, its agents', and those of nodes to which it delegated access.
+        """
         return int(
             self._db.value(
                 "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
@@ -390,7 +399,10 @@ class JournalStore:
     # --- entries ------------------------------------------------------------------------------
 
     def extend(self, log: Log, batch: Batch, checkpoint: Checkpoint | None) -> Log:
-        """Append verified entries to a log. A `checkpoint` must end at the last entry."""
+        """Append verified entries to a log.
+
+        The checkpoint, if given, must end at the last entry.
+        """
         self._insert(log, batch)
         size = batch.frontier.size
         total = log.total_bytes + sum(map(len, batch.entries))
@@ -495,7 +507,10 @@ class JournalStore:
         return None if data is None else Checkpoint.open(data, network=self._network)
 
     def contradicting(self, log: Log, head: Checkpoint) -> Checkpoint | None:
-        """Return a stored checkpoint of `log` that differs from `head` in its predecessor log."""
+        """Return a stored checkpoint of `log` that contradicts the checkpoint `head`, or None.
+
+        Two checkpoints contradict each other here if they name different predecessor logs.
+        """
         held = self.checkpoint_over(log, 0)
         proof = self.proof(log)
         signed = [] if held is None else [held]
@@ -613,7 +628,10 @@ class JournalStore:
         return self._replace_holes(log, [hole], left)
 
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
-        """Remove up to `count_max` entries before index `end`. Return their count and bytes."""
+        """Remove up to `count_max` entries before index `end`.
+
+        Return their count and total bytes.
+        """
         if end <= log.removed:
             return 0, 0
         rows = self._db.rows(
@@ -701,14 +719,21 @@ class JournalStore:
         return found
 
     def lacks(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether `proof` is `log`'s first fork proof, or ranks before the stored proof."""
+        """Return whether this proof of conflicting histories in `log` should be stored.
+
+        That is the case if the log has no proof yet, or if `proof` locates the conflict earlier or
+        more precisely than the stored proof.
+        """
         row = self._db.row(
             "SELECT fork_index, rootless, provisional FROM journal_forks WHERE log = ?", (log.row,)
         )
         return row is None or proof.rank < (row[0], not row[1], bool(row[2]))
 
     def freeze(self, log: Log, proof: ForkProof) -> Log:
-        """Freeze `log` where it forks, and store `proof` in place of any earlier proof."""
+        """Store `proof` that `log` has conflicting histories, and freeze it where they split.
+
+        Any earlier proof is replaced.
+        """
         size = log.size
         edge = log.frontier
         total = log.total_bytes
@@ -752,7 +777,10 @@ class JournalStore:
         return int(total) + rest
 
     def _holds_common(self, log: Log, proof: ForkProof) -> bool:
-        """Return whether our copy of `log` matches the common prefix that `proof` records."""
+        """Return whether our copy of `log` matches the entries before the conflict in `proof`.
+
+        `proof` shows that the author signed two histories, and records their common prefix.
+        """
         if proof.frontier is None or proof.index < log.whole_from:
             return False
         if proof.index > log.size:
@@ -763,7 +791,10 @@ class JournalStore:
         return peaks == proof.frontier.peaks
 
     def accept_forks(self, author: bytes) -> None:
-        """Tolerate `author`'s known forks, which makes its later logs visible again."""
+        """Tolerate the conflicting histories (forks) that `author` is known to have signed.
+
+        This makes the author's later logs visible again.
+        """
         self._db.execute("UPDATE journal_forks SET accepted = 1 WHERE author = ?", (author,))
         for (journal,) in self._db.rows(
             "SELECT DISTINCT n.name FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
@@ -838,7 +869,9 @@ class JournalStore:
         )
 
     def forget_attestation(self, author: bytes) -> None:
-        """Delete the record of which node runs the agent `author`, unless it has a stored log."""
+        """Delete the record of which node runs the agent `author`, if the agent has no stored
+        log.
+        """
         self._db.execute(
             "DELETE FROM journal_attestations WHERE author = ?1"
             " AND NOT EXISTS (SELECT 1 FROM journal_logs WHERE author = ?1)",

@@ -211,7 +211,10 @@ class JournalView:
     def staged(
         self, journal: str, task_id: bytes, *, skip: int = 0, limit: int = -1
     ) -> list[Staged]:
-        """Return a task's unpublished entries in `journal`, which follow all published entries."""
+        """Return the entries that a task has written to `journal` but that are not published yet.
+
+        They are ordered after all entries that `read` returns.
+        """
         rows = self._db.rows(
             "SELECT journal, author, nonce, originator, tag, text FROM journal_staged"
             " WHERE task = ? AND journal = ? ORDER BY number LIMIT ? OFFSET ?",
@@ -313,7 +316,10 @@ class JournalView:
         return {key: visible - ahead.get(log, 0) for log, key, visible in logs}
 
     def why(self, places: Iterable[tuple[int, int]], *, now_ms: int) -> list[dict[str, object]]:
-        """Return diagnostics for the entries at (log row ID, sequence number), even if hidden."""
+        """Return diagnostic details about journal entries, including hidden entries.
+
+        `places` identifies each entry by its log's row ID and its sequence number.
+        """
         facts = []
         for log, seq in places:
             found = self._db.row(

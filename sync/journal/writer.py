@@ -78,9 +78,12 @@ class JournalWriter:
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
     ) -> str:
-        """Store an entry and return its ID. The next `seal` signs it and adds it to the journal.
+        """Store an entry; the next `flush` signs it and adds it to the journal.
 
-        To see the entry in the view immediately, call `JournalEngine.flush` in this transaction.
+        To see the entry in the view immediately, call `flush` in the same transaction.
+
+        Returns:
+            The entry's id.
 
         Raises:
             JournalError: the name or the entry is invalid, or the log of this author is full.
@@ -195,11 +198,17 @@ class JournalWriter:
         self.store.drop_staged(task_id)
 
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
-        """Store the attestation that `node` runs the local `agent`, to send with its entries."""
+        """Store the signed statement that `node` runs the local agent `agent`.
+
+        Peers receive this attestation before the agent's journal entries.
+        """
         self.store.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
-        """Record that the operator accepts `author`'s forked logs, which unhides its later logs."""
+        """Record that the operator accepts the conflicting log histories that `author` has signed.
+
+        The author's later logs, which were hidden because of the conflict, become visible again.
+        """
         self.store.accept_forks(author)
 
     def rolled_back(self) -> None:
@@ -208,7 +217,10 @@ class JournalWriter:
         self.may_have_unsealed = True
 
     def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries. For each batch, yield the updated log and the message for peers."""
+        """Sign all new entries.
+
+        For each batch, yield the updated log and the message to send to peers.
+        """
         if not self.may_have_unsealed:
             return
         self._release(now)
@@ -247,7 +259,10 @@ class JournalWriter:
             )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return `author`'s log in `journal` for this run of the node, creating it on first use."""
+        """Return the log to which `author` appends `journal` entries, creating it on first use.
+
+        An author starts a new log each time that the node starts.
+        """
         log = self.store.own_log(journal, author, self._run)
         if log is not None:
             return log

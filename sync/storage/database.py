@@ -339,7 +339,10 @@ class Database:
                     raise self._flush_failure from error
 
     def note_flushed(self, position: int) -> None:
-        """Record that everything up to `position` is on disk. Raises if an fsync ever failed."""
+        """Record that everything up to `position` is on disk.
+
+        Raises if an fsync has ever failed.
+        """
         if self._flush_failure is not None:
             raise self._flush_failure
         self.flushed = max(self.flushed, position)
@@ -374,7 +377,9 @@ class Database:
             raise self._failed(error) from error
 
     def touch(self) -> None:
-        """Make a write that changes no data, so that the commit tests for a writable disk."""
+        """Make a write that changes no data, so that committing tests whether the disk is
+        writable.
+        """
         self.execute(f"PRAGMA user_version = {self.value('PRAGMA user_version')}")
 
     def rows(self, sql: str, params: Sequence[Any] = ()) -> list[Row]:
@@ -738,7 +743,11 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
 
 
 def _refuse_newer(connection: apsw.Connection, path: str) -> int:
-    """Return the database's format without writing to it. Raises NewerFormat."""
+    """Return the format of the database without writing to it.
+
+    Raises:
+        NewerFormat: a later release wrote the database.
+    """
     try:
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.set_busy_timeout(round(BUSY_TIMEOUT_S * 1_000))

@@ -108,7 +108,10 @@ class StoredQuestion(NamedTuple):
 
 
 class QuestionTable:
-    """Stores one side's copy of agents' questions. The receiver deletes them when a task ends."""
+    """Stores the questions that agents ask, on either the sending or the receiving side of a task.
+
+    The receiving side deletes them when the task ends.
+    """
 
     def __init__(self, database: SqlConnection, side: Side) -> None:
         self._db = database
@@ -243,7 +246,10 @@ class StoredMessage(NamedTuple):
 
 
 def account_of_client(client: str | None) -> str:
-    """Return the storage quota for an API client's conversations, or the owner's for None."""
+    """Return the name of the storage quota that an API client's conversations count against.
+
+    Pass None to get the quota of the node's owner.
+    """
     return f"by {client or ''}"
 
 

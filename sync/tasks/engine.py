@@ -285,13 +285,19 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
-        """Reject a batch of the tasks in `queue`, because no node in their pool can run them."""
+        """Reject a batch of the tasks in `queue`, with the reason `why`.
+
+        The tasks were sent to a pool (the nodes with a given tag), and no node in it can run them.
+        """
         return self._sender.give_up(queue, why, now)
 
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
-        """Reassign an at-least-once task to `member` of its pool. See `Placing.move`."""
+        """Reassign a task that may run more than once to the node `member` of its pool.
+
+        See `Placing.move`.
+        """
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
             self._store.drop_steps(task_id)
@@ -380,7 +386,9 @@ class TaskEngine:
         return [task_id for queue in waiting for _, task_id in queue]
 
     def listen_to_outbox(self, need_link: Callable[[bytes], None]) -> None:
-        """Register a callback that receives a peer's key whenever a message is queued for it."""
+        """Register a callback that receives a peer's key whenever a message is queued for the
+        peer.
+        """
         self._outbox.need_link = need_link
 
     def clock_high_ms(self, now: Moment) -> int:
@@ -461,7 +469,10 @@ class TaskEngine:
                 raise MalformedTask(f"a {envelope.kind.value} is not a task message")
 
     def _receipts(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Process a peer's receipt, and then send the messages for which there is now room."""
+        """Process a peer's receipt, which acknowledges or defers messages from our outbox.
+
+        Then send the peer any further messages for which there is now room.
+        """
         effects: list[Effect] = []
         signed: list[Outgoing] = []
         for receipt in ReceiptBody.decode(envelope.body).receipts:
@@ -493,7 +504,10 @@ class TaskEngine:
         return effects + self._outbox.pump(envelope.author, now)
 
     def _waits_for_mail(self, now: Moment) -> bool:
-        """Return whether overdue tasks must wait, because unread mail may hold their results."""
+        """Return whether to postpone expiring overdue tasks until our mailbox on a broker is read.
+
+        The unread messages in that mailbox may include the tasks' results.
+        """
         if not self.mail.is_used:
             return False
         next_ms = self._store.sent.next_expiry_ms(self._limits.result_grace_ms)
@@ -539,7 +553,10 @@ class TaskEngine:
         self._new_tasks = 0
 
     def _note_task(self, expires_ms: int, now: Moment) -> None:
-        """Schedule an expiry check for a new task, and a purge after every _PURGE_TASKS tasks."""
+        """Schedule an expiry check for a new task.
+
+        After every _PURGE_TASKS new tasks, also schedule the deletion of old ones.
+        """
         self._new_tasks += 1
         if self._new_tasks == _PURGE_TASKS:
             self._purge_at = self._sweep_at = now.mono_s

@@ -91,7 +91,10 @@ class EndFound:
 
 @dataclass(frozen=True, slots=True)
 class AttemptLost:
-    """A task must run again, because it was interrupted, for example by its agent stopping."""
+    """An event: a task was interrupted without an outcome, and must be run again.
+
+    This happens, for example, when its agent is stopped.
+    """
 
     task_id: bytes
 
@@ -134,7 +137,10 @@ class ProgressMade:
 
 @dataclass(frozen=True, slots=True)
 class TextWritten:
-    """A running task streamed `text`, which is already redacted, at character `offset`."""
+    """A running task streamed `text`, starting at character `offset`.
+
+    Secrets are already redacted.
+    """
 
     task_id: bytes
     offset: int
@@ -266,7 +272,10 @@ class DropStaged:
 
 @dataclass(frozen=True, slots=True)
 class TaskRefusal:
-    """A task was refused, and the operator should be told. The peer is notified separately."""
+    """A task was refused, and the local operator should be told.
+
+    The peer is notified separately.
+    """
 
     peer: bytes
     why: str

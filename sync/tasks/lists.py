@@ -106,7 +106,9 @@ class TaskLists:
         self._database = database
 
     def sent(self, wanted: Wanted, limit: int, below: int | None = None) -> Page[SentTask]:
-        """Return a page of matching sent tasks, from the WINDOW_ROWS rows before `below`."""
+        """Return a page of matching sent tasks, scanning WINDOW_ROWS rows from the cursor
+        `below`.
+        """
         rows = _SENT_BRIEF if wanted.is_brief else SENT
         sql = f"SELECT number, {rows.columns} FROM tasks_sent WHERE {_SENT_WANTED}"
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)

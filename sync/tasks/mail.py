@@ -36,7 +36,10 @@ _BLOB: Final = SCHEME.encode()
 
 
 class MailBatch(NamedTuple):
-    """One message for a peer's mailbox, with either envelopes (`rows`) or receipts (`lines`)."""
+    """One message for a peer's mailbox on a broker.
+
+    It holds either envelopes (`rows`) or acknowledgments (`lines`).
+    """
 
     rows: Sequence[Outgoing] = ()
     lines: Sequence[Receipt] = ()
@@ -86,7 +89,10 @@ class OutgoingMail:
         self._linked_through: dict[bytes, int] = {}
 
     def load(self, last_number: int) -> None:
-        """Rebuild the in-memory state. `last_number` is the highest row number in the outbox."""
+        """Rebuild the in-memory state from the database.
+
+        `last_number` is the highest row number in the outbox.
+        """
         self._peers = {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_posted")}
         self._after.clear()
         self._lines.clear()
@@ -100,7 +106,10 @@ class OutgoingMail:
     # --- what the outbox reports ----------------------------------------------------------------
 
     def added(self, row: Outgoing) -> None:
-        """Arrange to mail a new outbox row that could not be sent over a link immediately."""
+        """Arrange to send the new outbox message `row` through the broker, if its peer uses one.
+
+        Call this if the message could not be sent over a live connection immediately.
+        """
         if self.serves(row.peer):
             # The task may already be in the mailbox, so a cancellation bypasses the window.
             if row.kind is Kind.CANCEL and self._window(row.peer)[0] < 2 * self._limits.window:
@@ -108,7 +117,10 @@ class OutgoingMail:
             self.notify(row.peer)
 
     def answered(self, peer: bytes, number: int) -> None:
-        """Stop mailing outbox row `number`, which was acknowledged or dropped."""
+        """Stop resending outbox row `number` to `peer`'s mailbox on the broker.
+
+        Call this once the message has been acknowledged or dropped.
+        """
         if peer in self._peers:
             self._again.get(peer, set()).add(number)
             sql = "DELETE FROM tasks_posted WHERE peer = ? AND number = ?"
@@ -118,7 +130,10 @@ class OutgoingMail:
             self.notify(peer)
 
     def rest(self, row: Outgoing, now: Moment, reason: str) -> None:
-        """Mail `row` again after BUSY_PAUSE_MS, because the peer is busy for `reason`."""
+        """Schedule the message `row` to be resent through the broker after BUSY_PAUSE_MS.
+
+        Call this if the peer responded that it is busy. `reason` is the explanation that it gave.
+        """
         if row.peer in self._peers:
             self._db.execute(
                 "UPDATE tasks_posted SET again_ms = ?, reason = ? WHERE peer = ? AND number = ?",
@@ -142,7 +157,10 @@ class OutgoingMail:
         self.notify(peer)
 
     def peer_restarted(self, peer: bytes) -> None:
-        """Arrange to mail `peer`'s acknowledged tasks again, since a restart may lose them."""
+        """Schedule the tasks that `peer` has acknowledged to be sent again through the broker.
+
+        Call this when `peer` has restarted, because it may have lost them.
+        """
         self._again[peer] = set()
         self._after.pop(peer, None)
         self.notify(peer)
@@ -177,7 +195,10 @@ class OutgoingMail:
         return MailBatch(rows, has_more=has_more or bool(rows))
 
     def stored(self, rows: Sequence[Outgoing], now: Moment) -> list[Effect]:
-        """Record that a broker has stored `rows`, and schedule their next resend."""
+        """Record that a broker has stored the messages `rows`, and schedule their next resend.
+
+        Return a `Changed` effect for each task among them.
+        """
         for row in rows:
             sql = "SELECT posts FROM tasks_posted WHERE peer = ? AND id = ?"
             if (posts := self._db.value(sql, (row.peer, row.id))) is not None:
@@ -234,7 +255,10 @@ class OutgoingMail:
         return (0, "") if row is None else (row[0], row[1])
 
     def waits_for_link(self, task_id: bytes) -> bool:
-        """Return whether a task waits for its disconnected peer. See `needs_link`."""
+        """Return whether a task is waiting for its disconnected peer because it refers to a blob.
+
+        A blob's content is transferred separately, so the task cannot go via a broker's mailbox.
+        """
         task = self._store.sent.get(task_id)
         if task is None or task.outbox is None or not self.serves(task.peer):
             return False
@@ -242,7 +266,10 @@ class OutgoingMail:
         return row is not None and not row.kept and needs_link(row.data)
 
     def may_have_arrived(self, task: SentTask) -> bool:
-        """Return whether an unacknowledged task may have reached a peer that can reply by mail."""
+        """Return whether an unacknowledged task may have reached its peer.
+
+        If so, the response may still arrive by mail, that is, through a broker's mailbox.
+        """
         if task.outbox is None or task.peer == self._me:
             return False
         sql = "SELECT 1 FROM tasks_posted WHERE peer = ? AND number = ?"

@@ -67,7 +67,10 @@ class MovableTable:
         return [MovableTask(row[0], row[1], row[2], row[3], _keys(row[4])) for row in rows]
 
     def leave(self, task: MovableTask) -> tuple[bytes, int]:
-        """Record that a task leaves its current member, and return its body and expiry."""
+        """Record that a pool task is being reassigned to another node.
+
+        Return its body and expiry.
+        """
         former = b"".join(sorted(task.former | {task.member}))
         sql = "UPDATE tasks_movable SET former = ? WHERE id = ? RETURNING body, until_ms"
         ((body, until_ms),) = self._db.rows(sql, (former, task.id))

@@ -38,7 +38,10 @@ _CLOCK_STEP_MS = 1_000
 
 
 class Outbox:
-    """Stores outgoing signed messages (envelopes), and resends them until they are acknowledged."""
+    """Stores outgoing signed messages (envelopes), and resends them until they are acknowledged.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -122,7 +125,10 @@ class Outbox:
     def send_once(
         self, kind: Kind, body: bytes, *, peer: bytes, now: Moment, about: bytes
     ) -> list[Effect]:
-        """Sign and send a best-effort envelope. Without a link, drop it and request a link."""
+        """Sign and send a best-effort envelope.
+
+        If there is no link, drop it and request a connection.
+        """
         if not self.delivery.is_up(peer):
             self.need_link(peer)
             return []
@@ -168,7 +174,10 @@ class Outbox:
         return effects
 
     def offered(self, peer: bytes, envelope_id: bytes) -> Outgoing | None:
-        """Return an unacknowledged envelope that was sent over the current link or by mail."""
+        """Look up an envelope that was sent to `peer` and still awaits acknowledgment.
+
+        Return None unless it was sent over the current connection or via a broker's mailbox.
+        """
         number = self.delivery.number(peer, envelope_id) or self.mail.number(peer, envelope_id)
         return None if number is None else self._store.outbox.get(peer, number)
 
@@ -188,7 +197,10 @@ class Outbox:
         self.mail.answered(outgoing.peer, outgoing.number)
 
     def flush(self, now: Moment) -> list[Effect]:
-        """Send the acknowledgments that are due, batched per peer, over its link or by mail."""
+        """Send the acknowledgments that are due, batched per peer.
+
+        Those for a disconnected peer go to its mailbox on a broker.
+        """
         effects: list[Effect] = []
         for peer, lines in self.receipts.take(now.mono_s):
             if self.delivery.is_up(peer):
@@ -275,7 +287,10 @@ class Delivery:
         self._heap.clear()
 
     def link_full(self, peer: bytes, id_: bytes | None, now: float) -> None:
-        """Record that the link's queue rejected an envelope. Retry when it drains, or later."""
+        """Record that the link's queue rejected an envelope.
+
+        Retry when it drains, or after a delay.
+        """
         link = self._links.get(peer)
         if link is None:
             return
@@ -322,7 +337,10 @@ class Delivery:
         self._links[peer].more = False
 
     def is_next(self, peer: bytes) -> bool:
-        """Return whether a new envelope can go now: none is waiting, and the window has room."""
+        """Return whether a new envelope can be sent to `peer` immediately.
+
+        It can if no older one is waiting and the limit on envelopes in flight is not reached.
+        """
         link = self._links.get(peer)
         return (
             link is not None
@@ -491,7 +509,10 @@ class TaskClock:
     """The latest wall-clock time seen, persisted so that expired tasks stay expired."""
 
     def __init__(self, store: TaskStore, settled_ms: Callable[[], int] | None) -> None:
-        """`settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`."""
+        """Create the clock, which persists its time in `store`.
+
+        `settled_ms` is an optional time source that ignores brief jumps. See `SettledClock`.
+        """
         self._store = store
         self._settled_ms = settled_ms
         self._high_ms = 0

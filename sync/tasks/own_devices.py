@@ -32,7 +32,10 @@ NOT_SHARED: Final = "only own devices of the agent's node may continue each othe
 
 
 class OwnDevices:
-    """Checks that a peer is an own device, and stores the owner's copy of its conversations."""
+    """Lets the owner continue a conversation from any of their devices.
+
+    It checks that a peer is such a device, and stores the owner's copy of each conversation.
+    """
 
     def __init__(self, table: ConversationTable, *, me: bytes) -> None:
         self.is_own: Hook[[bytes], bool] = Hook(lambda _peer: False)
@@ -76,7 +79,10 @@ class OwnDevices:
         return sent_conversation(self._me, agent, context.at(self._me), None)
 
     def keep_opening(self, task: ReceivedTask, now: Moment) -> None:
-        """Add a task's first message to the owner's copy, if another own device sent the task."""
+        """Add a task's first message to the chat history that the node's owner sees.
+
+        This applies only to tasks that the owner sent from another of their devices.
+        """
         if task.context_id is None or not self.is_owners(task):
             return
         self.copy_history(task.agent, task.context)
@@ -84,7 +90,10 @@ class OwnDevices:
         self._add(task, "task", dialogue.as_opening(message, task.id, task.context_id), now)
 
     def copy_history(self, agent: str, context: DeviceContext) -> None:
-        """Copy `agent`'s history of a conversation to the owner's copy, unless that exists."""
+        """Copy `agent`'s history of a conversation to the chat history that the node's owner sees.
+
+        Does nothing if the owner already has a history for that conversation.
+        """
         copy = self.copy_of(agent, context)
         key = received_key(context.device, agent, context.name)
         kept = None if self._table.get(copy.key) else self._table.get(key)

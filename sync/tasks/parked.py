@@ -101,7 +101,10 @@ class ParkedTasks:
         self.on_wake(key)
 
     def due(self, agent: str, now_ms: int, limit: int) -> list[bytes]:
-        """Return the agent's parked tasks that can resume: first woken, then timed-out tasks."""
+        """Return the IDs of the agent's parked (suspended) tasks that are ready to resume.
+
+        Tasks that were explicitly woken come before those whose wait timed out.
+        """
         if not self.counts[agent]:
             return []
         rows = self._db.rows(

@@ -51,7 +51,10 @@ class Placing:
         self._outbox = outbox
 
     def add(self, task: SentTask, body: bytes, *, until_ms: int) -> None:
-        """Queue a new pool task. Until a member is chosen, `task.peer` identifies the pool."""
+        """Queue a new task until a node in its pool is chosen to run it.
+
+        Until then, `task.peer` identifies the pool instead of a node.
+        """
         context_id = task.context_id or task.id.hex()
         conversation = sent_conversation(task.peer, task.agent, context_id, task.client).key
         home = self.orders.home_of(conversation) or self._member_of_first(task)
@@ -97,7 +100,10 @@ class Placing:
         return [Changed(task.id), *effects]
 
     def take_back(self, task: SentTask) -> bool:
-        """Requeue a task that its member refused. Return False if it cannot be reassigned."""
+        """Requeue a task that the chosen node refused, so that another in the pool can get it.
+
+        Return False if the task cannot be reassigned.
+        """
         if task.pool is None or task.outbox is None or self.orders.get(task.id) is None:
             return False
         self._outbox.drop(task.peer, task.outbox)

@@ -121,7 +121,10 @@ _COLUMNS: Final = ", ".join(Order._fields)
 
 
 class OrderTable:
-    """The unacknowledged pool tasks, and the member that each conversation is pinned to."""
+    """Storage for tasks that were sent to a pool of nodes and are not yet acknowledged.
+
+    It also records which node each conversation is pinned to.
+    """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database

@@ -174,7 +174,10 @@ class Asking(_QuestionSide):
     def ask(
         self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
     ) -> list[Effect]:
-        """See `TaskEngine.ask`."""
+        """Send an agent's question to the sender of its task. See `TaskEngine.ask`.
+
+        Replaying the host call with the number `call` does not send the question again.
+        """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             raise SubmitRefused("cannot ask a question: the task has ended")
@@ -205,7 +208,10 @@ class Asking(_QuestionSide):
         return [*effects, Changed(task_id)]
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
-        """See `TaskEngine.withdraw`. The task's sender is notified with best effort."""
+        """Withdraw a task's unanswered question, and try to notify the task's sender.
+
+        If `call` is given, do so only if the agent's call with that number asked the question.
+        """
         task = self._store.received.get(task_id)
         question = self._table.open(task_id)
         if task is None or question is None or call not in {None, question.call}:
@@ -222,7 +228,12 @@ class Asking(_QuestionSide):
         return self._outbox.send_progress(task.peer, task.id, update, now)
 
     def reply_here(self, task: ReceivedTask, order: NewReply, now: Moment) -> list[Effect]:
-        """Like `TaskEngine.reply`, for a local task that the owner sent from another device."""
+        """Reply to a task's question on the node that runs the task, instead of from its sender.
+
+        This is for tasks that the node's owner sent from another of their devices.
+
+        See `TaskEngine.reply`.
+        """
         message, question = self._prepare_reply(task, order, is_open=task.finished_ms is None)
         if question is None:
             return []
@@ -232,7 +243,10 @@ class Asking(_QuestionSide):
         return [*notice, *self._take_reply(task, question, message, now)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
-        """Acknowledge a reply from a task's sender, and store it unless the question has one."""
+        """Handle a reply from a task's sender to the agent's question, and acknowledge it.
+
+        The reply is ignored if the question has already been answered.
+        """
         task_id = envelope.in_reply_to
         assert task_id is not None, "reply envelopes always have in_reply_to"
         body = ReplyBody.decode(envelope.body)
@@ -285,14 +299,19 @@ class Asking(_QuestionSide):
         return [stored.message for stored in kept]
 
     def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
-        """Return the latest earlier task of the same conversation with `text` in a message."""
+        """Return the latest earlier task in the same conversation with a message that contains
+        `text`.
+        """
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return None
         return self._store.conversations.task_with(self._conversation(task).key, text)
 
     def note_reader(self, task_id: bytes) -> None:
-        """See `TaskEngine.note_history_read`."""
+        """Record that the agent running this task has read its conversation history.
+
+        The task is then stored as part of a conversation, even if it has no context ID.
+        """
         self._readers.add(task_id)
 
     def ended(self, task: ReceivedTask, result: str, now: Moment) -> None:
@@ -341,7 +360,10 @@ class Asking(_QuestionSide):
 
 
 class Replying(_QuestionSide):
-    """Receives agents' questions about the tasks that this node sent, and sends the replies."""
+    """Receives agents' questions about the tasks that this node sent, and sends the replies.
+
+    Call its methods in a transaction.
+    """
 
     def question_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Store a new question. For a duplicate, resend the existing reply."""

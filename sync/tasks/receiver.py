@@ -64,7 +64,10 @@ _Turn = tuple[tuple[bytes, bool], bytes, str]
 
 
 class TaskReceiver:
-    """Accepts tasks from peers, schedules them on local agents, and sends back their results."""
+    """Accepts tasks from peers, schedules them on local agents, and sends back their results.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -261,7 +264,9 @@ class TaskReceiver:
         self._store.count(result.peer, kept_bytes=-rows.drop_answer(result.task_id))
 
     def re_sign(self, result: Outgoing, now: Moment) -> list[Effect]:
-        """Re-sign a result that was timestamped while our clock was ahead."""
+        """Re-sign a result that the peer deferred because our clock was ahead when it was
+        signed.
+        """
         self._outbox.drop(result.peer, result.number)
         task = self._store.received.get(result.task_id)
         assert task is not None, "a result in the outbox has its task"
@@ -277,7 +282,10 @@ class TaskReceiver:
         return self._fill_slots(agent, now)
 
     def start_due(self, now: Moment, agent: str | None = None) -> list[Effect]:
-        """Start the ready tasks of `agent`, or of every agent that has parked tasks."""
+        """Start the tasks of `agent` that are ready to run.
+
+        Without `agent`, do so for every agent that has parked (suspended) tasks.
+        """
         agents = sorted(self._store.parked.counts) if agent is None else [agent]
         return [effect for name in agents for effect in self._fill_slots(name, now)]
 
@@ -357,7 +365,10 @@ class TaskReceiver:
         return notice + self._restart_queues([task.agent], now)
 
     def notify_if_held(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Tell a task's sender if the task is paused, which would otherwise seem to be running."""
+        """Notify a task's sender if the task is paused until the operator resumes it.
+
+        The sender would otherwise assume that the task is running.
+        """
         task = self._store.received.get(task_id) if task_id in self._held_tasks else None
         return self._tell_sender(task, TaskState.SUBMITTED, messages.HELD, now) if task else []
 
@@ -459,7 +470,10 @@ class TaskReceiver:
     def _reason_to_refuse(
         self, envelope: Envelope, now: Moment, *, is_of_agents: bool
     ) -> tuple[Disposition, str] | None:
-        """Return a refusal, which is not stored, for an expired task or an exceeded quota."""
+        """Return a receipt code and reason if the task has expired or its sender is over quota.
+
+        Otherwise, return None. No record of the task is stored for these refusals.
+        """
         clock_ms = self._clock.ms(now)  # may correct the stored clock
         purged_through_ms = self._store.peer(envelope.author).purged_through_ms
         assert envelope.expires_ms is not None, "task envelopes always expire"
@@ -477,7 +491,10 @@ class TaskReceiver:
         return reason or self.devices.refusal(task.peer, task.named_context)
 
     def _why_over_quota(self, peer: bytes, *, share: float) -> str:
-        """Return a refusal if `peer` has used the fraction `share` of any task quota, or ""."""
+        """Return a refusal message if `peer` has used the fraction `share` of any task quota.
+
+        Otherwise, return an empty string.
+        """
         account = self._store.with_sponsored(self._sponsor(peer))
         limits = self._limits
         if account.received >= share * limits.received_rows_max:
@@ -592,7 +609,10 @@ class TaskReceiver:
         return effects
 
     def _fill_slots(self, agent: str, now: Moment) -> list[Effect]:
-        """Start tasks up to the agent's concurrency limit: woken tasks first, then queued ones."""
+        """Start tasks up to the agent's concurrency limit.
+
+        Suspended tasks that were woken go first, then queued tasks in round-robin order.
+        """
         self.on_load(agent)
         effects: list[Effect] = []
         while agent in self._ready_agents:
@@ -609,7 +629,11 @@ class TaskReceiver:
         return effects
 
     def _next_to_resume(self, agent: str, now: Moment) -> ReceivedTask | None:
-        """Return the task that must be replayed first after a restart, or else a woken task."""
+        """Return the agent's next task to resume, or None.
+
+        That is the task that must be replayed first after a restart, or else a suspended task that
+        was woken.
+        """
         rows = self._store.received
         parked = self._store.parked
         first = self._first.pop(agent, None)
@@ -821,7 +845,11 @@ class _Offer:
 
 
 def _repeatable(task: ReceivedTask, now: Moment) -> str:
-    """Return a finished task's result for a duplicate, or a failure if its output was deleted."""
+    """Return the A2A Task JSON to send in response to a duplicate of the finished `task`.
+
+    This is the stored result. If its output was deleted after delivery, it is a failure that says
+    so.
+    """
     assert task.result is not None, "an accepted task has a result once it finishes"
     if task.final_state is not TaskState.COMPLETED or '"artifacts":[' in task.result:
         return task.result

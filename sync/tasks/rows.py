@@ -236,7 +236,10 @@ class RecordRows(Generic[RecordT]):
     """Convert database rows to named tuples whose fields match the column names."""
 
     def __init__(self, record: type[RecordT], **columns: str) -> None:
-        """`columns` maps the field names of `record` to column names, where they differ."""
+        """Create a converter from rows to the named tuple class `record`.
+
+        `columns` maps field names to column names where they differ.
+        """
         found = get_type_hints(record)
         self._record = record
         self._converted: tuple[tuple[int, Callable[[Any], Any]], ...] = tuple(

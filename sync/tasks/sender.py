@@ -132,7 +132,10 @@ class NewTask(NamedTuple):
 
 
 class TaskSender:
-    """Sends tasks to peers, and tracks each task until it ends."""
+    """Sends tasks to peers, and tracks each task until it ends.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(
         self,
@@ -229,7 +232,9 @@ class TaskSender:
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
-        """Return the ID of the earlier task that `order` retries, or None.
+        """If `order` is a retry of an earlier task, return that task's ID.
+
+        Otherwise return None.
 
         Raises SubmitRefused if a different task to the same agent already used `message_id`. If
         either task is addressed to a pool of nodes, agents with the same name on any node count as

@@ -127,7 +127,10 @@ RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
 
 
 class DeliveryStatus(enum.IntEnum):
-    """A sent task's delivery status, as in the per-peer counters. Values are stored on disk."""
+    """A sent task's delivery status, as tallied in the per-peer counters.
+
+    Values are stored on disk.
+    """
 
     QUEUED = 0
     ACKNOWLEDGED = 1

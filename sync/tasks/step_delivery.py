@@ -19,7 +19,10 @@ PAUSE_S: Final = 0.05  # between batches
 
 
 class StepDelivery:
-    """Reports coding agents' actions (steps) to their tasks' senders, in rate-limited batches."""
+    """Reports coding agents' actions (steps) to their tasks' senders, in rate-limited batches.
+
+    Call its methods in a transaction.
+    """
 
     def __init__(self, store: TaskStore, table: StepTable, outbox: Outbox, *, me: bytes) -> None:
         self._table = table
@@ -38,7 +41,13 @@ class StepDelivery:
     def record(
         self, task_id: bytes, step: WorkStep, now: Moment, *, may_have_ended: bool = False
     ) -> tuple[int, list[Effect]]:
-        """Store or update a step, and report it to the sender. See `TaskEngine.record_step`."""
+        """Store or update a coding agent's action (step), and report it to the task's sender.
+
+        Return the step's number and the side effects to perform.
+
+        Raises:
+            MalformedTask: the task has ended, or has no step with this number.
+        """
         task = self._store.received.get(task_id)
         count = self._table.count(task_id)
         if task is None or not (task.finished_ms is None or may_have_ended) or step.number > count:

@@ -85,7 +85,10 @@ _CUT: Final = "…"
 
 @dataclass(frozen=True, slots=True)
 class WorkStep:
-    """One action by a coding agent. Numbers start at 1, and 0 means "assign the next number"."""
+    """One action by a coding agent.
+
+    Steps are numbered from 1, and 0 means "assign the next number".
+    """
 
     number: int
     kind: str
@@ -146,7 +149,10 @@ def steps_in(update: str, key: str) -> list[WorkStep] | None:
 
 
 class StepTable:
-    """Storage for the actions (steps) that coding agents report for sent and received tasks."""
+    """Storage for the actions (steps) that coding agents report for sent and received tasks.
+
+    Methods use the caller's transaction.
+    """
 
     def __init__(self, database: SqlConnection, series: StepSeries) -> None:
         self.series = series
@@ -214,7 +220,10 @@ class StepTable:
             self._db.execute(f"DELETE FROM {self._table} WHERE task_id = ?", (task_id,))
 
     def take_unsent(self, peer: bytes, *, bytes_max: int) -> tuple[bytes, list[str]]:
-        """Mark a batch of one task's unsent steps as sent. Return its ID and the steps as JSON."""
+        """Mark a batch of one task's unsent steps as sent.
+
+        Return the task's ID and the steps as JSON.
+        """
         rows = self._db.rows(
             f"SELECT task_id, number, kind, title, status, exit_code, output FROM {self._table}"
             f" INDEXED BY {self._table}_unsent WHERE peer = ? AND is_unsent ORDER BY rowid LIMIT ?",
@@ -232,7 +241,10 @@ class StepTable:
         return first, taken
 
     def doubt(self, peer: bytes) -> None:
-        """Mark the steps of `peer`'s tasks as unsent, unless it has acknowledged the result."""
+        """Mark the recorded agent actions of `peer`'s tasks as unsent, so that they are resent.
+
+        Tasks whose result `peer` has acknowledged are skipped.
+        """
         self._db.execute(
             f"UPDATE {self._table} SET is_unsent = 1 WHERE peer = ? AND EXISTS (SELECT 1"
             " FROM tasks_received WHERE id = task_id AND (finished_ms IS NULL OR outbox NOT NULL))",

@@ -69,7 +69,10 @@ class NewRows(Generic[RecordT]):
 
 
 class TaskStore:
-    """All task tables, the per-peer counters and the stored clock."""
+    """All task tables, the per-peer counters and the stored clock.
+
+    Only one store may write to these tables, because it caches rows.
+    """
 
     def __init__(self, database: SqlConnection) -> None:
         """Create the store; `database` must have been opened with `SCHEMA`."""
@@ -376,7 +379,11 @@ class SentTable:
         )
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
-        """Mark a task as cancelled. `outbox` is the cancellation's row, until acknowledged."""
+        """Mark a sent task as cancelled.
+
+        `outbox` is the outbox row of the cancellation message, or None once the peer has
+        acknowledged it.
+        """
         self._update(task_id, cancel=True, cancel_outbox=outbox)
 
     def end(
@@ -452,7 +459,10 @@ class SentTable:
 
 
 class ReceivedTable:
-    """The tasks received from peers. Parked tasks are excluded from the scheduling queues."""
+    """Storage for the tasks received from peers.
+
+    Parked (suspended) tasks are excluded from the scheduling queues.
+    """
 
     def __init__(self, database: SqlConnection, parked_tasks: parked.ParkedTasks) -> None:
         self._db = database
@@ -512,7 +522,10 @@ class ReceivedTable:
         )
 
     def queues(self, agent: str) -> Mapping[Queue, int]:
-        """Return a live view of the lengths of the agent's nonempty queues."""
+        """Return the length of each of the agent's nonempty queues.
+
+        The result is a live view, not a copy.
+        """
         if agent not in self._queues:
             if len(self._queues) >= AGENTS_MAX:
                 self._queues.clear()
@@ -529,7 +542,10 @@ class ReceivedTable:
         return sum(self.queues(agent).values())
 
     def park(self, task_id: bytes, *, keys: Iterable[bytes], until_ms: int, why: str) -> None:
-        """Take a started task out of its queue until one of the events `keys`, or `until_ms`."""
+        """Suspend a started task until one of the events `keys` occurs, or until `until_ms`.
+
+        The task leaves its scheduling queue in the meantime.
+        """
         task = self.get(task_id)
         assert task is not None, "an unfinished task is stored"
         self._new.drop(task_id)
@@ -751,7 +767,10 @@ class OutboxTable:
         return self._db.value(sql, (peer,)) is not None
 
     def peers(self) -> list[bytes]:
-        """Return the peers with any outbox row, including acknowledged but unfinished tasks."""
+        """Return the peers that have any message in the outbox.
+
+        That includes acknowledged tasks, which stay in the outbox until they finish.
+        """
         return [peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_outbox")]
 
     def overdue(self, before_ms: int, limit: int) -> list[Outgoing]:

@@ -195,7 +195,10 @@ class TaskViews:
         return table.open(view.id)
 
     def has_asked(self, task_id: bytes, call: int) -> bool:
-        """Return whether a local task asked a question in host call `call`, unless withdrawn."""
+        """Return whether a local task asked its sender a question in the host call numbered `call`.
+
+        A withdrawn question does not count.
+        """
         return self._store.asked.by_call(task_id, call) is not None
 
     def reply_to(self, task_id: bytes, call: int) -> str | None:
@@ -228,7 +231,10 @@ class TaskViews:
         return None if found is None else found[0]
 
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
-        """Return the task's buffered progress updates between the steps `after` and `view.step`."""
+        """Return the task's buffered progress updates that a watcher missed.
+
+        These are the updates whose step counter is strictly between `after` and `view.step`.
+        """
         return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:

@@ -27,7 +27,10 @@ class WaitNotices:
         self._told: dict[bytes, tuple[bytes, WaitReason | None]] = {}
 
     def due(self, waits: Mapping[bytes, WaitReason]) -> list[bytes]:
-        """Return a batch of tasks whose connected senders do not know their reason in `waits`."""
+        """Return a batch of tasks whose connected senders need an update on why the task waits.
+
+        `waits` maps each waiting task's ID to its current reason.
+        """
         changed = (
             task_id
             for task_id in {**waits, **self._told}
@@ -60,7 +63,10 @@ class WaitNotices:
         self._told.pop(task_id, None)
 
     def link_up(self, peer: bytes) -> None:
-        """Arrange to resend `peer`'s notices, which the previous connection may have lost."""
+        """Arrange to tell a reconnected `peer` again why its tasks are waiting.
+
+        The previous connection may have lost those notices.
+        """
         for task_id, (sender, _) in self._told.items():
             if sender == peer:
                 self._told[task_id] = peer, None

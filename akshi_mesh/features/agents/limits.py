@@ -27,7 +27,10 @@ def write_new_limits(edit: "ConfigEdit", name: str) -> None:
 
 
 def with_new_limits(spec: AgentSpec) -> AgentSpec:
-    """Return `spec` with the limits of a new Python agent, unless it is a compiled component."""
+    """Return `spec` with the memory and CPU (fuel) limits that a newly added Python agent gets.
+
+    An agent without a `source`, such as a compiled component, is returned unchanged.
+    """
     if not spec.source:
         return spec
     return replace(spec, memory_mb=NEW_MEMORY_MB, fuel=NEW_FUEL, renews_fuel=True)

@@ -289,7 +289,11 @@ class ConfiguredAgents:
 
 
 def _beside(config: Config, agent: AgentSpec) -> object:
-    """Return, for comparison, the settings of `agent` that only a full reload can apply."""
+    """Return the parts of `config` that belong to `agent` but cannot be reloaded along with it.
+
+    These are its MCP servers, budget, secrets and feature sections, such as its schedule. The
+    result is only meant to be compared for equality.
+    """
     spec = next((spec for spec in config.agents if spec.name == agent.name), None)
     return (
         spec.mcp_servers if spec else (),

@@ -89,7 +89,10 @@ class CapabilityAllowance:
 
 
 def allowance(spec: AgentSpec, capability: Capability) -> CapabilityAllowance | None:
-    """Return what an agent may do with `capability`, or None if it was not granted."""
+    """Return the targets, approval rule and rate limit that an agent has for `capability`.
+
+    Return None if the agent was not granted that capability.
+    """
     if capability not in spec.capabilities:
         return None
     rate = spec.rates.get(capability)
@@ -112,7 +115,10 @@ def _asked(rule: ApprovalRule) -> str:
 
 
 def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> ModuleProblem | None:
-    """Return why the code `cid` may not run, or None. `approved` is the approved CID, if any."""
+    """Return why an agent may not run the code with content ID `cid`, or None if it may.
+
+    `approved` is the content ID of the agent's approved code, if there is any.
+    """
     if spec.wasm_cid is not None:
         if cid == spec.wasm_cid:
             return None
@@ -129,7 +135,10 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
 
 
 def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
-    """Return the agents whose code is not approved in the database at `path`, and why."""
+    """Map the name of each agent whose code on disk is not approved to the reason and a fix.
+
+    `path` is the node's database, which stores the approvals. The node need not be running.
+    """
     approved: dict[str, str] = {}
     if path.exists():
         database = Database.read_only(str(path))
@@ -164,7 +173,10 @@ class ApprovedComponents:
         self.database.create(_OWN_TABLES)
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
-        """Like `problem`, but without approving or storing anything."""
+        """Return why an agent may not run the code with content ID `cid`, or None if it may.
+
+        Any code is accepted if none has been approved or pinned for this agent yet.
+        """
         return module_problem(spec, cid, approved=self.approved(spec.name))
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
@@ -599,7 +611,10 @@ class AgentService(StoppedAgents):
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
-    """Create the service for a stopped node. `running/host.py` creates a running node's."""
+    """Create the service that manages agents while the node is stopped.
+
+    For a running node, the service is created in `running/host.py`.
+    """
     from akshi_mesh.features.agents.changes.local import EditedNode
 
     async def trial(spec: AgentSpec) -> str:

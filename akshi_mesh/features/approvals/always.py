@@ -65,7 +65,10 @@ class AlwaysAllow:
         return found or [await self.rule_for(id)]
 
     def _offering(self, info: ApprovalInfo) -> RemoteApproval:
-        """Return a peer's request if the peer offered a rule for it. Otherwise raise Denied."""
+        """Return a peer's approval request if the peer offered an "always allow" rule for it.
+
+        Otherwise raise Denied with the reason.
+        """
         peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
             raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST)

@@ -89,7 +89,10 @@ class PendingToolCall:
     has_link: bool = False
 
     def choices(self) -> list[Lines]:
-        """Return the choices, narrowest first. Each is a tuple of rules that covers the call."""
+        """Return the "always allow" choices for this tool call, narrowest first.
+
+        Each choice is a tuple of allow rules that covers the call.
+        """
         leaves = self._leaves()
         # Text arguments are always free. Without network access, naming them also allows links.
         kinds = {LeafKind.VALUE} if self.has_network else {LeafKind.VALUE, LeafKind.TEXT}
@@ -205,7 +208,10 @@ def _bound_leaves(leaves: Sequence[ArgumentLeaf], free: Iterable[KeyPath]) -> li
 
 
 def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
-    """Return whether an argument's name denotes content, a time or a count, not a destination."""
+    """Return whether an allow rule may leave the tool argument at `path` unrestricted.
+
+    Its name must denote content, a time or a count, rather than a destination.
+    """
     if not all(map(tool_lines.NAME.fullmatch, path)):
         return False
     *tables, name = map(plain_name, path)

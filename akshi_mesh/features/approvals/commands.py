@@ -262,7 +262,10 @@ def remove_rule(
 def _rules(
     session: Session, id: str, choice: str | None, *, is_by_script: bool
 ) -> list[AlwaysRule]:
-    """Return the rules to offer. With --yes and no --choice, that is only the default rule."""
+    """Return the "always allow" rules to offer for the approval request `id`.
+
+    With --yes (`is_by_script`) and no --choice, only the default rule is returned.
+    """
     if is_by_script and choice is None:
         return [session.call(operations.rule, id)]
     offered = session.call(operations.choices, id)
@@ -366,7 +369,11 @@ def _answer(
 
 
 def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
-    """Show the requests, and raise Refused unless the user confirms at a terminal."""
+    """Show the requests and prompt the user to confirm the decision.
+
+    Raises:
+        Refused: The user did not confirm, or there is no terminal.
+    """
     is_interactive = sys.stdin.isatty()
     show = request_lines if is_interactive and decision == "approve" else brief
     for question in questions:  # the user must see a request in full before approving it

@@ -49,7 +49,10 @@ class DeviceRules:
         self.approvals.listen(self._changed)
 
     def offer(self, peer: bytes, row: Approval) -> AlwaysOffer | None:
-        """Return the rules that `peer` may accept for `row`, or None until they are computed."""
+        """Return the "always allow" rules that `peer` may accept for the approval request `row`.
+
+        Return None while they are still being computed.
+        """
         # A single device must not be able to bypass a quorum by writing a rule.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.may_write(peer):
             return AlwaysOffer()
@@ -59,7 +62,11 @@ class DeviceRules:
         return offer if self.may_choose(peer) else AlwaysOffer(offer.scope)
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
-        """Queue an "always" answer from `peer`. Raises Denied if it was offered no rule."""
+        """Queue an "always allow" answer from the device `peer` to the approval request `row`.
+
+        Raises:
+            Denied: The peer was not offered a rule.
+        """
         if self.offer(peer, row) == AlwaysOffer():
             raise Denied(NOT_OFFERED)
         self._answers[peer, row.id] = answer
@@ -68,7 +75,10 @@ class DeviceRules:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Compute the offers and save the accepted rules, until cancelled."""
+        """Offer "always allow" rules to the owner's other devices, and save the rules they accept.
+
+        Runs until cancelled.
+        """
         task_status.started()
         while True:
             changed = self._has_work.watch()

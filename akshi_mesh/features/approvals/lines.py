@@ -80,7 +80,10 @@ def prompt_lines(text: str, width: int) -> Iterator[str]:
 
 
 def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
-    """Yield the lines that describe each "always allow" rule and its risk, numbered if several."""
+    """Yield terminal lines that describe each "always allow" rule and its risk.
+
+    If there are several rules, they are numbered so that the user can pick one.
+    """
     for number, rule in enumerate(rules, 1):
         if not rule.lines:
             yield revealed(f"new rule in {rule.file}: {rule.after}")
@@ -198,7 +201,10 @@ def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
 
 
 def _prose(label: str, text: str, width: int, *, indent: str = "") -> list[str]:
-    """Like `_untrusted_lines`, but wrap at spaces, all of which are preserved."""
+    """Word-wrap untrusted `text` to `width` columns, prefixing each line with `label` and `|`.
+
+    All spaces are preserved.
+    """
     mark = f"{label:<8}| {indent}"
     lines: list[str] = []
     text = revealed(text)

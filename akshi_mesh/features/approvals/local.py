@@ -106,7 +106,11 @@ class LocalApprovals:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Close expired requests, wake queued calls and report used approvals, until cancelled."""
+        """Maintain the approval requests in the background, until cancelled.
+
+        This closes expired requests, wakes calls that were queued to request approval, and notifies
+        listeners of approvals that have been used.
+        """
         if self.prompts is not None:
             with contextlib.suppress(StorageUnavailable):
                 self.prompts.keep_only({approval.id for approval in self.table.open()})
@@ -309,7 +313,10 @@ class LocalApprovals:
             raise ApprovalRefused(why, hint="akshi-node approvals show ID")
 
     def expire(self) -> None:
-        """Close expired requests, and withdraw those that a wrong clock dated in the future."""
+        """Close expired approval requests.
+
+        Also withdraws requests that are dated in the future because the system clock was wrong.
+        """
         now_ms = self.clock.ms()
         next_ms = self.table.next_expiry_ms()
         if next_ms is None:

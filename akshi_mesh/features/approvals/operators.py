@@ -9,7 +9,11 @@ from identity.trust import TrustStore
 
 
 class Operators:
-    """The other nodes that may vote: the configured operators and the owner's other devices."""
+    """The other nodes that may vote on this node's approval requests.
+
+    These are the configured operators and the owner's other devices, for as long as they are
+    trusted.
+    """
 
     def __init__(self, trust: TrustedNodes, config: ApprovalConfig) -> None:
         self.config = config
@@ -17,7 +21,10 @@ class Operators:
         self._devices_of: tuple[TrustStore | None, list[bytes]] = None, []
 
     def all(self) -> list[bytes]:
-        """Return the public keys of the operators that are still trusted."""
+        """Return the public keys of the configured operators and the owner's other devices.
+
+        Nodes that are no longer trusted are omitted.
+        """
         keys = dict.fromkeys((*self._configured(), *self._devices()))
         return [key for key in keys if self._trust.has_entry(key)]
 
@@ -25,7 +32,10 @@ class Operators:
         return key in self._devices() and self._trust.has_entry(key)
 
     def votes_as_owner(self, key: bytes) -> bool:
-        """Return whether `key` is an own device that is not also configured as an operator."""
+        """Return whether an approval vote from the node `key` counts as the owner's own vote.
+
+        This is true for the owner's other devices, except those that are configured as operators.
+        """
         return self.is_own_device(key) and key not in self._configured()
 
     def warnings(self) -> Iterator[str]:

@@ -144,7 +144,10 @@ class ApprovalNotice(Record):
 
 
 class Seal(Protocol):
-    """A function that signs a message for one peer with this node's key."""
+    """A function that signs a vote on an approval request with this node's key.
+
+    It is only called when the operator explicitly votes.
+    """
 
     def __call__(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bytes: ...
 
@@ -232,7 +235,10 @@ class RemoteApprovals:
                 await self._answered.wait()
 
     def send_answers(self, peer: bytes) -> None:
-        """Send `peer` the votes that it has not acknowledged, until its link is full or down."""
+        """Send `peer` the approval votes that it has not acknowledged.
+
+        Sending stops if the connection is down or its send queue is full.
+        """
         for (answer,) in self.database.rows(
             "SELECT answer FROM approvals_seen WHERE peer = ? AND answer IS NOT NULL", (peer,)
         ):
@@ -377,7 +383,10 @@ class RemoteApprovals:
         self._copy(replace(seen, offer=notice.offer, choices=notice.choices))
 
     def _has_room(self, peer: bytes) -> bool:
-        """Return whether `peer` may store another request, deleting its closed ones if needed."""
+        """Return whether there is space to store another approval request from `peer`.
+
+        If the peer is at its limit, its closed and expired requests are deleted first.
+        """
         if self._is_free(peer):
             return True
         with self.database.transaction():

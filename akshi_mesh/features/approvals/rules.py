@@ -55,7 +55,10 @@ def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
 
 
 def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> Lines:
-    """Return the narrowest [agents.labels] rules that cover a call. Raises MalformedInput."""
+    """Return the narrowest [agents.labels] allow rules that cover a call awaiting approval.
+
+    Raises MalformedInput.
+    """
     function = info["function"]
     scope = scope_of(info)
     if function == SendTask.name and " " not in scope:
@@ -82,7 +85,11 @@ def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) 
 
 
 def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
-    """Return the rules of each "always allow" option, narrowest first. Raises Denied."""
+    """Return the rules of each "always allow" option for an approval request, narrowest first.
+
+    Raises:
+        Denied: No rule can be created.
+    """
     objection = info.get("objection")
     if not objection or info["function"] != UseTool.name:
         return [(rule_of(info)[1],)]
@@ -93,7 +100,10 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
 
 
 def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
-    """Return `rule` with a description of `lines`, the entries that it adds to [agents.labels]."""
+    """Return a copy of an "always allow" `rule` with its user-facing description filled in.
+
+    `lines` are the entries that the rule adds to [agents.labels] for the approval request `info`.
+    """
     texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
     meaning = describe_rules(lines, texts)
     return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
@@ -163,12 +173,20 @@ class RuleFile:
     path: Path
 
     def preview(self, agent: str, capability: str, scope: str) -> AlwaysRule:
-        """Return how a rule would change the configuration, without saving it."""
+        """Return how an "always allow" rule would change the configuration, without saving it.
+
+        Raises:
+            Denied: The file cannot be edited automatically.
+        """
         with _denying():
             return _allow(ConfigEdit(self.path), agent, capability, scope)
 
     def choices(self, info: ApprovalInfo) -> list[AlwaysRule]:
-        """Return the rules to offer for an approval request, narrowest first."""
+        """Return the "always allow" rules to offer for an approval request, narrowest first.
+
+        Raises:
+            Denied: No rule can be created.
+        """
         agent = info["agent"]
         objection = info.get("objection")
         if not objection:
@@ -183,7 +201,14 @@ class RuleFile:
         return explained(self.preview(info["agent"], LABELS, line), [line], info)
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return a request's default rule, which never covers a whole folder or tool."""
+        """Return the default "always allow" rule for an approval request.
+
+        The broader options, which cover a whole folder or any call to a tool, are never the
+        default.
+
+        Raises:
+            Denied: No such rule can be created.
+        """
         with _denying():
             has_network = _has_network(ConfigEdit(self.path), info)
         try:
@@ -197,7 +222,13 @@ class RuleFile:
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
-        """Save a rule. Its line must equal `shown`, the preview that the user confirmed."""
+        """Save an "always allow" rule in the configuration file.
+
+        The resulting line must equal `shown`, the preview that the user confirmed.
+
+        Raises:
+            Denied: The file cannot be edited automatically, or the line would differ.
+        """
         with _denying(), changing(self.path) as edit:
             if _allow(edit, agent, capability, scope).after != shown:
                 raise Denied(
@@ -206,7 +237,10 @@ class RuleFile:
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
-    """Return False only if the call goes to an MCP server that has no network access."""
+    """Return whether the call in an approval request may be able to reach the network.
+
+    This is assumed unless the call goes to an MCP server configured without network access.
+    """
     name = info["target"].partition("/")[0]
     return not any(
         spec.name == info["agent"] and server.name == name and not (server.network or server.url)

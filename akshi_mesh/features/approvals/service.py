@@ -178,7 +178,10 @@ class ApprovalService:
             self._notifier.operator_added(operator)
 
     def may_vote(self, operator: str) -> bool:
-        """Return whether the DID `operator` is this node, an own device or a configured voter."""
+        """Return whether the node with the DID `operator` may vote on approval requests.
+
+        This node, its owner's other devices and the configured operators may vote.
+        """
         return operator == self._me or any(
             operator == str(Did(key)) for key in self.operators.all()
         )
@@ -256,7 +259,12 @@ class ApprovalService:
         self.remote.send_answers(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
-        """Process a request or vote from `peer`, as the `take` methods in `remote.py` describe."""
+        """Process an approval request or vote from `peer`. Return why it was rejected, or None.
+
+        Raises:
+            Malformed: The message is malformed.
+            StoreError: The message could not be stored, so the peer must resend it.
+        """
         if envelope.kind is Kind.APPROVAL_REQUEST:
             return self.remote.take(peer, envelope)
         assert envelope.kind is Kind.APPROVAL, "the router only delivers these two kinds"

@@ -56,7 +56,10 @@ class ApprovalStore:
         self._database = database
 
     def save(self, approval: Approval, *, asker: str = "") -> None:
-        """Insert or replace a row. `asker` names its quota, which defaults to its agent's name."""
+        """Insert or replace the row for `approval`.
+
+        `asker` names the quota that the request counts against, by default that of its agent.
+        """
         subject = approval.subject
         self._database.execute(
             "INSERT OR REPLACE INTO approvals VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -75,7 +78,11 @@ class ApprovalStore:
         )
 
     def get(self, id: str) -> Approval | None:
-        """Return the request `id`, or None. Raises MalformedApproval for a corrupt row."""
+        """Return the request `id`, or None.
+
+        Raises:
+            MalformedApproval: The row cannot be decoded.
+        """
         found = self._database.value("SELECT record FROM approvals WHERE id = ?", (id,))
         return None if found is None else Approval.decode(found)
 
@@ -93,7 +100,11 @@ class ApprovalStore:
         return [id for (id,) in rows]
 
     def last_of_call(self, task_id: bytes, number: int) -> Approval | None:
-        """Return the latest request for a host call, or None. Raises MalformedApproval."""
+        """Return the latest approval request for a host call, or None.
+
+        Raises:
+            MalformedApproval: The row cannot be decoded.
+        """
         found = self._database.value(
             "SELECT record FROM approvals WHERE task_id = ? AND number = ?"
             # Withdrawn requests may be future-dated by a wrong clock, so sort them last.
@@ -200,7 +211,10 @@ class ApprovalStore:
         )
 
     def check(self) -> list[str]:
-        """Describe each row that cannot be decoded, or disagrees with its ID or state column."""
+        """Return an error message for each corrupt row in the table of approval requests.
+
+        A row is corrupt if its request cannot be decoded, or disagrees with its ID or state column.
+        """
         problems: list[str] = []
         if not self._database.has_table("approvals"):
             return problems

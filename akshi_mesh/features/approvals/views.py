@@ -70,7 +70,11 @@ class ApprovalViews:
         self._numbering = trio.Lock()
 
     def find(self, id: str) -> ApprovalInfo:
-        """Return the request with this ID or prefix. Raises NotFound unless exactly one matches."""
+        """Return the request with this id or id prefix.
+
+        Raises:
+            NotFound: No request matches, or several do.
+        """
         peer, full_id = self._resolve(id)
         if peer is not None:
             if seen := self.remote.find(peer, full_id):
@@ -163,7 +167,11 @@ class ApprovalViews:
         return "on its way"
 
     async def read_prompt(self, id: str, offset: int) -> bytes:
-        """Return a piece of the prompt that a pending request summarizes. Raises NotFound."""
+        """Return a piece of the prompt that a pending request summarizes.
+
+        Raises:
+            NotFound: There is no such request, or this node does not have its prompt.
+        """
         peer, full_id = self._resolve(id)
         if peer is not None:
             raise NotFound(
@@ -181,7 +189,11 @@ class ApprovalViews:
         )
 
     def _resolve(self, text: str) -> tuple[bytes | None, str]:
-        """Resolve an ID prefix to the requesting peer (None for this node) and the full ID."""
+        """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
+
+        Raises:
+            NotFound: No request matches, or several do.
+        """
         who, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
             raise BadRequest(

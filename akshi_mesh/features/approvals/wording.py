@@ -201,7 +201,11 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
 
 
 def _warning(info: ApprovalInfo) -> tuple[str, tuple[str, ...], str]:
-    """Return a request's `Wording.warning`, `Wording.sources` and `Wording.remedy`."""
+    """Return a request's warning about untrusted or private data, its sources, and a remedy.
+
+    The remedy is the command that clears the data-flow labels on the agent's stored data, or "" if
+    stored data is not involved.
+    """
     if not (fields := info.get("objection")):
         return info["why"], (), ""
     objection = Objection(

@@ -143,7 +143,8 @@ def note_exported(note: bytes, path: Path) -> None:
 def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
     """Return audit record `seq` with its Merkle inclusion proof for the first `size` records.
 
-    Raises UsageError if there is no such record among them.
+    Raises:
+        UsageError: there is no such record among the first `size`.
     """
     if not 1 <= seq <= size:
         raise UsageError(f"audit record {seq} not found: the log has {size} records")
@@ -161,7 +162,8 @@ def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
 def growth(reader: AuditReader, old_size: int, size: int) -> dict[str, object]:
     """Return the consistency proof from `old_size` to `size` records (RFC 9162 §2.1.4).
 
-    Raises UsageError if the log has fewer than `old_size` records.
+    Raises:
+        UsageError: the log has fewer than `old_size` records.
     """
     if not 1 <= old_size <= size:
         raise UsageError(f"audit record {old_size} not found: the log has {size} records")
@@ -229,7 +231,9 @@ def task_files(reader: AuditReader, note: bytes, task: str, *, network: str) -> 
 def write_bundle(path: Path, files: Iterable[File], *, public_key: bytes, at_s: int) -> int:
     """Archive the audit log `files` with the node's DID and a verifier script, at `path`.
 
-    Return the size of the archive in bytes. Raises the same errors as `pack`.
+    Return the size of the archive in bytes.
+
+    Raises the same errors as `pack`.
     """
     more = [
         *companions(origin_of(public_key), public_key).items(),

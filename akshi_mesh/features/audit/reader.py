@@ -357,7 +357,11 @@ class AuditReader:
             yield StoredRecord(seq, leaf, salt + data, record)
 
     def one(self, seq: int) -> StoredRecord:
-        """Return the record `seq`. Raises UsageError if there is none."""
+        """Return the record `seq`.
+
+        Raises:
+            UsageError: there is no such record.
+        """
         for kept in self.kept(seq, seq):
             return kept
         raise UsageError(f"audit record {seq} not found: the log has {self.size} records")

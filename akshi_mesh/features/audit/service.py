@@ -188,7 +188,11 @@ class AuditService(AuditLog, StoredAudit):
     async def of_tasks(
         self, task_ids: Sequence[str], *, since_ms: int, until_ms: int | None, limit: int
     ) -> list[AuditLine]:
-        """Return the first `limit` records for these tasks. Raises BadRequest for a partial ID."""
+        """Return the first `limit` records for these tasks.
+
+        Raises:
+            BadRequest: an ID is not a full task ID.
+        """
         wanted = _whole_ids(task_ids)
         until_ms = self.wall_ms() if until_ms is None else until_ms
 
@@ -199,7 +203,11 @@ class AuditService(AuditLog, StoredAudit):
         return await self._read(read)
 
     def record_past_event(self, event: AuditEvent, **record: Any) -> None:
-        """Audit an event that has already happened. It cannot be undone, so failure only warns."""
+        """Append an audit record for an event that has already happened.
+
+        The event cannot be undone, so if the write fails, a warning is logged and nothing is
+        raised.
+        """
         try:
             self.note(event, **record)
         except AuditUnavailable as unavailable:
@@ -401,7 +409,10 @@ class AuditMaintenance:
         return False
 
     def _sign_off(self) -> None:
-        """Record the node's shutdown and sign the log. Failures are only logged."""
+        """Record the node's shutdown in the audit log, and sign the log.
+
+        Failures are only logged.
+        """
         try:
             self.audit.note(AuditEvent.NODE, subject=self.did, code="stopped")
             self.checkpoint_signer.checkpoint()

@@ -238,7 +238,10 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool
 
 
 def _catch_up(home: Home, copy: Path) -> None:
-    """Let the `on_backup` hooks add to `copy` what has since changed in the node's database."""
+    """Run the `on_backup` hooks, which update `copy`, the backup's copy of the node's database.
+
+    The hooks bring over state that has changed in the live database since the copy was made.
+    """
     if not copy.exists():
         return
     with (

@@ -33,7 +33,10 @@ class ShownRequest:
 
     @property
     def key(self) -> tuple[str, str]:
-        """Identifies a showing of the request. A rejected answer changes it, to show it again."""
+        """A key that keeps an approval request from being shown twice.
+
+        It changes if the user's answer is rejected, so that the request is then shown again.
+        """
         return self.id, self.info["answer_state"]
 
     def rules(self) -> list[AlwaysRule]:
@@ -83,7 +86,10 @@ class ShownRequest:
 
 
 class Attendance:
-    """Tells the node which tasks the user is watching, which delays their notifications."""
+    """Tells the node which tasks the user is watching in a chat.
+
+    The node then delays notifications about those tasks' approval requests.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session

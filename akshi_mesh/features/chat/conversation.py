@@ -200,7 +200,10 @@ class TerminalChat:
     # --- messages ---------------------------------------------------------------------------------
 
     def _send(self, text: str) -> None:
-        """Send `text` and the attached files as a reply or a new task, and show the response."""
+        """Send `text` and the attached files to the agent, and show its response.
+
+        If the agent has asked a question, this is the reply. Otherwise it starts a new task.
+        """
         session = self._session
         turn = self._turn
         parts = [session.node().upload(text)]

@@ -51,7 +51,10 @@ class _EditorSession:
 
 
 class EditorAgent:
-    """Connects an editor to the agent whose address `find_target` returns."""
+    """An Agent Client Protocol server that connects a code editor to one agent.
+
+    `find_target` returns that agent's address.
+    """
 
     def __init__(self, session: Session, wire: EditorWire, find_target: Callable[[], str]) -> None:
         self._session = session
@@ -138,7 +141,10 @@ class EditorAgent:
         return {"sessions": sessions, **more}
 
     def _load(self, id: object, name: str, params: Json) -> None:
-        """Send the editor the conversation `name`, and follow its last task if that is running."""
+        """Handle the editor's `session/load` request by sending it the conversation `name`.
+
+        If the conversation's last task is still running, go on to stream that task's output.
+        """
         turns = shown_turns(self._session.call(tasks.turns, self._target, name))
         chat = self._open(name, params)
         is_open = bool(turns and turns[-1]["state"]) and not TaskState(turns[-1]["state"]).is_final

@@ -44,7 +44,10 @@ class Mention:
 
     @classmethod
     def parse(cls, uri: str, cwd: str) -> Self:
-        """Parse a resource's URI. A file's path is made relative to `cwd` if it is inside it."""
+        """Parse the URI of a resource that the user mentioned in an editor prompt.
+
+        A file's path is made relative to `cwd` if it is inside that directory.
+        """
         rest, _, fragment = uri.partition("#")
         location, _, query = rest.partition("?")
         params = {key: values[0] for key, values in parse_qs(query).items()}

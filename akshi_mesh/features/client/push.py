@@ -63,7 +63,10 @@ class Push:
 
 
 class PushStore:
-    """Stores API clients' webhooks, encrypted with a 32-byte `key`."""
+    """Stores API clients' webhooks, encrypted with a 32-byte `key`.
+
+    `has_task` checks that a task exists.
+    """
 
     def __init__(
         self, database: Database, key: bytes, has_task: Callable[[str], bool] = lambda _: True

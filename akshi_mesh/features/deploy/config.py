@@ -6,7 +6,11 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DeployConfig:
-    """[deploy]: `require_labels` turns on information flow labels for agents deployed here."""
+    """The [deploy] section of runtime.toml.
+
+    `require_labels` enables information flow labels ([agents.labels]) for every agent that another
+    node deploys here.
+    """
 
     require_labels: bool = False
 

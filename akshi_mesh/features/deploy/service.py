@@ -130,7 +130,10 @@ class DeployService(StoppedDeploy):
         ]
 
     def _tags(self, agent: str, to: Sequence[str]) -> list[str]:
-        """Return the `@TAG`s in `to`, or all tags that `agent` is deployed to if `to` is empty."""
+        """Return the node tags given as `@TAG` in `to`.
+
+        If `to` is empty, return all tags that `agent` is deployed to.
+        """
         return _tags_in(to) if to else list(self.sender.rollout(agent).tags)
 
     def received(self) -> list[ReceivedOrder]:

@@ -17,7 +17,10 @@ GATHER_S: Final = 2.5  # batches joins, and outlasts the member list's 2 s cache
 
 @dataclass(eq=False, repr=False)
 class TagWatcher:
-    """Extends each deployment that targets a node tag to the nodes that get that tag later."""
+    """Extends each deployment that targets a node tag to the nodes that get that tag later.
+
+    `members_with` returns all nodes with a given tag.
+    """
 
     sender: DeploySender
     me: bytes

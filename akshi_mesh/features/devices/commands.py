@@ -162,7 +162,11 @@ def _note_kept_permissions(session: Session, name: str) -> None:
 
 
 def _founder(identity: GroupIdentity, name: str | None, *, other: str) -> GroupDevice | None:
-    """Describe this device as the founder of a group with `other`, or None if it has a group."""
+    """Describe this device as the first member of a new device group.
+
+    Return None if this device is already in a group. `other` is the name of the device being added,
+    which must differ from this device's `name`.
+    """
     if identity.group:
         if name:
             output.note("--own-name has no effect, since this device is already in a group")

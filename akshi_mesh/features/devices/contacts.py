@@ -28,7 +28,11 @@ class GroupContacts:
     _shares_machine: bool = False  # with another member
 
     def publish(self) -> None:
-        """Sign a new contact record if this node's addresses, its brokers or the roster changed."""
+        """Sign a record that tells the owner's other devices how to reach this node.
+
+        A new record is only signed if this node's addresses or brokers have changed, or the owner
+        has signed a new list of devices.
+        """
         node = self.node
         group = self.state.group
         if group is None:
@@ -48,7 +52,10 @@ class GroupContacts:
             group.add(SignedStatement.sign(replace(contact, sequence=sequence), group.id, node.key))
 
     def suggest(self) -> None:
-        """Put the other members' addresses in the address book, and remove former members'."""
+        """Add the addresses of the owner's other devices to the node's address book.
+
+        Addresses of devices that are no longer in the group are removed.
+        """
         members = self.state.members()
         self._shares_machine = self._shares_machine or any(
             is_on_this_machine(self.node, key) for key in members

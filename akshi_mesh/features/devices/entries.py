@@ -153,7 +153,10 @@ class GroupEntries:
             self.state.known[key] = replace(known, since_ms=earliest_ms)
 
     def refuse_removed(self, before: TrustStore, after: TrustStore) -> None:
-        """Raise TrustRefused if a change to the trust store would trust a removed device again."""
+        """Raise TrustRefused if a trust store change would trust a removed device again.
+
+        `before` and `after` are the trust store without and with the change.
+        """
         for key in self.state.removed:
             if after.get(key) and not before.get(key):
                 raise TrustRefused(

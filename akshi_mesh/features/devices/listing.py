@@ -279,7 +279,10 @@ class GroupListing:
         return "" if device.sponsor == device.key else self.name_of(device.sponsor)
 
     def _missing_broker(self, brokers: tuple[str, ...]) -> str:
-        """Return a hint if this node uses none of a device's usable `brokers`, or else ""."""
+        """Return a hint on how to reach a device through one of its `brokers`.
+
+        Return "" if the device has no usable broker, or this node already uses one of them.
+        """
         if not brokers or any(str(url) in brokers for url in self.node.config.mesh.brokers):
             return ""
         try:

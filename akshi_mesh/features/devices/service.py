@@ -87,7 +87,10 @@ class DevicesService:
         )
 
     async def run(self) -> NoReturn:
-        """Keep trust entries, addresses and the other devices up to date, until cancelled."""
+        """Keep trust entries and addresses in sync with the device group, until cancelled.
+
+        Changes to the group are also sent to the owner's other devices.
+        """
         while True:
             self.try_to(self._settle)
             await trio.sleep(PAUSE_S)
@@ -148,9 +151,11 @@ class DevicesService:
     # --- adding -----------------------------------------------------------------------------------
 
     def check_add(self, name: str, *, paired: bool) -> GroupIdentity:
-        """Raise unless this node can add a device called `name`. Return the group it would join.
+        """Check that this node can add a device called `name` to the owner's device group.
 
-        `paired` means that the device is already a trusted peer with that name.
+        `paired` means that the device is already a trusted peer with that name. Return the DIDs of
+        this node and of its group, if it has one. Otherwise, raise an error that says why the
+        device cannot be added.
         """
         node = self._node
         GroupDevice(node.me, name, DeviceRole.FULL, node.me, 0)  # validates the name

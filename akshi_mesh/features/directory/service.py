@@ -41,7 +41,10 @@ BRIEF_S: Final = 0.5  # extra wait to find out why a task is still pending
 
 @dataclass(eq=False, repr=False)
 class DirectoryService:
-    """Lists the agents on this node and its peers."""
+    """Lists the agents on this node and its peers.
+
+    `linked` holds the keys of the connected peers.
+    """
 
     profiles: AgentProfiles
     exchange: DirectoryExchange

@@ -25,7 +25,10 @@ KEPT_MS: Final = 366 * DAY_MS
 
 @dataclass(eq=False, repr=False)
 class Sightings:
-    """Tracks when each peer was last connected."""
+    """Tracks when each peer was last connected.
+
+    `release_of` returns the software version that a peer runs, or None if it is unknown.
+    """
 
     database: Database
     release_of: Callable[[bytes], str | None]  # returns a peer's software version, if it is known

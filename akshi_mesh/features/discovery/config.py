@@ -21,6 +21,9 @@ SECTIONS: Final = {"discovery": DiscoveryConfig}
 
 
 def lan_hint(*, is_on: bool) -> str:
-    """Return a hint on enabling LAN discovery. `is_on` means that it is enabled here already."""
+    """Return a hint that explains how to enable LAN discovery.
+
+    `is_on` is True if LAN discovery is already enabled on this node.
+    """
     where = "on the other machine as well" if is_on else "on both machines"
     return f"to find the peer on the local network, set [discovery] lan = true {where}, and reload"

@@ -178,7 +178,9 @@ class AddressRecords:
             await wait_tick(POLL_S)
 
     def poll(self) -> None:
-        """Publish this node's addresses if they changed, and ask for those of unlinked peers."""
+        """Publish this node's addresses if they changed, and request unconnected peers'
+        addresses.
+        """
         self._renew()
         wanted = tuple(sorted(self._tag(peer, author=peer) for peer in self._missed()))
         if wanted != self._asked:
@@ -187,7 +189,9 @@ class AddressRecords:
                 self._send_or_queue(peer, AddressMessage(wanted=wanted))
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Delete the stored addresses of nodes that are no longer in the trust store."""
+        """Delete the stored addresses of nodes that are missing from the new trust store,
+        `after`.
+        """
         for author in self._kept.keys() - {self._me}:
             if after.get(author) is None:
                 del self._kept[author]
@@ -267,7 +271,9 @@ class AddressRecords:
         return is_ahead or issued_ms >= before.issued_ms + GAP_MS
 
     def _may_dial(self, address: Address, giver: bytes) -> bool:
-        """Return whether it is safe to dial `address`, which came from the peer `giver`."""
+        """Return whether it is safe to dial `address`, which this node got from the peer
+        `giver`.
+        """
         ip = parse_ip(address.host)
         if ip is None or ip.is_loopback:  # only valid between nodes on one machine
             host = self.links.host_of(giver)

@@ -46,7 +46,11 @@ class CountedPrompts:
             del self._tokens[next(iter(self._tokens))]
 
     def excess(self, form: str, size: RequestSize) -> int:
-        """Return by how many tokens an earlier request that this one extends was overestimated."""
+        """Return how many tokens can safely be subtracted from the estimate `size.tokens_max`.
+
+        If the request extends an earlier one in the same API format, `form`, this is the difference
+        between the earlier request's estimate and the provider's actual count. Otherwise it is 0.
+        """
         found = (most - self._tokens.get((form, digest), most) for digest, most in size.prefixes)
         return max((0, *found))
 

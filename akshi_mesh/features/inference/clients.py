@@ -196,7 +196,10 @@ class ModelClients:
         return ModelReply(None, answer.code, answer.why, *facts)
 
     async def prompt_for_peer(self, peer: PeerAccount, request: dict[str, Any]) -> Answer:
-        """Call a model within a peer's permissions and budget. Raises MalformedInput."""
+        """Call a model on behalf of `peer`, subject to its permissions and budget.
+
+        Return the model's response, or a `Fault`. Raises MalformedInput.
+        """
         call = await _host_call(request)
         task = self._task(peer.name, peer.did, None)
         self._permissions.peers[task.id] = peer
@@ -221,7 +224,11 @@ class ModelClients:
         return None
 
     async def stream(self, caller: Caller, request: dict[str, Any]) -> AsyncGenerator[ModelPart]:
-        """Like `prompt`, but yield the response text as it arrives."""
+        """Like `prompt`, but yield the response text as it arrives.
+
+        Raises:
+            Denied: `caller` is not an API client.
+        """
         assert self._streams is not None, "the node runs"
         # The channel is unbounded because responses have a size limit, and a slow reader must not
         # keep the provider connection open.

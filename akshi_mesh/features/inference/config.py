@@ -238,7 +238,10 @@ class RouteConfig:
         return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
 
     def spec(self, timeout_s: float | None = None) -> RouteSpec:
-        """Fill in this model's defaults. `timeout_s` applies if the route sets no timeout."""
+        """Return this model's settings as a `RouteSpec`, with defaults filled in.
+
+        `timeout_s` applies if the route sets no timeout itself.
+        """
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
@@ -282,7 +285,10 @@ class RouteConfig:
         )
 
     def secret(self) -> SecretSource | None:
-        """Return the variable that `api_key` names, and where its key may be sent, or None."""
+        """Describe which environment variable has the API key, and where the key may be sent.
+
+        Return None if `api_key` is not set.
+        """
         if self.api_key is None:
             return None
         spec = self.spec()

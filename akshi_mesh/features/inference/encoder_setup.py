@@ -123,7 +123,10 @@ def _download(model: str, directory: Path) -> None:
 
 
 def _try(directory: Path) -> None:
-    """Raise UsageError if the model does not work, which would keep the node from starting."""
+    """Test the embedding model in `directory`, and raise UsageError if it does not work.
+
+    A broken model would prevent the node from starting.
+    """
     try:
         home_hooks().load_encoder(directory).vectors(["A sentence."])
     except UsageError:

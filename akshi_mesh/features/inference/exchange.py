@@ -278,7 +278,10 @@ class Exchange:
         return connection.may_be_stale and (is_free or connection.was_closed_before_request())
 
     async def _written(self, body: Table) -> bytes:
-        """Serialize `body`. Raises _OverReservation if it may have more tokens than reserved."""
+        """Serialize the request body for the model provider.
+
+        Raises _OverReservation if the request may have more input tokens than were budgeted for.
+        """
         context = self._context
         route = self._context.route
         passage = self._context.passage
@@ -351,7 +354,11 @@ class Exchange:
             await self._relay(line, data, redactor)
 
     async def _relay(self, line: Line, request: bytes, redactor: Redactor) -> None:
-        """Send the helper's `request`. The helper decodes the response, or else the node does."""
+        """Send the provider the `request` that the helper process built, and read the response.
+
+        The response is passed to the helper process over `line` for decoding. If the helper fails,
+        the response is decoded in this process instead.
+        """
         keep, kept = trio.open_memory_channel[bytes](math.inf)  # bounded by the response size limit
         counts = TokenCounts()
         async with (
@@ -479,7 +486,10 @@ async def _forward(
     counts: TokenCounts,
     redactor: Redactor,
 ) -> None:
-    """Copy a response to the helper process and to `keep`, noting token counts and errors."""
+    """Copy a provider's response to the decoding helper process and to the channel `keep`.
+
+    Along the way, record token usage in `counts` and check for error events.
+    """
     lines = EventLines(bytes_max=EVENT_BYTES_MAX)
     has_begun = False
     line.send(SideFrame.HEAD, b"200")

@@ -83,7 +83,10 @@ class Lender:
     # --- permissions ------------------------------------------------------------------------------
 
     def _shared_route(self, peer: bytes, model: object) -> RouteSpec | None:
-        """Return `model` if `peer` may use it, or None. A borrowed model is never shared onward."""
+        """Return the settings of `model` if `peer` may use it, and otherwise None.
+
+        A model that another node serves to this one is never shared onward.
+        """
         state = self._router.states.get(model) if isinstance(model, str) else None
         if state is None or state.spec.node:
             return None
@@ -229,7 +232,11 @@ class Lender:
         program: ProgramRequest | None,
         emit: Callable[[Json], None],
     ) -> Json:
-        """Call the model for a peer, pass its text to `emit`, and return the final message."""
+        """Call a model with a peer's `prompt`, subject to that peer's permissions and budget.
+
+        Text is passed to `emit` as it arrives. Return the final message for the peer, which
+        contains the complete response or an error.
+        """
 
         def emit_text(text: str) -> None:
             emit({"text": program.text(text, _encode).decode() if program else text})

@@ -107,7 +107,10 @@ def tokens_for(spec: RouteSpec, route: Route, size: RequestSize) -> int:
 
 
 def _paid(price: Price, percent: int, route: Route, tokens_in: int) -> Route:
-    """Return `route` with the maximum cost of `tokens_in` input tokens, at `percent` of `price`."""
+    """Return `route` with the maximum cost of a request of `tokens_in` input tokens filled in.
+
+    The cost is computed from `price` and scaled by `percent`.
+    """
     price = price.with_writes(route.cache_percent)
 
     def ceiling_for(tokens_out: int) -> Money:

@@ -59,7 +59,10 @@ def host_url(value: str) -> str:
 
 
 def unused_host(value: str) -> str | None:
-    """Return a warning that `models add` ignores this OLLAMA_HOST, or None if it is the default."""
+    """Return a warning that OLLAMA_HOST, which is set to `value`, is ignored by `models add`.
+
+    Return None if `value` is empty or is Ollama's default address, which `models add` uses anyway.
+    """
     try:
         url = host_url(value)
     except ValueError:

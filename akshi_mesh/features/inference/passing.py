@@ -27,7 +27,10 @@ _WHATEVER_THE_FORM: Final = {
 def passed_to(
     spec: RouteSpec, prompt: Prompt, workarounds: Set[str] = frozenset()
 ) -> PassedRequest | None:
-    """Return the caller's API request if it can be forwarded, or None if it must be translated."""
+    """Return the caller's original API request if it can be forwarded to the route's provider.
+
+    None means that the node must build a request from `prompt` instead.
+    """
     original = prompt.original
     if original is None or original.passed is None or not spec.pass_through:
         return None
@@ -90,7 +93,10 @@ def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
 
 
 def needs_cache_breakpoints(spec: RouteSpec, prompt: Prompt) -> bool:
-    """Return whether this is a request to Claude whose caller leaves caching to the node."""
+    """Return whether the node should add prompt-caching breakpoints to a Claude request.
+
+    It does not if the caller's own request controls caching.
+    """
     passed = prompt.original.passed if prompt.original else None
     if spec.provider == "anthropic":
         is_claude = spec.dialect == "anthropic" or "claude" in (

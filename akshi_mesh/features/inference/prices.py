@@ -41,7 +41,11 @@ def listed_prices(
 
 
 def listed_context(model: str, *, url: str) -> int | None:
-    """Return the context window that the provider at `url`, or else the model's vendor, lists."""
+    """Look up the context window of `model`, in tokens, in the genai-prices database.
+
+    The entry for the provider at `url` is preferred to that of the model's vendor. Return None if
+    neither has one.
+    """
     for place in (url, None):
         with suppress(LookupError):
             _, known = get_snapshot().find_provider_model(model, None, None, place)
@@ -66,7 +70,11 @@ def _of_day(known: ModelInfo, day: date) -> dict[str, Any]:
 
 
 def _above(tokens: int, prices: Mapping[str, Sequence[Any]]) -> dict[str, Any]:
-    """Return the highest of each setting's hourly `prices` for prompts longer than `tokens`."""
+    """Return the price settings, in USD, that apply to prompts longer than `tokens` tokens.
+
+    `prices` maps each setting, such as `price_in`, to its published prices at different times of
+    day. The highest of those is used.
+    """
     found = {
         key: str(Money(math.ceil(max(_tier(price, tokens) for price in hours) * MICRO), "USD"))
         for key, hours in prices.items()

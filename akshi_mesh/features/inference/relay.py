@@ -53,7 +53,10 @@ class PassedExchange:
 
 
 class AnswerRelay:
-    """Relays the response to a pass-through request, and stores it and its counts in `received`."""
+    """Relays a provider's response to a caller whose request was forwarded untranslated.
+
+    The token counts and the complete response body are stored in `received`.
+    """
 
     def __init__(self, passage: PassedExchange, route: str, received: PartialAnswer) -> None:
         head = {"id": f"akshi-{secrets.token_hex(12)}", "created": wall_ms() // 1_000}
@@ -146,7 +149,10 @@ class AnswerRelay:
             raise
 
     def _text_of(self, piece: Piece) -> TextStream:
-        """Return the redacting stream that `piece` continues. A secret can span two deltas."""
+        """Return the secret-redacting stream for the text that the delta `piece` continues.
+
+        The stream is kept between deltas, because a secret can be split across two of them.
+        """
         if piece.channel not in self._texts:
             if len(self._texts) == CHANNELS_MAX:
                 raise RequestFailed(

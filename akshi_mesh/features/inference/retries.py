@@ -119,7 +119,11 @@ class RetryLoop:
             await trio.sleep(pause_s)
 
     def _retry_context(self, refusal: ErrorBody) -> PromptContext | None:
-        """Return a context with a lower token limit or a translated request, or None."""
+        """Return the context for retrying a request that the provider rejected, or None to give up.
+
+        The retry either has a lower token limit or, if the caller's original API request was
+        forwarded unchanged, uses a request that this node builds from the parsed prompt.
+        """
         context = self.context
         if lower := lower_limit(self.route, refusal):
             return replace(context, route=lower)

@@ -55,7 +55,10 @@ class Breaker:
         return self._failures >= FAILURES_MAX
 
     def end_trial(self) -> None:
-        """Allow the next request without a pause, after a trial whose result says nothing."""
+        """Let the next request through the circuit breaker without waiting for another pause.
+
+        Call this when a trial request has ended without a failure that counts against the provider.
+        """
         self._open_until = 0.0
 
     def succeeded(self) -> None:

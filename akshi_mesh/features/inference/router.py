@@ -107,7 +107,10 @@ class Router:
         self.preload_dialects()
 
     def preload_dialects(self) -> None:
-        """Have the helper process load the models' dialects, or stop it if there are none."""
+        """Have the helper process preload the provider API formats that the models need.
+
+        If no configured model needs the helper process, it is stopped.
+        """
         dialects = {state.spec.dialect for state in self.states.values() if not state.spec.node}
         self.side.need(dialects - {PLAIN})
 
@@ -142,7 +145,10 @@ class Router:
         return [name for name, state in self.states.items() if not state.spec.only_embeds]
 
     def routes_of(self, agent: str) -> list[RouteSpec]:
-        """Return the routes that an agent uses by default or has used, or else all routes."""
+        """Return the model routes that an agent uses by default, plus any that it has used.
+
+        If there are no such routes, return all configured routes.
+        """
         usual = self.usual_names(agent)
         used = [name for name in self.states if (agent, name) in self._breakers]
         names = [name for name in (*usual, *used) if name in self.states] or self.names
@@ -403,7 +409,10 @@ class Router:
 
 
 async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
-    """Return a peer's response. A failure is redacted, recorded for the owner and re-raised."""
+    """Send a prompt to a peer's model, and return the response.
+
+    On failure, redact secrets from the error, record it for the owner, and re-raise it.
+    """
     try:
         return await borrowed.run()
     except ActFailed as failure:

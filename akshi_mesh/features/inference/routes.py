@@ -95,7 +95,10 @@ class RouteSpec:
 
     @property
     def gives_vectors(self) -> bool:
-        """Whether document search may use this model. By default, only a local embedder may."""
+        """Whether this model may compute embeddings for document search.
+
+        The `vectors` setting decides. If it is unset, only a local embedding model qualifies.
+        """
         return self.only_embeds and self.is_local if self.vectors is None else self.vectors
 
     @property

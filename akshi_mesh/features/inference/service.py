@@ -260,7 +260,10 @@ def build(node: "NodeContext") -> InferenceService:
 
 
 def build_offline(node: "StoppedNode") -> InferenceService:
-    """Create the service for a stopped node. Secrets are unlocked when a request needs them."""
+    """Create the inference service for a stopped node.
+
+    The node's secrets are only unlocked when a request to a model provider needs them.
+    """
 
     def connect() -> SecretsPort:
         # Silence logging, because the command prints errors itself.

@@ -34,14 +34,20 @@ LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one pr
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
-    """Return the helper process's jail policy. `hidden` lists the paths that it must not see."""
+    """Return the jail policy for the helper process that translates model providers' API formats.
+
+    `hidden` lists the paths that the process must not see.
+    """
     jail = side_policy(f"{__package__}.side.main", library="pydantic_ai", hidden=hidden)
     env = (*jail.env, ("PYDANTIC_AI_NO_VERSION_CHECK", "1"))
     return jail._replace(env=env, memory_bytes=MEMORY_BYTES)
 
 
 class Line:
-    """Carries one prompt's frames between the node and the helper process."""
+    """A channel that carries the messages for one prompt between the node and its helper process.
+
+    The channels of all prompts are multiplexed over the process's pipes.
+    """
 
     def __init__(self, number: int, out: trio.MemorySendChannel[bytes]) -> None:
         self._number = number
@@ -100,7 +106,10 @@ class SideProcess:
         self._stderr_tail = b""
 
     def need(self, dialects: Iterable[str]) -> None:
-        """Preload `dialects` in the helper. Without any, it stops after its open prompts."""
+        """Have the helper process preload these provider API formats, so prompts need not wait.
+
+        If `dialects` is empty, the process is stopped once its open prompts have finished.
+        """
         self._dialects = set(dialects)
         self._changed.notify()
         if self._dialects:
@@ -108,7 +117,10 @@ class SideProcess:
 
     @contextmanager
     def line(self, dialect: str, question: bytes) -> Iterator[Line]:
-        """Send `question` to the helper, and yield its line. Leaving the block cancels it."""
+        """Send the encoded prompt `question` to the helper process, and yield a channel for it.
+
+        When the block exits, the helper process is told to stop working on the prompt.
+        """
         number = next(self._numbers) % (1 << 32)
         line = self._lines[number] = Line(number, self._out)
         self.need({*self._dialects, dialect})
@@ -170,7 +182,10 @@ class SideProcess:
             yield program
 
     async def _watch(self) -> str:
-        """Ping the helper during prompts. Return why it stalled, or "" once it is not needed."""
+        """Ping the helper process regularly while it has prompts in progress.
+
+        Return an error message if it stops responding, or "" once no model or prompt needs it.
+        """
         loaded: set[str] = set()
         while self._dialects or self._lines:
             wanted = set(self._dialects)

@@ -56,7 +56,10 @@ class Timeouts:
         self._allow(self._silence_s + self._reading_s)
 
     def heard(self, piece: bytes) -> None:
-        """Extend the idle timeout for a response chunk. Pings only extend it for a limited time."""
+        """Extend the idle timeout because the response chunk `piece` arrived.
+
+        Keep-alive pings without data only extend it for a limited time.
+        """
         if _DATA.search(piece):
             if self._reading_s and _WORD.search(piece):
                 self._reading_s = 0

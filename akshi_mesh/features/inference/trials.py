@@ -97,7 +97,10 @@ class Trials:
         return await self._ask_all(routes, self.connect(), self.router)
 
     async def try_new(self, table: Mapping[str, Any], key: str | None) -> RouteTest:
-        """Test the unsaved route in `table`, with `key` or else the stored API key."""
+        """Send a test prompt to the unsaved model that `table` configures.
+
+        The API key is `key`, or else the stored one.
+        """
         spec, secrets = self._draft(table, key)
         if self.router is None:
             return (await self._ask_all([spec], secrets, None))[0]

@@ -159,7 +159,10 @@ def _opened(chain: bytes, node: bytes, *, network: str) -> Membership | None:
 
 @dataclass(eq=False, repr=False)
 class Keepers:
-    """Synchronizes journals with their keepers, the fleet members that store them for others."""
+    """Synchronizes journals with their keepers, the fleet members that store them for others.
+
+    `members_with` returns the nodes with a tag.
+    """
 
     policy: KeeperPolicy
     _: KW_ONLY

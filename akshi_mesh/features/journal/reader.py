@@ -92,7 +92,10 @@ class JournalReader:
         ]
 
     def found(self, journal: str, found: SearchResult) -> EntryPage:
-        """Convert a search result to a page, with a note if entries are not indexed yet."""
+        """Convert the search result `found` to a page of entries from `journal`.
+
+        The page's notes explain any missing entries, including those that are not indexed yet.
+        """
         notes = self.notes(journal)
         if found.waiting:
             text = (
@@ -136,7 +139,10 @@ class JournalReader:
         return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:
-        """Convert a stored entry to its API form. `score` is the relevance of a search result."""
+        """Convert the stored journal entry `seen` to the form that the API returns.
+
+        `score` is the entry's relevance, if it is a search result.
+        """
         return {
             "id": seen.entry.nonce.hex(),
             "journal": journal,

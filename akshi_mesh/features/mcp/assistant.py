@@ -121,7 +121,10 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
 
 
 def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, line: str) -> str:
-    """Forward one JSON-RPC message, and return the response on one line, or "" if it has none."""
+    """Forward one JSON-RPC message to the node, and return the response as one line of JSON.
+
+    Return "" if the message gets no response, as with a notification.
+    """
     request_id = None
     try:
         message = json.loads(line)

@@ -263,7 +263,10 @@ def approve(
 
 
 def _note_always(session: Session, info: McpToolInfo) -> None:
-    """Warn if a rule from `approvals always` would also cover the tool's changed definition."""
+    """Warn if a rule lets the agent call the MCP tool `info` without asking the owner.
+
+    Such a rule, added by `approvals always`, would also apply to the tool's changed definition.
+    """
     scope = f"call-tool {info.server}/{info.tool}"
     with suppress(UsageError):  # the file on disk may be invalid while the node runs
         for spec in session.last_config().agents:

@@ -240,7 +240,10 @@ class RemoteServer:
     async def _wait_stream(
         self, headers: Mapping[str, str], *, is_legacy: bool, wait_s: float
     ) -> _GetStream:
-        """Wait for the GET stream. Without it, the server would drop its own requests."""
+        """Wait until the GET stream for server-initiated MCP messages is open.
+
+        Without that stream, the server would drop its own requests to this client.
+        """
         if self._stream is None:
             self._stream = _GetStream(headers, is_legacy=is_legacy)
             self._stream_wanted.notify()
@@ -259,7 +262,11 @@ class RemoteServer:
                     await self._keep(stream)
 
     async def _keep(self, stream: _GetStream) -> None:
-        """Read the GET stream. While requests are pending, reopen it if the server allows."""
+        """Read server-initiated MCP messages from the HTTP GET `stream`.
+
+        If the stream ends while requests are pending, reopen it, unless the server does not support
+        it or uses the legacy HTTP+SSE transport.
+        """
         events = ServerEvents()
         while True:
             try:
@@ -306,7 +313,10 @@ class _ResponseReader:
         self.stream = ServerEvents()
 
     async def handle_message(self, message: Message) -> None:
-        """Forward a message to the session. Any response answers this request, whatever its ID."""
+        """Forward a server message to the MCP session.
+
+        Any JSON-RPC response is treated as the response to this reader's request, whatever its ID.
+        """
         if "method" not in message:
             message["id"] = self._number
             self.has_come = True

@@ -33,7 +33,10 @@ def hidden_paths(home: Home) -> list[str]:
 
 
 def trusted_paths(config: str) -> list[str]:
-    """Return the node's configuration file and code, which no local server may replace."""
+    """Return the paths of the node's configuration file and Python code.
+
+    A local MCP server must not be able to replace these files, because the node relies on them.
+    """
     return [config, sys.executable, *sys.path]
 
 
@@ -103,7 +106,10 @@ def installed_environment(program: str) -> Path | None:
 
 
 def _has_lost_python(program: str) -> bool:
-    """Return whether `program` is a venv's Python whose base was removed or upgraded."""
+    """Return whether `program` is an MCP server's virtualenv Python that no longer works.
+
+    This happens when the base interpreter is removed, or upgraded to another minor version.
+    """
     folder = installed_environment(program)
     if folder is None or Path(program).name != "python":
         return False

@@ -357,7 +357,10 @@ class Pins:
         )
 
     def rows(self, agent: str | None = None, server: str | None = None) -> list[Pinned]:
-        """Return the approval records, sorted by name, optionally of one agent or server."""
+        """Return the approval records of MCP tools, sorted by name.
+
+        `agent` and `server` filter the records, if given.
+        """
         found = self.database.rows(
             "SELECT agent, server, tool, pinned, offered, at_ms, pinned = definition"
             " FROM mcp_pins LEFT JOIN mcp_reads USING (agent, server, tool)"
@@ -368,7 +371,11 @@ class Pins:
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
     def _settle(self, agent: str, server: str, definition: Definition, *, is_new: bool) -> None:
-        """Record that the server offers an approved `definition`, and drop any pending change."""
+        """Record that the server currently offers an approved `definition` of a tool.
+
+        If `is_new`, the definition is stored as approved. Otherwise it was approved earlier, and
+        any pending change to the tool is cleared.
+        """
         if is_new:
             row = Pinned(agent, server, definition.name, definition.text, None, self.wall_ms())
             self._write(row, "pinned", definition.pin)

@@ -118,7 +118,10 @@ class Server:
 
     @property
     def urls(self) -> tuple[Url, ...]:
-        """A remote server's URL, whose secrets must be redacted from responses, or () if local."""
+        """A remote server's URL as a one-item tuple, or () for a local server.
+
+        Secrets that are bound to this URL must be redacted from the server's responses.
+        """
         try:
             return () if self.spec.url is None else (Url.parse(self.spec.url),)
         except MalformedInput:  # then nothing was sent there either
@@ -229,7 +232,10 @@ class McpService:
         return self._logins.of(server.agent, server.spec)
 
     def why_down(self, server: Server) -> str:
-        """Return why a server failed or cannot start, for the owner, or "" if it seems fine."""
+        """Explain to the owner why an MCP server failed or cannot start.
+
+        Return "" if it seems fine.
+        """
         if server.session is not None:
             return server.error or ""
         cause = cause_in(server.said) if server.error else ""
@@ -434,7 +440,11 @@ class McpService:
     # --- server lifecycle ---------------------------------------------------------------------
 
     async def look(self, server: Server) -> None:
-        """Refresh a server's tool list, starting the server if necessary. Raises ActFailed."""
+        """Refresh a server's tool list for the owner, starting the server if necessary.
+
+        Raises:
+            ActFailed: the server is unavailable.
+        """
         await self._refresh(server, lambda: None, lists=True)
 
     async def _check_tools(self, server: Server, session: McpSession) -> None:

@@ -124,7 +124,10 @@ class McpSession:
         return bool(self._waiting)
 
     def note_ignored_output(self) -> None:
-        """Count an ignored message. Too many while no request is pending close the session."""
+        """Count an ignored message from the server, and close the session if there are too many.
+
+        Messages only count against the rate limit while no request is waiting for a response.
+        """
         if not self._waiting and not self._unsolicited.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
@@ -380,7 +383,11 @@ class McpSession:
         return self._session_error == (opening, refusal.code, str(refusal))
 
     def _expired(self, opening: int, refusal: ToolRefused) -> SessionExpired:
-        """Return the error for a refused request. Expire session `opening` if it is current."""
+        """Return a `SessionExpired` error for a request that the MCP server rejected.
+
+        `opening` numbers the session that the request used. If that is still the current session,
+        it is marked as expired.
+        """
         self.is_expired = self.is_expired or opening == self._openings
         self._session_error = (opening, refusal.code, str(refusal))
         what = "no longer knows the session" if refusal.had_session else "refused a request"

@@ -55,7 +55,11 @@ class Dialog:
         return ""
 
     def remedy(self, words: str, *, options: str) -> str:
-        """Choose a hint's wording: `words` for the API, or `options` (flags) for a terminal."""
+        """Choose between two wordings of the same hint.
+
+        This class returns `words`, which suits the API and the dashboard. The terminal subclass
+        returns `options`, which names command-line flags.
+        """
         del options
         return words
 
@@ -87,7 +91,10 @@ class ServerSetup:
 
 
 class NodeSetup:
-    """Runs blocking changes to a running node's MCP servers in a thread, one at a time."""
+    """Runs functions that add, change or remove a running node's MCP servers.
+
+    The functions block, so they run in a worker thread, one at a time.
+    """
 
     def __init__(self, node: "NodeContext") -> None:
         self._node = node

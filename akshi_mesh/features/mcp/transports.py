@@ -146,7 +146,10 @@ class StderrLog:
 
 
 async def bounded(answer: object, lost: FaultCode, *, bytes_max: int = RESULT_BYTES_MAX) -> str:
-    """Serialize a result. Raises ActFailed with the code `lost` if it is too large or invalid."""
+    """Serialize an MCP result, or raise ActFailed if it is too large or invalid.
+
+    `lost` is the fault code for that error.
+    """
     try:
         return await long_json.write(answer, bytes_max=bytes_max)
     except MalformedInput as malformed:

@@ -191,7 +191,11 @@ class HistoryStore:
         return json.loads(self.database.value(sql, (number,)))
 
     def _key(self, task: TaskRun) -> bytes | None:
-        """Return the key of a task's conversation, or None unless this node stores its history."""
+        """Return the database key of the conversation that `task` belongs to.
+
+        Return None if the task is unknown, or if its sender passed the conversation history with
+        the message instead of having this node store it.
+        """
         received = self.received(task.id)
         if received is None or given_history(received.message) is not None:
             return None

@@ -309,7 +309,10 @@ def restart(session: Session) -> None:
 
 
 def _busy(home: Home) -> HomeBusy | None:
-    """Return the error that names the process that has locked `home`, or None if it is free."""
+    """Return a `HomeBusy` error if a process has locked the node's home directory, or else None.
+
+    The error identifies that process.
+    """
     if LINUX and home.is_held():  # a restarting node has a lock record, but briefly no lock
         return HomeBusy(home.path, home.lock_holder())
     try:
@@ -344,7 +347,9 @@ def _is_command(busy: HomeBusy) -> bool:
 
 
 def _end(busy: HomeBusy, number: signal.Signals) -> bool:
-    """Send a signal to the node that holds the home's lock. Return whether it was sent.
+    """Send the signal `number` to the node process that `busy` reports as holding the home's lock.
+
+    Return whether the signal was sent.
 
     Raises:
         HomeBusy: The process is in another container or on another machine, or is not a node.

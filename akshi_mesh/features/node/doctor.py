@@ -210,7 +210,10 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
 
 
 def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
-    """Check the workspace jail. Success is only reported if some agent has a workspace."""
+    """Check that the sandbox for coding agents' workspaces works on this machine.
+
+    Success is only reported if some agent has a workspace.
+    """
     if host.programs.level != "full":  # already reported by the "programs" finding
         return
     from sandbox.runtimes.native import workspace_jail

@@ -145,7 +145,8 @@ def _tables(database: Database) -> list[str]:
 def _copy_table(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
     """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
 
-    Return whether all rows were copied, and a summary for the owner.
+    Returns:
+        Whether all rows were copied, and a human-readable summary.
     """
     quoted = f'"{table}"'
     there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}

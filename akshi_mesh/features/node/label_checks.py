@@ -39,7 +39,11 @@ def label_findings(
 
 
 def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
-    """Return the capabilities that read untrusted text, read private data, and send data out."""
+    """Sort an agent's capabilities by the data flows that they allow.
+
+    Return three lists of capability names: those that read untrusted text, those that read private
+    data, and those that send data out.
+    """
     rules = spec.endpoints
     servers = spec.mcp_servers
     has_peers = bool(spec.peers_allowed)

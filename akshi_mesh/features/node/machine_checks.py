@@ -30,7 +30,10 @@ TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
 def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
-    """Check the machine, the home and the configuration. This blocks for about 50 ms."""
+    """Check the machine's sandbox support, the node's home directory and its configuration.
+
+    `at_ms` is the timestamp for the returned report. This blocks for about 50 ms.
+    """
     from sandbox.runtimes.scan import scan
 
     host = scan()

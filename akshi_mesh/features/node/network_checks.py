@@ -105,7 +105,10 @@ def certificate_findings(config: "Config") -> "Iterator[Finding]":
 
 
 def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
-    """Check a broker's nats-server version. Only a vulnerable one on a public address fails."""
+    """Return a `doctor` finding about a broker's nats-server version.
+
+    The finding is a failure if the version is vulnerable and the broker's address may be public.
+    """
     from akshi_mesh.transport.broker_url import BrokerUrl
 
     why = url + (version and f", nats-server {version}")

@@ -434,7 +434,10 @@ class NodeService:
         return await self.ending.stop_gracefully()
 
     def under_way(self, agent: str | None) -> str:
-        """Describe the in-flight calls that a shutdown would wait for, or only `agent`'s calls."""
+        """Describe the in-flight calls that a shutdown would wait for.
+
+        If `agent` is given, only that agent's calls are described.
+        """
         return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:

@@ -45,7 +45,10 @@ def offer_subject(tag: str, agent: str, sender: str) -> str:
 
 @dataclass(eq=False, repr=False)
 class Offers:
-    """Finds free pool members by publishing work offers at brokers, and responds to such offers."""
+    """Finds free pool members by publishing work offers at brokers, and responds to such offers.
+
+    `is_free` returns whether a local agent has capacity.
+    """
 
     me: bytes
     _: KW_ONLY

@@ -41,7 +41,10 @@ _NEVER: Final = {Standing.NO_RIGHT, Standing.NO_AGENT}
 
 @dataclass(slots=True)
 class _Search:
-    """The state of the search for pool members that can run one queue's tasks."""
+    """The state of the search for pool members that can run one queue's tasks.
+
+    `member_list` is None unless a search had to fetch the full list of members.
+    """
 
     began_s: float | None = None  # start of the running search
     ended_s: float = -math.inf  # end of the last unsuccessful search

@@ -231,7 +231,11 @@ class ConfiguredSchedules:
         return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms(), None, None)
 
     def _begin(self, schedule_id: str) -> ScheduleState:
-        """Store a new or changed schedule, whose past due times and entries trigger no task."""
+        """Store and return the initial state of a new or changed schedule.
+
+        The schedule starts now, so past due times and existing journal entries do not trigger a
+        task.
+        """
         state = self.initial_state(schedule_id)
         with self.database.transaction():
             self._forget(schedule_id)

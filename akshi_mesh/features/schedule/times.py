@@ -76,7 +76,11 @@ class Interval:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse a duration from ``1s`` to ``366d``. Raises MalformedInput."""
+        """Parse a duration such as ``15m``.
+
+        Raises:
+            MalformedInput: the duration is invalid, or not between 1 second and 366 days.
+        """
         try:
             seconds = span_s(text)
         except UsageError as malformed:
@@ -108,7 +112,11 @@ class Cron:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse a cron expression. Raises MalformedInput if it is invalid or never matches."""
+        """Parse a cron expression.
+
+        Raises:
+            MalformedInput: the expression is invalid, or never matches.
+        """
         from cronsim import CronSimError
 
         if text.lstrip().startswith("@"):

@@ -158,7 +158,12 @@ def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) 
 
 
 def read_lock(data: bytes) -> Lock:
-    """Return how to obtain the key of the vault file `data`. Raises NewerFormat or Malformed."""
+    """Parse the vault file contents `data`, and return how to obtain its encryption key.
+
+    Raises:
+        NewerFormat: the file was written by a later release.
+        Malformed: `data` is not a vault.
+    """
     return _read_box(data).lock
 
 

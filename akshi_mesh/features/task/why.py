@@ -487,7 +487,10 @@ class Explainer:
     # --- why --------------------------------------------------------------------------------------
 
     async def of_other(self, any_id: str) -> Why | None:
-        """Explain the journal entry or envelope with the ID `any_id`, if there is one."""
+        """Describe the status of the journal entry or peer message with the ID `any_id`.
+
+        Return None if there is neither.
+        """
         return await self._entry(any_id) or self._other_envelope(any_id)
 
     def of_task(self, task_id: bytes) -> Why:

@@ -283,7 +283,10 @@ class TrustManager:
         return bool(entry or self._tag_rules(public_key, agent))
 
     def _allowing(self, key: bytes, agent: str | None, act: str = "a2a") -> _OwnSources:
-        """Return a node's valid entry and grant, if they allow tasks to `agent` or it is None."""
+        """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
+
+        If `agent` is None, any valid entry or grant is returned.
+        """
         now_ms = self.now_ms()
         entry = self._entry(key, now_ms)
         grant = self._presented_grant(key, now_ms)

@@ -224,7 +224,11 @@ class WorkspaceService:
         log.info("workspace.made", agent=directory.parent.name, id=directory.name)
 
     async def _make_room(self, agent: str) -> None:
-        """At the limit, delete the longest-idle unnamed workspace. Raises PortRefused."""
+        """If `agent` has the maximum number of workspaces, delete one to make room for another.
+
+        The least recently used one is chosen from those that are idle and belong to an unnamed
+        conversation with a single task. Raises PortRefused if there is no such workspace.
+        """
         directories = self.store.directories(agent)
         if len(directories) < WORKSPACES_MAX:
             return

@@ -213,7 +213,10 @@ class Dashboard:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one ASGI request, within REQUEST_S, or SLOW_S on routes marked slow."""
+        """Handle one ASGI request.
+
+        It times out after REQUEST_S, or SLOW_S on routes marked slow.
+        """
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers

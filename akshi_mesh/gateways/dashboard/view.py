@@ -142,7 +142,11 @@ class View:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call a node operation as the owner. A ControlError is shown with its hint."""
+        """Call a node operation as the owner and return its result.
+
+        Raises:
+            ControlError: The operation failed. The user is shown the message and hint.
+        """
         return await self.api.call(self.caller, operation, *args, **kwargs)
 
     def page(self, template: str, *, status: int = 200, **data: Any) -> Response:

@@ -70,7 +70,10 @@ def old_result(method: str, result: Json, *, is_mixed: bool = False) -> Any:
 
 
 def old_notification(event: Json) -> Json:
-    """Convert an A2A 1.0 task or status event to a 0.3 push notification, which is a Task."""
+    """Convert an A2A 1.0 task or status event to the body of a 0.3 push notification.
+
+    In 0.3, that body is always a Task.
+    """
     if update := event.get("statusUpdate"):
         task = {"id": update["taskId"], **_without(update, "taskId")}
         return _old(task, "task")

@@ -98,7 +98,8 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
 def write_new_settings(edit: ConfigEdit, name: str) -> None:
     """Write the initial settings of a new assistant, such as the local time zone, to `edit`.
 
-    Making them the defaults instead would change how existing assistants behave.
+    They are written explicitly because making them the defaults would change how existing
+    assistants behave.
     """
     agent = edit.agent(name)
     edit.set((*agent, "edition"), EDITION)
@@ -109,7 +110,10 @@ def write_new_settings(edit: ConfigEdit, name: str) -> None:
 
 
 def _set_memory(edit: ConfigEdit, name: str, *, is_on: bool) -> None:
-    """Turn memory and its database capability on or off. Labels are turned on, but never off."""
+    """Enable or disable an assistant's long-term memory and the database capability it needs.
+
+    Enabling memory also enables data-flow labels. Disabling memory leaves the labels enabled.
+    """
     agent = edit.agent(name)
     setting = (*agent, "memory")
     capability = (*agent, "capabilities", Capability.DATABASE.value)

@@ -118,7 +118,11 @@ def begin(name: str, language: str, directory: Path) -> Project:
 
 
 def open_project(directory: Path) -> Project:
-    """Return the project in `directory`. Raises UsageError if it is missing or malformed."""
+    """Return the project in `directory`.
+
+    Raises:
+        UsageError: there is no project, or its `agent.toml` is malformed.
+    """
     path = directory / MANIFEST
     hint = "akshi-node agents new NAME --lang python"
     try:
@@ -167,7 +171,10 @@ def _contents(name: str, language: Language) -> dict[str, bytes]:
 
 
 def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[str, bytes]:
-    """Return the files under `folder` by `prefix` and path, with the `marks` filled in."""
+    """Return the contents of each template file under `folder`, keyed by `prefix` plus its path.
+
+    `marks` maps each placeholder to the text that replaces it.
+    """
     found: dict[str, bytes] = {}
     for item in folder.iterdir():
         if item.name in ("__pycache__", "node_modules"):
@@ -188,13 +195,20 @@ def _templates(folder: Traversable, prefix: str, marks: dict[str, str]) -> dict[
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A build tool with any of these `names`. `install` installs the version that was tested."""
+    """A build tool whose executable may have any of `names`.
+
+    `install` is the command that installs the tested version. Other versions may also work.
+    """
 
     names: tuple[str, ...]
     install: str
 
     def find(self, project: Path) -> str:
-        """Find the tool next to this Python, in the project or on PATH. Raises ToolMissing."""
+        """Find the tool next to this Python, in the project or on PATH, and return its path.
+
+        Raises:
+            ToolMissing: the tool is not installed.
+        """
         directories = (
             sysconfig.get_path("scripts"),
             str(Path(sys.executable).parent),

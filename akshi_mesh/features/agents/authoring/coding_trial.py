@@ -60,7 +60,10 @@ def try_coding_agent(spec: AgentSpec, *, hidden: Sequence[str], models: Sequence
 
 @dataclass(eq=False)
 class _CodingTrial(ProgramTrial):
-    """Sends one task to a coding agent, and waits for its first call to a mocked model."""
+    """A test run that sends one task to a coding agent and waits for its first model call.
+
+    The node's HTTP endpoints are mocked, so no request reaches a real model.
+    """
 
     models: Sequence[str] = ()
     _failure: str = f"it did not call a model within {PROMPT_S:g} s"

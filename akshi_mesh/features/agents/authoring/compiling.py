@@ -38,7 +38,10 @@ def noting_compilation() -> Iterator[None]:
 
 
 def _is_locked(cache: Path) -> bool:
-    """Return whether a process is compiling into `cache`; see `CodeCache.lock_if_missing`."""
+    """Return whether a process has locked the code cache directory in order to compile into it.
+
+    `CodeCache.lock_if_missing` takes that lock.
+    """
     try:
         directory = os.open(cache, os.O_RDONLY | os.O_DIRECTORY)
         try:

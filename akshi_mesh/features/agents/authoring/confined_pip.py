@@ -46,7 +46,10 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
 
 
 def run_python(name: str, *argv: str) -> "subprocess.CompletedProcess[str]":
-    """Run `argv` in an empty directory. Raises CommandFailed, which calls the step `name`."""
+    """Run the installer command `argv` in an empty temporary directory. Raises CommandFailed.
+
+    `name` identifies the step in error messages.
+    """
     # Use an empty working directory, because the agent's directory could contain a pip.py or a file
     # named after a library.
     with tempfile.TemporaryDirectory() as empty:

@@ -302,7 +302,11 @@ def print_log_line(line: LogLine, *, about: str = "") -> None:
 
 @contextmanager
 def some_node(session: Session) -> Iterator[Client]:
-    """Yield a client, starting a temporary node if necessary. Raises Unreachable."""
+    """Yield a node client, creating the home and starting a temporary node if necessary.
+
+    Raises:
+        Unreachable: the node did not start.
+    """
     if not session.home.exists:
         init(session)
     if session.home.is_held():

@@ -46,7 +46,10 @@ def parse_dotenv(data: bytes) -> Dotenv:
 
 
 def _read_value(text: str, start: int) -> tuple[str | None, int]:
-    """Return the value at offset `start` (None if it is malformed), and the end of its line."""
+    """Parse the `.env` value that begins at offset `start` of `text`.
+
+    Return the value (None if it is malformed) and the offset at which its last line ends.
+    """
     quoted = _VALUE_IN_QUOTES.match(text, start)
     if quoted is None:
         end = text.index("\n", start)

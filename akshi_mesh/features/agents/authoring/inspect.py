@@ -46,7 +46,10 @@ class Import:
 
     @property
     def interface(self) -> str | None:
-        """The short name of the host interface, such as `task`, or None if nodes lack it."""
+        """The short name of the node's host interface that this import refers to, such as `task`.
+
+        None if the import is not an interface that nodes provide.
+        """
         bare = self.name.removeprefix(PREFIX).removesuffix(SUFFIX)
         known = bare == "types" or bare in _INTERFACES
         return bare if known and self.name == f"{PREFIX}{bare}{SUFFIX}" else None
@@ -54,7 +57,10 @@ class Import:
 
 @dataclass(frozen=True, slots=True)
 class Component:
-    """A component's imports and exports. `fault` is the engine's error, if it rejects them."""
+    """The imports and exports of a WebAssembly component.
+
+    `fault` is the WebAssembly engine's error if the component declares something unsupported.
+    """
 
     imports: tuple[Import, ...]
     exports: tuple[str, ...]
@@ -212,7 +218,11 @@ class Allowed:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Why a node would not run a component, and which of its imports an `agent` may call."""
+    """The result of checking whether a node would run a WebAssembly component.
+
+    `refusals` lists the reasons why it would not. If the component was checked against the settings
+    of an `agent`, `functions` shows which of its imports that agent may call.
+    """
 
     refusals: tuple[str, ...]
     is_quick: bool  # True if only the imports were checked, without compiling

@@ -296,7 +296,10 @@ def _check_against_lock(wanted: Requirements, found: Iterable[Library]) -> None:
 def _install(
     wanted: Requirements, *options: str, into: Path | None = None, python: Path | None = None
 ) -> list[Library]:
-    """Run `pip install` into the directory `into`, or as a dry run. Return the sorted result."""
+    """Run `pip install` for `wanted`, and return the selected libraries, sorted by name.
+
+    `into` is the directory that pip may write to. If it is None, nothing is installed.
+    """
     if not wanted.wanted:
         return []
     limits = [
@@ -329,9 +332,12 @@ def _install(
 
 
 def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
-    """Return the SHA-256 of the wheel in `download`, an entry in pip's report.
+    """Return the SHA-256 of the wheel that `download`, an entry in pip's report, describes.
 
-    If the index gave no such hash, the wheel is downloaded. Raises UsageError.
+    If the package index did not provide that hash, the wheel is downloaded and hashed.
+
+    Raises:
+        UsageError: the download does not match the wheel that pip selected.
     """
     hashes: dict[str, str] = download["archive_info"].get("hashes", {})
     if "sha256" in hashes:
@@ -431,7 +437,11 @@ def _lines(tree: ast.Module) -> Iterator[tuple[str, str]]:
 
 
 def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
-    """Run each import in the jail, and return the errors. Raises UsageError if too large."""
+    """Run each import statement in the jail, and return the failed ones with their errors.
+
+    Raises:
+        UsageError: the libraries are too large.
+    """
     from akshi_mesh.features.agents.authoring.testing import JailedAgents
 
     if str(SDK) not in sys.path:

@@ -48,7 +48,11 @@ class LockFile:
     groups: frozenset[str] = frozenset()
 
     def choose(self, holds: Callable[[Marker | None], bool]) -> Self:
-        """Keep one pin per library: the newest whose marker `holds`, or else the newest of all."""
+        """Return a copy of this lock file with a single pinned version per library.
+
+        `holds` evaluates an environment marker. The newest version whose marker is true is chosen,
+        or the newest of all if no marker is true.
+        """
         ranked = sorted(self.pins, key=lambda pin: (holds(pin.marker), pin.version or Version("0")))
         return replace(self, pins=tuple({pin.name: pin for pin in ranked}.values()))
 

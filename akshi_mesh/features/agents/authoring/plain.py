@@ -63,7 +63,11 @@ def run_plain(
 
 
 def caller_of(owner: str) -> str:
-    """Return the source code of a proxy agent that only accepts tasks from the DID `owner`."""
+    """Return the source code of a proxy agent for `agents dev --plain`.
+
+    The agent under development runs outside the node, so the proxy calls the node's host functions
+    on its behalf. The proxy only accepts tasks from the DID `owner`.
+    """
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 
 
@@ -82,7 +86,10 @@ def _run_once(host: Any, source: Path, text: str) -> None:
 
 
 class NodeCalls:
-    """Sends each host call of the agent under development to the proxy agent `name`."""
+    """Forwards host function calls to a node, for an agent that runs in the CLI process.
+
+    Each call is sent as a task to the proxy agent `name`, which makes the call on the node.
+    """
 
     def __init__(self, host: Any, node: Client, name: str) -> None:
         self._host = host  # the module `akshi_testing`

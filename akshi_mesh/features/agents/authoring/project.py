@@ -73,7 +73,10 @@ class NativeProject:
     requirements: Requirements = field(default_factory=Requirements)
 
     def a2a_port(self) -> int | None:
-        """Guess the A2A server's port from the source: 0 if unknown, or None if not a server."""
+        """Guess from the source code which port the project's A2A server listens on.
+
+        Return 0 if no port is found, or None if the project is not an A2A server.
+        """
         text = self._text()
         if not _A2A_SERVER.search(text):
             return None
@@ -212,9 +215,10 @@ def _run_file(path: Path) -> tuple[str, ...]:
 
 
 def _script(folder: Path, scripts: dict[str, Any]) -> tuple[str, ...]:
-    """Return a command that runs the only usable entry of `scripts`, or else ().
+    """Return a command that runs a project's console script.
 
-    The project is not installed for this, because that would run its code.
+    Return () unless `scripts` has exactly one usable entry. The project is not installed for this,
+    because that would run its code.
     """
     if len(scripts) != 1:
         return ()

@@ -131,7 +131,10 @@ def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
 
 
 def required_python(folder: Path) -> SpecifierSet:
-    """Return a project's `requires-python`, or a specifier for every version if it has none."""
+    """Return a project's `requires-python` specifier.
+
+    If that is missing or invalid, return an empty specifier, which matches every version.
+    """
     for file, keys in ((PYPROJECT, ("project",)), ("uv.lock", ()), (locks.PYLOCK, ())):
         with suppress(UsageError, InvalidAgent, OSError, InvalidSpecifier):
             if declared := table(settings(folder, file), *keys).get("requires-python"):
@@ -165,7 +168,11 @@ def _script_block(lines: list[str]) -> list[str]:
 
 
 def settings(folder: Path, file: str) -> Table:
-    """Parse a project's TOML or JSON file, or return {} if it is missing. Raises UsageError."""
+    """Parse a project's TOML or JSON file. A missing file gives an empty table.
+
+    Raises:
+        UsageError: the file is malformed.
+    """
     if not (folder / file).exists():
         return {}
     parse: Callable[[str], object] = partial(toml_values, file=str(folder / file))
@@ -368,7 +375,10 @@ class _PipFiles:
         self._found.allows_pre |= bool(options.pre)
 
     def named(self, path: Path, named: str, where: str) -> Path:
-        """Resolve a name in the file `path`. Raises UsageError unless it is in the project."""
+        """Resolve the file name `named`, which appears in the file at `path`.
+
+        Raises UsageError if the named file is missing or is outside the project.
+        """
         found = Path(os.path.normpath(path.parent / named))
         if "://" in named or not found.is_relative_to(self._folder):
             raise UsageError(f"{where}: {named!r} is outside of {self._folder}; copy it there")

@@ -66,7 +66,10 @@ def show_progress(note: str) -> None:
 
 
 class JailedAgents:
-    """While entered, `akshi_testing.ask` runs agents in the jail, from a thread's trio loop."""
+    """A context manager that makes `akshi_testing.ask` run agents in the jail.
+
+    The workers are driven by a trio loop in a background thread.
+    """
 
     def __init__(self, host: Any, *, needs_jail: bool = True) -> None:
         self._needs_jail = needs_jail
@@ -144,7 +147,10 @@ class JailedAgents:
         return [] if call.is_started else [answer]
 
     async def _answer(self, call: Call) -> str | Fault:
-        """Answer a host call with the test's handler, or with a default for basic calls."""
+        """Respond to an agent's host function call, using the handler that the test registered.
+
+        Basic calls, such as `task.log` and `task.now`, have default handlers.
+        """
         arguments = tuple(
             guest_json.write(json_cbor.loads(arg, is_long=True)) if isinstance(arg, bytes) else arg
             for arg in call.arguments

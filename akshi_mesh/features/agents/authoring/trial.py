@@ -62,7 +62,11 @@ _SKIP_HINT: Final = "use --no-trial to add it anyway"
 
 
 def try_agent(source: Path, minimum: Level = "jail") -> None:
-    """Import a Python agent's code in the sandboxed runtime. Raises UsageError if that fails."""
+    """Check that a Python agent can start, by importing its code in the sandboxed runtime.
+
+    Raises:
+        UsageError: the import failed.
+    """
     try:
         why = trio.run(
             partial(try_start_offline, minimum=minimum), source, NEW_MEMORY_MB, show_progress
@@ -85,7 +89,10 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
 
 @dataclass(frozen=True, slots=True)
 class TriedProgram:
-    """What a test run found out about a native agent. A field is None if it is unknown."""
+    """The port and concurrency of a native agent, as detected by starting it once as a test.
+
+    A field is None if the test run could not determine it.
+    """
 
     port: int | None = None  # its A2A port, or 0 if it is not a server
     overlaps: bool | None = None  # whether it handles tasks concurrently
@@ -181,7 +188,10 @@ class ProgramTrial:
         self._has_ended.set()
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str | None:
-        """Return the agent's A2A port, 0 if it is not a server, None if unknown, or an error."""
+        """Watch a native agent start, and detect how it receives tasks.
+
+        Return its A2A port, 0 if it is not a server, None if that is unknown, or an error message.
+        """
         was_sent = False
         with suppress(trio.BrokenResourceError):
             await program.stdin.send_all(b" ")  # if this byte is consumed, the program reads stdin

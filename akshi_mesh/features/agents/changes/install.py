@@ -133,12 +133,18 @@ def refuse_taken(node: EditedNode, name: str) -> None:
 
 
 def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
-    """Save `edit`, and start the new agent whose code is `cid`. Undo the edit on failure."""
+    """Save the configuration `edit`, and start the new agent if the node is running.
+
+    `cid` is the content ID of the agent's code. The edit is undone on failure.
+    """
     _switch(node, edit, name, cid, back=None)
 
 
 def refuse_other_kind(spec: AgentSpec) -> None:
-    """Raise UsageError if a package cannot replace the agent's code."""
+    """Raise UsageError if the agent is built in, or is defined by a command or a URL.
+
+    A package cannot replace the code of such an agent.
+    """
     if spec.builtin:
         raise UsageError(f"{spec.name} is a built-in agent, so a package cannot replace it")
     if spec.command or spec.url:
@@ -207,7 +213,10 @@ def _install(
 
 
 def _drop_settings(edit: ConfigEdit, name: str, before: Manifest) -> None:
-    """Remove the limits and schedule of the previous package, unless they were edited since."""
+    """Remove the limits and schedule that an agent got from its previous package, `before`.
+
+    Values that have been edited since then are kept.
+    """
     agent = edit.agent(name)
     for key, value in table_of(before.limits).items():
         if edit.get((*agent, "limits", key)) != value:
@@ -316,7 +325,10 @@ def _switch(
 def _run_or_undo(
     node: EditedNode, edit: ConfigEdit, name: str, change: VersionChange, section: dict[str, Any]
 ) -> None:
-    """Start the agent in the saved `edit`. On failure, restore its code and table, `section`."""
+    """Start an agent whose new configuration, `edit`, has just been saved.
+
+    On failure, restore the agent's previous code and its previous runtime.toml table, `section`.
+    """
     try:
         _run(node, name, change.new.cid)
         if node.is_running and (change.deployer or node.spec(name).workspace):
@@ -335,7 +347,10 @@ def _run_or_undo(
 
 
 def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, Any]) -> None:
-    """Undo `edit`. If the file has changed since, only reset the agent's table to `section`."""
+    """Revert a saved configuration `edit` of the agent `name`.
+
+    If the file has changed again since, only reset that agent's table to its old value, `section`.
+    """
     now = node.edit()
     if now.text == edit.text:
         undo(edit)

@@ -116,7 +116,10 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
-    """Clear and audit the labels on an agent's stores. Raises BadRequest if labels are off."""
+    """Clear the data-flow labels on an agent's stored data, and write an audit log entry.
+
+    Raises BadRequest if the agent does not have labels enabled.
+    """
     if spec.labels is None:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
         raise BadRequest(f"labels are not enabled for {spec.name}", hint=hint)
@@ -131,7 +134,10 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
 
 
 def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
-    """Return a task's label and the calls that led to it, or None if no label is stored."""
+    """Return the untrusted and private sources that a task has read, and the calls that read them.
+
+    Return None if no such data-flow label is stored for the task.
+    """
     if (found := LabelStore(agents.components.database).of_task(task_id)) is None:
         return None
     provenance = (

@@ -25,7 +25,10 @@ from sandbox.runtimes.python.source import LIBRARIES
 
 
 def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None) -> PackagePreview:
-    """Report what installing an upload as `agent`, by default the package's name, would change."""
+    """Report what installing an uploaded package as `agent` would change.
+
+    `agent` defaults to the name in the package's manifest.
+    """
     package = load(node, upload, signer)
     return compared(node, package, agent or package.manifest.name)
 

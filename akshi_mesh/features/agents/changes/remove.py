@@ -117,7 +117,10 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
 
 
 def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], str]:
-    """Delete the data that only this agent used. Return its kinds, and a note on what was kept."""
+    """Delete the data that only the agent `name` used.
+
+    Return the kinds of data that were deleted, and a note about any data that was kept.
+    """
     purged = list(node.call(operations.purge, name))
     with suppress(NotFound):  # the agent has no workspaces
         purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []

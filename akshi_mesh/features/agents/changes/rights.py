@@ -63,7 +63,10 @@ def allow(
 
 
 def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[str]) -> None:
-    """Add permissions such as `http_fetch:HOST` to an agent in `edit`. Raises UsageError."""
+    """Add permissions for the agent `name` to the pending configuration `edit`.
+
+    `texts` holds strings such as `http_fetch:HOST`. Raises UsageError if one is invalid.
+    """
     agent = edit.agent(name)
     allowed = read_allowed(checked_rights(node, texts))
     refuse_journal_of_others(node, name, allowed)
@@ -217,7 +220,10 @@ def deny(
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
-    """If another node deployed the agent, keep later deployments from granting `rights` again."""
+    """Record that the owner revoked `rights`, so that a remote deployment cannot grant them again.
+
+    Do nothing if the agent `name` was installed locally rather than deployed by another node.
+    """
     with suppress(RecordUnreadable):
         if not records.deployer(name)[0]:
             return

@@ -215,7 +215,10 @@ def _test_run(
 
 
 def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int:
-    """Return the A2A port to configure, or 0. `port` is the test run's result, if it had one."""
+    """Decide which A2A port to configure for a native agent, or return 0 if it is not a server.
+
+    `port` is the port that the test run detected, or None if the test run gave no result.
+    """
     named = project.a2a_port()
     if choices.a2a_port or port == 0 or (port is None and named is None):
         return choices.a2a_port
@@ -271,7 +274,10 @@ def write_allowed(
     cid: str,
     native: NativeStart | None = None,
 ) -> InstalledAgent:
-    """Add the agent with the permissions in `allowed`, and print any setup that it still needs."""
+    """Add the agent at `source` to the node, with the permissions in `allowed`.
+
+    Then print any setup that the agent still needs, such as a model or an MCP server.
+    """
     name = choices.name
     budget = choices.budget
     rights = from_here(session, _texts(allowed))
@@ -340,7 +346,10 @@ def _uses(source: Path, code: Source) -> Uses:
 
 
 def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> Allowed:
-    """Return `allowed`, plus the `uses` that the user grants. Without a terminal, only warn."""
+    """Ask the user about each capability that the agent `uses` but that is not in `allowed`.
+
+    Return `allowed` plus whatever the user granted. Without a terminal, only warnings are printed.
+    """
     given = dict(allowed)
     for capability, hosts in uses.items():
         if capability in given:

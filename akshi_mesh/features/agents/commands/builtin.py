@@ -54,7 +54,10 @@ def is_builtin(word: str, choices: Choices) -> bool:
 def for_assistant(
     word: str, choices: Choices, instructions: str | None, model: str | None, has_python: bool
 ) -> Choices:
-    """Add the assistant's options to `choices`. Raises UsageError if `word` is another agent."""
+    """Return `choices` with the built-in assistant's options added.
+
+    Raises UsageError unless `word`, the argument of `agents add`, refers to that assistant.
+    """
     if word != ASSISTANT or not is_builtin(word, choices):
         why = "--instructions, --model and --python are only for the built-in assistant"
         raise UsageError(why, hint="akshi-node agents add assistant --instructions TEXT")

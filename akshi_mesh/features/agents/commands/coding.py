@@ -96,7 +96,10 @@ def write_coding_agent(
 
 
 def _recipe(word: str, command: str | None) -> CodingRecipe | None:
-    """Load the recipe that `word` names, or return None if it names none or `command` is set."""
+    """Load the coding agent's install recipe that `word`, a built-in name or a path, refers to.
+
+    Return None if `word` is not a recipe, or if a custom `command` is given.
+    """
     if command is not None:
         return None
     if recipes.is_file_name(word):
@@ -182,7 +185,10 @@ def _from_recipe(
 
 
 def missing_packages(word: str, command: str | None) -> list[str]:
-    """Return the system packages that the recipe `word` still needs, or [] if there is none."""
+    """Return the system packages that the coding agent `word`, such as `codex`, still needs.
+
+    The result is empty if there is no install recipe for `word`, or a custom `command` is given.
+    """
     recipe = _recipe(word, command)
     return [] if recipe is None else recipe.missing_packages()
 
@@ -219,7 +225,10 @@ def _check_name(session: Session, folder: Path, choices: Choices) -> None:
 
 
 def _repository(typed: str) -> str:
-    """Return the absolute --workspace. Raises UsageError unless it is a git root with a commit."""
+    """Return the absolute path of the git repository that was passed to --workspace.
+
+    Raises UsageError unless it is the root of a repository with at least one commit.
+    """
     path = placed(str(Path(typed)), base=Path.cwd())
     if not typed or not Path(path).is_dir():
         raise UsageError(f"--workspace: no such directory: {path if typed else typed!r}")
@@ -263,7 +272,11 @@ def _routes(session: Session, model: str | None) -> list[str]:
 
 
 def _with_indexes(start: NativeStart, folder: Path, indexes: Indexes) -> NativeStart:
-    """Add the variables, toolchain paths and allow rules that the agent needs for `indexes`."""
+    """Return a coding agent's `start` settings, with access to the package indexes in `indexes`.
+
+    This adds the environment variables, readable toolchain paths and allow rules that the agent
+    needs to install packages.
+    """
     program = Path(ProgramFolder(folder).program(start.command[0]))
     toolchains = toolchain_environment(indexes.toolchains, program)
     return replace(

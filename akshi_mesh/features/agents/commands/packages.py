@@ -1,4 +1,6 @@
-"""`agents pack`, and `agents add` for a package, which shows its signer and its requests."""
+"""`agents pack`, and `agents add` for packages, which shows the signer and requested
+permissions.
+"""
 
 import re
 import shlex

@@ -51,14 +51,20 @@ class LabelAdapter:
         return None if task is None else task.state.label
 
     def bits_of(self, task_id: bytes) -> LabelBits | None:
-        """Return the two flags of a running task's label, or None if its agent has no labels."""
+        """Return flags for whether a running task has read untrusted text and private data.
+
+        Return None if its agent does not use data-flow labels.
+        """
         if (task := self._running.get(task_id)) is None:
             return None
         label = task.state.label
         return LabelBits(outside=bool(label.outside), private=bool(label.private))
 
     def seal(self, task_id: bytes) -> LabelBits | None:
-        """Store a task's final label, if any, in its result's transaction. Return its flags."""
+        """Store a task's final data-flow label in the same transaction as its result.
+
+        Return the label's untrusted and private flags, or None if the task has no label.
+        """
         if (task := self._running.get(task_id)) is None:
             return None
         self._store.keep(task_id, task.state, conversation=self._received(task_id).conversation_key)
@@ -103,7 +109,11 @@ class LabelAdapter:
         return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
 
     def use_config(self, config: Config) -> None:
-        """Delete the store labels of agents without labels, whose writes are no longer tracked."""
+        """Delete the stored data-flow labels of agents for which `config` disables label tracking.
+
+        This affects the labels on their journals and databases, which would become stale because
+        writes are no longer tracked.
+        """
         with suppress(StorageUnavailable):  # retried at the next reload or start
             self._store.forget({spec.name for spec in config.agents if spec.labels is None})
 

@@ -56,7 +56,10 @@ LABELS_SCHEMA: Final = (
 
 
 class LabelStore:
-    """Stores labels. Each write joins the open transaction, or starts its own."""
+    """Stores data-flow labels, which list the untrusted and private sources that data came from.
+
+    Each write joins the open transaction, or starts its own.
+    """
 
     def __init__(self, database: Database) -> None:
         self._db = database
@@ -78,7 +81,10 @@ class LabelStore:
         return None if text is None else _read(text)
 
     def keep(self, task_id: bytes, state: TaskLabel, *, conversation: bytes | None = None) -> None:
-        """Merge `state` into a task's label. Pass `conversation` once the task has ended."""
+        """Merge `state` into a task's stored data-flow label.
+
+        When the task finishes, pass `conversation`, the key of the conversation that it belongs to.
+        """
         old = self.of_task(task_id) or TaskLabel(CLEAN)
         provenance = json.dumps([astuple(step) for step in state.provenance or old.provenance])
         with self._db.joined():
@@ -94,7 +100,10 @@ class LabelStore:
             self._db.execute("DELETE FROM task_labels WHERE task_id = ?", (task_id,))
 
     def of_conversation(self, key: bytes, *, otherwise: Label) -> Label:
-        """Return the union of a conversation's labels, with `otherwise` for unlabeled tasks."""
+        """Return the union of the data-flow labels of a conversation's tasks.
+
+        A task with no stored label counts as having the label `otherwise`.
+        """
         rows = self._db.rows(
             "SELECT DISTINCT label FROM conversation_messages AS message LEFT JOIN task_labels"
             " ON task_labels.task_id = message.task_id AND conversation = key WHERE key = ?",
@@ -108,12 +117,18 @@ class LabelStore:
     # --- stores -----------------------------------------------------------------------------------
 
     def of_stores(self, agent: str) -> dict[str, Label]:
-        """Return an agent's labels by store: `journal`, `database` and `mcp:SERVER`."""
+        """Return the data-flow labels of an agent's journal, database and MCP servers.
+
+        The keys are `journal`, `database` and `mcp:SERVER`.
+        """
         sql = "SELECT store, label FROM store_labels WHERE agent = ? ORDER BY store"
         return {store: _read(text) for store, text in self._db.rows(sql, (agent,))}
 
     def of_store(self, agent: str, store: str) -> Label | None:
-        """Return the label of one store, or None if no labeled task has used that store."""
+        """Return the data-flow label of an agent's journal, database or MCP server.
+
+        Return None if no labeled task has used that store.
+        """
         sql = "SELECT label FROM store_labels WHERE agent = ? AND store = ?"
         text = self._db.value(sql, (agent, store))
         return None if text is None else _read(text)
@@ -125,7 +140,11 @@ class LabelStore:
             self._put(agent, store, new)
 
     def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
-        """Mark `stores`, and every store of the agent that has a label, as trusted and public."""
+        """Reset an agent's data-flow labels, so that its stored data counts as trusted and public.
+
+        This resets the label of each store named in `stores`, such as `journal`, and all other
+        labels that the agent's stores have.
+        """
         with self._db.transaction():
             for store in {*stores, *self.of_stores(agent)}:
                 self._put(agent, store, CLEAN)
@@ -136,7 +155,10 @@ class LabelStore:
             self._db.execute("DELETE FROM store_labels WHERE agent = ?", (agent,))
 
     def forget(self, agents: Collection[str]) -> None:
-        """Delete the journal and database labels of `agents`, whose writes are not tracked."""
+        """Delete the data-flow labels on the journals and databases of `agents`.
+
+        Use this for agents whose writes are not tracked, as their labels would become stale.
+        """
         own = "FROM store_labels WHERE store IN (?1, ?2)"
         for (agent,) in self._db.rows(f"SELECT DISTINCT agent {own}", (JOURNAL, DATABASE)):
             if agent in agents:
@@ -144,7 +166,10 @@ class LabelStore:
                     self._db.execute(f"DELETE {own} AND agent = ?3", (JOURNAL, DATABASE, agent))
 
     def has_data(self, agent: str, store: str, home: Home) -> bool:
-        """Return whether `store` is a journal with entries, or a database whose file exists."""
+        """Return whether an agent's journal has entries, or whether its database file exists.
+
+        `store` selects which to check. For any other store, the result is False.
+        """
         if store == JOURNAL:
             has_run = self._db.has_table("journal_unsealed")  # a new home has no journals
             return has_run and bool(JournalView(self._db).authors(agent))

@@ -165,7 +165,10 @@ def manifest_of(
 
 
 def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
-    """Describe the settings in `written`, the agent's table, that a package cannot include."""
+    """Describe the agent's settings that cannot be included in its package.
+
+    `written` is the agent's table in runtime.toml.
+    """
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which is triggered by a local journal")

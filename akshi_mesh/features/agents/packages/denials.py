@@ -1,4 +1,6 @@
-"""Match the permissions that the owner revoked, so that no deployment grants them again."""
+"""Match permissions that the owner revoked from a deployed agent, so no deployment restores
+them.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -27,7 +29,11 @@ def spelled(rights: Iterable[str]) -> set[str]:
 
 
 def is_deniable_permission(right: str) -> bool:
-    """Return whether `right` can be stored as revoked. Raises MalformedInput for a bad target."""
+    """Return whether the permission `right` can be put on an agent's list of revoked permissions.
+
+    That list keeps deployments from granting them again. Unknown capabilities and `filesystem` are
+    never listed. Raises MalformedInput if the permission's target is malformed.
+    """
     is_known = right == BUDGET or right.partition(":")[0] in set(Capability)
     return is_known and bool(spelled([right]))
 

@@ -88,7 +88,10 @@ class AgentFiles:
         )
 
     def purge(self, name: str) -> list[str]:
-        """Delete an agent's database and packages, and return which existed. Raises OSError."""
+        """Delete an agent's database and unpacked packages. Raises OSError.
+
+        Return the kinds of data that were deleted: "database", "packages", both or neither.
+        """
         from sandbox.agents.databases import delete_database
 
         self.release(name)

@@ -159,7 +159,10 @@ class Manifest(Record):
 
 @dataclass(frozen=True, slots=True)
 class AgentPackage:
-    """A package whose signature and file hashes were verified. `head` is its signed header."""
+    """An agent package whose signature and file hashes have been verified.
+
+    `head` is the signed header, which contains the manifest.
+    """
 
     manifest: Manifest
     head: bytes
@@ -180,7 +183,11 @@ def listed(files: Mapping[str, bytes]) -> tuple[PackedFile, ...]:
 
 
 def write_package(manifest: Manifest, files: Mapping[str, bytes], key: SigningKey) -> bytes:
-    """Serialize and sign a package. Raises Malformed if a reader would reject the manifest."""
+    """Serialize and sign a package.
+
+    Raises:
+        Malformed: a reader would reject the manifest.
+    """
     encoded = manifest.encode()
     # Decode the manifest to validate it, so that we never sign what readers would reject.
     Manifest.decode(encoded)

@@ -96,7 +96,10 @@ class AgentRecords:
             self._write(agent, "denied", sorted(rights))
 
     def deployer(self, agent: str) -> tuple[str, str]:
-        """Return the deploying node's DID and the path of its code, or two empty strings."""
+        """Return the DID of the node that deployed the agent, and the path of the deployed code.
+
+        Both are empty strings if the agent was not deployed by a node.
+        """
         did, path = self._read(agent, "deployer") or ("", "")
         return did, self._home.package_source(path)
 
@@ -172,7 +175,10 @@ class AgentRecords:
     # --- the files of release 0.2 -----------------------------------------------------------------
 
     def import_files(self) -> None:
-        """Copy the record files of release 0.2, unless they are unreadable or already imported."""
+        """Copy the agent records that release 0.2 kept in files into the database.
+
+        Files that are unreadable or already imported are skipped.
+        """
         with self._database.transaction():
             for agent, kind in self._only_in_files():
                 with suppress(RecordUnreadable):  # reported by `unreadable`
@@ -223,7 +229,11 @@ class AgentRecords:
         return found
 
     def _write(self, agent: str, kind: Kind, value: object) -> None:
-        """Store a record. None is stored too, or `_read` would use the file of release 0.2."""
+        """Store `value` as an agent's record of type `kind`.
+
+        A `value` of None is stored too. Otherwise `_read` would fall back to the file in which
+        release 0.2 kept this record.
+        """
         row = (agent, kind, json.dumps(value))
         with self._database.transaction(fsync=True):
             self._database.execute("INSERT OR REPLACE INTO agent_records VALUES (?, ?, ?)", row)

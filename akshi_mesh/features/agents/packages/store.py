@@ -51,7 +51,10 @@ class PackageStore:
             return None
 
     def prune(self, sources: Iterable[str]) -> None:
-        """Delete partly unpacked packages, and all that contain none of the paths `sources`."""
+        """Delete partly unpacked packages, and all packages except those containing `sources`.
+
+        `sources` are the paths of the agent code that is still needed.
+        """
         kept = set(map(self._digest, sources))
         for work in self.path.glob(".new*"):
             shutil.rmtree(work, ignore_errors=True)

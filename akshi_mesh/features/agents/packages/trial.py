@@ -111,7 +111,10 @@ async def own_runtime(
 
 
 def _write_trial(source: Path, trial: Path) -> str:
-    """Write an agent at `trial` that imports the agent at `source`. Return the module's name."""
+    """Write a wrapper agent at `trial` for testing that the agent at `source` can be imported.
+
+    Return the name of the module to import.
+    """
     order = json.loads(read_source(source).order)
     folder = trial.with_name(LIBRARIES)
     for name, (_, file, text) in order["modules"].items():
@@ -135,7 +138,10 @@ class _Trial:
     _ended: list[Answer] = field(default_factory=list)
 
     async def run(self, path: Path, module: str | None) -> str:
-        """Start the agent, and import `module` if given. Return why that failed, or "" if not."""
+        """Start the agent at `path` in a worker process, and have it import `module`, if given.
+
+        Return an error message, or "" if the agent can start.
+        """
         spec = replace(
             spec_of("tried", str(path), {}), memory_mb=self.memory_mb, wasm_features=self.features
         )

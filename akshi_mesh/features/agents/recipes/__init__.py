@@ -160,6 +160,9 @@ def is_file_name(word: str) -> bool:
 
 
 def folder_of(home: Home, agent: str) -> Path:
-    """Return where a coding agent is installed: outside the node's home, which it must not see."""
+    """Return the directory in which a coding agent is installed.
+
+    It is outside the node's home directory, which agents must not see.
+    """
     home_hash = hashlib.sha256(os.fsencode(home.path.resolve())).hexdigest()[:8]
     return data_folder("akshi-agents") / f"{agent}-{home_hash}"

@@ -103,7 +103,10 @@ def _value_problems(recipe: CodingRecipe) -> Iterator[str]:
 
 
 def describe(recipe: CodingRecipe) -> Iterator[str]:
-    """Yield what `recipe` installs, runs and configures. Escape these untrusted lines to print."""
+    """Yield lines of text that describe what `recipe` installs, runs and configures.
+
+    The lines contain untrusted text, so escape them before printing.
+    """
     packages = ", ".join((f"{recipe.package}@{recipe.version}", *recipe.pinned))
     yield f"installs from npm, with dependencies and without install scripts: {packages}"
     interpreter = ["node"] if recipe.node else []

@@ -87,7 +87,11 @@ class AgentLog:
     async def read(
         self, agent: str, *, after: int, task_prefix: str, wait_s: float
     ) -> list[KeptLine]:
-        """Return the lines after number `after`, waiting up to `wait_s` if there are none yet."""
+        """Return an agent's buffered log lines whose sequence number is greater than `after`.
+
+        Only tasks whose hex ID starts with `task_prefix` count. If no line matches yet, wait up to
+        `wait_s` seconds.
+        """
         found: list[KeptLine] = []
         with trio.move_on_after(max(0.0, wait_s)):
             while not (found := self._find(agent, after, task_prefix)):

@@ -329,7 +329,10 @@ class Attempts:
                 _log_unsaved(attempt, error)
 
     def _end(self, attempt: StartAttempt, outcome: messages.Outcome) -> None:
-        """In the caller's transaction, store the outcome, and commit or drop the staged entries."""
+        """Store a task's outcome, in the caller's transaction.
+
+        The task's pending journal entries are committed if it succeeded, and dropped otherwise.
+        """
         now = self.clock()
         if isinstance(outcome, messages.Completed):
             if self.mesh.journals.commit_staged(attempt.task_id):
@@ -344,7 +347,10 @@ class Attempts:
             self.traces.keep(attempt.task_id, trace)
 
     def _note_trace(self, attempt: StartAttempt, trace: bytes | None) -> None:
-        """Hold a run's recording until the task ends. A later run replaces the recording."""
+        """Hold the recording of a task's run, used for replay, until the task ends.
+
+        If the task runs again, the new recording replaces this one.
+        """
         if trace is None:
             self._traced.pop(attempt.task_id, None)
         else:
@@ -405,7 +411,10 @@ def _log_unsaved(attempt: StartAttempt, error: StoreError | ActFailed) -> None:
 def task_run(
     attempt: StartAttempt, me: bytes, token_of: Callable[[str], bytes] = lambda _: b""
 ) -> ports.TaskRun:
-    """Describe an attempt's task for the sandbox. `token_of` returns a client's token hash."""
+    """Build the sandbox's description of the task that `attempt` starts.
+
+    `me` is this node's public key. `token_of` returns the token hash of an API client.
+    """
     peer = str(Did(attempt.peer))
     chain = attempt.chain
     sender = chain[-1] if chain else peer

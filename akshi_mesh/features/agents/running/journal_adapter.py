@@ -123,9 +123,10 @@ async def _await_query(query: Awaitable[ResultT]) -> ResultT:
 def read_page(
     view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
 ) -> str:
-    """Return a JSON page of up to `limit` entries after the cursor `after`.
+    """Return a JSON page of up to `limit` journal entries that follow the cursor `after`.
 
-    The page ends early if it would exceed the response size limit.
+    The page ends early if it would exceed the response size limit. Entries that the task has
+    written but not yet committed come last.
     """
     entries: list[str] = []
     left_bytes = PAGE_BYTES_MAX
@@ -147,8 +148,9 @@ def _entries(
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
-    The task's staged entries come last. They are counted once, when reading reaches them, and later
-    entries are left out. Otherwise a task that writes while it reads would never reach the end.
+    Entries that the task `task_id` has written but not committed come last. They are counted once,
+    when reading reaches them, and later ones are left out. Otherwise a task that writes while it
+    reads would never reach the end.
     """
     if match := _STAGED_CURSOR.fullmatch(after):
         done, end = map(int, match.groups())

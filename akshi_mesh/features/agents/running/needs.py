@@ -16,7 +16,10 @@ _Requested = tuple[bool, frozenset[str]]  # whether a package needs a directory,
 
 @dataclass(eq=False, repr=False)
 class AgentNeeds:
-    """Finds what an agent is missing. `others` has the checks that other features supply."""
+    """Finds what an agent needs but does not have, such as a directory or an MCP server.
+
+    `others` contains additional checks, supplied by other features.
+    """
 
     home: Home
     others: Sequence[Callable[[AgentSpec], Iterable[Lack]]]

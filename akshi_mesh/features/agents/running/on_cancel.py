@@ -91,7 +91,10 @@ class CancelRequests:
                 )
 
     async def _send(self, task: TaskView) -> None:
-        """Send the cancel request registered for `task`, if its agent may still make it."""
+        """Send the HTTP request that an agent registered for cancelling `task` on a remote server.
+
+        Do nothing if the agent's current permissions no longer allow that request.
+        """
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
         stored = self.database.value(sql, (task.id,))
         spec = self.agents.get(task.agent)
@@ -115,7 +118,12 @@ class CancelRequests:
             await self.http.fetch(outbound)
 
     def _may_ask(self, spec: AgentSpec) -> bool:
-        """Return whether this is a running `url` agent whose ordinary requests need no approval."""
+        """Return whether the node may send an HTTP cancel request on this agent's behalf.
+
+        The agent must be a proxy for a remote server (it has a `url`), and must not be stopped. Its
+        approval rule for HTTP requests must be "high" (only high-risk ones need approval) or
+        "never".
+        """
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return bool(spec.url) and when in {"high", "never"} and not self.is_stopped(spec.name)
 

@@ -138,9 +138,10 @@ class TaskAdapter:
         return is_reachable or task.ended_ms is not None
 
     def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
-        """Return the waiting task's agent, and the agents that run its subtasks `ids`.
+        """Return the name of a waiting task's agent, and the names of the agents that it waits for.
 
-        The set is empty if any subtask is remote or finished, since the wait then cannot deadlock.
+        `ids` are the subtasks that the task `task_id` waits for. The set of names is empty if any
+        subtask is remote or finished, because the wait then cannot deadlock on this node.
         """
         waiter = self.tables.received.get(task_id)
         assert waiter is not None, "only a task on this node can wait for subtasks"

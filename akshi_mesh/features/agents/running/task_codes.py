@@ -88,7 +88,10 @@ class TaskCodes:
         return task_id in self._pinned
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
-        """Return the earlier code that a task is pinned to, or None if unpinned or lost."""
+        """Return the earlier version of its agent's code that a task must keep running on.
+
+        Return None if the task is not tied to an earlier version, or that code is lost.
+        """
         code = self._pinned.get(task_id)
         if code is None:
             return None

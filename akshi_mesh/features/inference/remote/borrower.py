@@ -203,7 +203,10 @@ class BorrowedPrompt:
 
 
 class _LenderResponse:
-    """Iterates over a peer's streamed text. Afterward, `result` holds the final message."""
+    """Iterates over the text that a peer's model streams back.
+
+    When the iteration ends, `result` holds the peer's final message: a response or an error.
+    """
 
     def __init__(self, reader: WireReader) -> None:
         self.result: Json = {}

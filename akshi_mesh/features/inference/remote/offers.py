@@ -83,7 +83,10 @@ def expected_prices(price: Price | None) -> list[str]:
 
 
 def covers_price(expected: object, price: Price) -> bool:
-    """Return whether a peer's unvalidated [input price, output price] is at least `price`."""
+    """Return whether a peer is prepared to pay at least `price` for one of this node's models.
+
+    `expected` is the unvalidated [input price, output price] list from the peer's request.
+    """
     if not isinstance(expected, list):
         return False
     try:

@@ -18,7 +18,10 @@ _PLAYWRIGHT_PORT: Final = 8931  # as in its README
 
 
 def warn_of_browser(argv: Sequence[str], agent: str, name: str, dialog: Dialog) -> None:
-    """If the server `argv` would launch a browser, suggest running it outside the jail instead."""
+    """Warn if the MCP server command `argv` would launch a browser, which fails in a jail.
+
+    The warning suggests running the server separately, and adding it to `agent` by URL.
+    """
     package = package_of(argv)
     program = " ".join(package.wanted if package else argv[:2])
     options = {word.partition("=")[0] for word in argv}

@@ -56,14 +56,20 @@ class PathRights:
         return found
 
     def in_variables(self, env: Mapping[str, str]) -> dict[str, str]:
-        """Ask for access to each path in `env`; return `env` with absolute paths."""
+        """Ask the user to grant access to each path among the values of `env`.
+
+        Return a copy of `env` in which those paths are absolute.
+        """
         return {
             name: self._named(value) if _looks_like_path(value) and ":" not in value else value
             for name, value in env.items()
         }
 
     def of_script(self, script: str) -> None:
-        """Let the server read its own `script`. For Node.js, also ask for the project directory."""
+        """Let the MCP server read its own `script`.
+
+        For a Node.js script, also ask the user to grant access to the project directory.
+        """
         folders = Path(script).parents if script.endswith(("js", ".ts")) else ()
         project = next((folder for folder in folders if (folder / "package.json").is_file()), None)
         if project is not None and "node_modules" not in project.parts:

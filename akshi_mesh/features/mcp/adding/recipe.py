@@ -94,7 +94,10 @@ def from_argv(argv: Sequence[str]) -> Recipe:
 
 
 def from_json(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
-    """Return the only server in the JSON `text`, or the one called `name`. Raises UsageError."""
+    """Parse the JSON `text` and return its only MCP server, or the one called `name`.
+
+    Raises UsageError.
+    """
     entry = _entry(_parsed(text), name)
 
     def expanded(reference: re.Match[str]) -> str:

@@ -142,7 +142,10 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
 
 
 def reinstall(setup: ServerSetup, agent: str, name: str, python: str | None) -> None:
-    """Rebuild the virtual environment of a server from PyPI. Only its `argv` changes."""
+    """Rebuild the virtual environment of an MCP server that was installed from PyPI.
+
+    The server's configured `argv` is updated to the new location. Its other settings are kept.
+    """
     edit = ConfigEdit(setup.config_path)
     edit.check()
     argv = edit.get((*_known_key_path(edit, agent, name), "argv"), [])
@@ -167,7 +170,10 @@ def reinstall(setup: ServerSetup, agent: str, name: str, python: str | None) -> 
 
 
 def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
-    """Remove a server with its package, pins and secrets. Return its data directory, if any."""
+    """Remove an MCP server with its package, tool approvals and secrets.
+
+    Return its data directory, if it has one.
+    """
     with changing(setup.config_path) as edit:
         key_path = _known_key_path(edit, agent, name)
         old = edit.get(key_path)
@@ -180,7 +186,10 @@ def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
 
 
 class _Entry:
-    """Builds a new server's runtime.toml table. Each side effect adds its reversal to `undo`."""
+    """Builds the runtime.toml table for a new MCP server.
+
+    Each step that has a side effect pushes a callback onto `undo`, so that it can be rolled back.
+    """
 
     def __init__(self, setup: ServerSetup, agent: str, new: NewServer, undo: ExitStack) -> None:
         self.secrets: dict[SecretBinding, str] = {}
@@ -262,7 +271,10 @@ class _Entry:
         }
 
     def put(self, edit: ConfigEdit, table: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Add the server's `table` to `edit`. Return the table that it replaces, or {}."""
+        """Add the MCP server's TOML `table` to the pending configuration change `edit`.
+
+        Return the table that it replaces, or an empty one.
+        """
         agent = self._agent
         new = self._new
         edit.check()
@@ -452,9 +464,11 @@ def _checked(function: Any, *arguments: object, **named: object) -> Any:
 
 
 def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
-    """Return whether the built-in assistant must be added first, to get the new server.
+    """Return whether the built-in assistant must be created, so that a new MCP server has an agent.
 
-    `named` is the agent that the user chose, or None.
+    `named` is the agent that the user chose, or None. The assistant is needed if it does not exist,
+    and either the user chose it, or the user chose no agent and the node only has agents that
+    cannot use MCP tools.
     """
     names = [agent["name"] for agent in edit.get(("agents",), [])]
     has_only_others = named is None and bool(names) and not _users_of_tools(edit)
@@ -502,7 +516,10 @@ def _known_key_path(edit: ConfigEdit, agent: str, name: str) -> KeyPath:
 
 
 def _take_old(edit: ConfigEdit, agent: str, new: NewServer, dialog: Dialog) -> Mapping[str, Any]:
-    """Remove and return the table that `new` replaces, or {}. Raises UsageError if it may not."""
+    """Remove the MCP server called `new.name` from `edit`, and return its table, or {} if absent.
+
+    Raises UsageError if the server exists and `new.replace` is false.
+    """
     key_path = _key_path_of(edit, agent, new.name)
     if key_path is None:
         return {}
@@ -520,7 +537,10 @@ def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
 
 
 def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
-    """Remove the allow rules for server `name`, so that a later namesake does not inherit them."""
+    """Remove the agent's allow rules for the MCP server `name`.
+
+    Otherwise a server that is later added under the same name would inherit them.
+    """
     of_labels = [("labels", key) for key in ("allow", "trusted", "public")]
     for keys in (("approval", "mcp", "allow"), *of_labels):
         key_path = (*edit.agent(agent), *keys)
@@ -569,7 +589,10 @@ def _secret_prefix(agent: str, server: str) -> str:
 
 
 def servers_folder() -> Path:
-    """Return where servers are installed: outside the node's home, which they must not see."""
+    """Return the directory in which MCP servers are installed.
+
+    It is outside the node's home directory, which servers must not see.
+    """
     return data_folder("akshi-mcp")
 
 

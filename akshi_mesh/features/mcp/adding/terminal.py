@@ -109,7 +109,10 @@ def remove(session: Session, agent: str, name: str) -> None:
 def confirm_reads(
     session: Session, agent: str, server: str, named: Sequence[str] | None, *, yes: bool
 ) -> None:
-    """Confirm the `named` tools as read-only. If None, ask about the tools annotated as such."""
+    """Confirm the `named` tools as read-only.
+
+    If `named` is None, ask the user to confirm the tools that the server annotates as read-only.
+    """
     infos = session.call(operations.tools, agent, server)
     infos = infos or session.call(operations.look, agent, server)
     pinned = {info.tool: info for info in infos if info.state == "approved"}

@@ -255,7 +255,10 @@ class Login:
         return self._logins.wall_ms() / 1_000
 
     def _stored(self) -> tuple[OAuthClient | None, int | None]:
-        """Return the OAuth client and its refresh time, if there is a login for the current URL."""
+        """Return the stored OAuth client and the time when its token is due for a refresh.
+
+        Return (None, None) unless there is a login for the server's currently configured URL.
+        """
         for text, renew_ms in list(
             self._logins.database.execute(
                 "SELECT client, renew_ms FROM mcp_logins WHERE agent = ? AND server = ?",
@@ -307,7 +310,10 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
 
 
 def _secret_endpoint(text: str) -> str:
-    """Reduce a URL to the origin and path to which a secret is bound. Raises BadRequest."""
+    """Reduce the URL `text` to its origin and path, the form in which secrets are bound to URLs.
+
+    Raises BadRequest if the URL is malformed.
+    """
     try:
         url = Url.parse(text)
     except MalformedInput as malformed:

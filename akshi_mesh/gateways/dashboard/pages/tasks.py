@@ -196,7 +196,10 @@ def _question_or_result(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
 
 
 async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
-    """Return a task's conversation with its URLs, or None if it cannot be opened as a chat."""
+    """Return the conversation that a task belongs to, with its dashboard URLs.
+
+    Return None if the task cannot be opened as a chat.
+    """
     found = await view.call(operations.conversation_of, task_id)
     if found is None:
         return None
