@@ -497,7 +497,7 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
         service.of_tasks,
         send=lambda peer, body: node.links.send(peer, CALLS, body),
         answers=lambda peer: node.mesh.support.supports(peer, Feature.CALLS),
-        is_own_device=lambda peer: peer in node.trust.store.own_devices(),
+        is_own_device=node.trust.is_own_device,
     )
     node.router.on_message[CALLS] = exchange.take
     node.runs.append(exchange.run)

@@ -2,9 +2,14 @@
 
 import random
 from contextlib import suppress
+from types import SimpleNamespace
+from unittest.mock import Mock
 
+import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
+from akshi_mesh.features.audit import service
 from akshi_mesh.features.audit.calls import (
     ANSWER_S,
     DETAIL_BYTES_MAX,
@@ -14,8 +19,10 @@ from akshi_mesh.features.audit.calls import (
     CallsMessage,
 )
 from identity.errors import Malformed
+from tests.memberships import fresh_key
 
 TASK = bytes(32)
+LAPTOP = fresh_key().public_key
 
 
 def answer(*records):
@@ -45,3 +52,25 @@ async def test_answer_from_different_peer_is_ignored(autojump_clock, nursery):
     nursery.start_soon(another_answers)
     assert await exchange.ask(b"bob", TASK, since_ms=0, until_ms=1) is None
     assert trio.current_time() == ANSWER_S
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+async def test_own_device_gets_records_only_while_its_entry_is_valid(
+    autojump_clock, nursery, is_valid
+):
+    reads = []
+
+    async def of_tasks(task_ids, **_):
+        reads.append(task_ids)
+        return []
+
+    store = SimpleNamespace(own_devices=lambda: [LAPTOP])  # this includes expired entries
+    node = Mock(trust=SimpleNamespace(store=store, is_own_device=lambda _: is_valid))
+    node.router.on_message = {}
+    exchange = service._calls(node, SimpleNamespace(of_tasks=of_tasks))
+    nursery.start_soon(exchange.run)
+    await wait_all_tasks_blocked()
+    exchange.take(LAPTOP, CallsMessage(TASK, 0, 1).encode())
+    await wait_all_tasks_blocked()
+    assert node.links.send.call_count == 1
+    assert bool(reads) == is_valid
