@@ -4,7 +4,7 @@ import json
 import shutil
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 from zoneinfo import ZoneInfo
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.client import Client
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
@@ -123,7 +124,8 @@ class Trial:
         call(memory.clear, AGENT)
         call(schedule.clear, AGENT)
         for conversation in call(tasks.conversations):
-            call(tasks.forget, conversation["target"], conversation["context_id"])
+            with suppress(NotFound):  # a delegated conversation is deleted with its parent
+                call(tasks.forget, conversation["target"], conversation["context_id"])
         for text, at in request.reminders.items():
             when = f"{moment_of(at, now):%Y-%m-%d %H:%M}"
             call(schedule.add, AGENT, text, at=when, remind=True, timezone=self._zone.key)
