@@ -210,15 +210,15 @@ class EndpointRule:
     @classmethod
     def _parse_place(cls, place: str) -> Self:
         whole = place if "://" in place else f"https://{place}"
-        wild = re.sub(r"://\*\.", "://", whole, count=1)
+        start, _, rest = whole.partition("://")
         try:
-            scheme, host, port, path, query = _split(wild)
+            scheme, host, port, path, query = _split(f"{start}://{rest.removeprefix('*.')}")
         except MalformedInput as malformed:
             raise MalformedInput(malformed.why, what="endpoint", text=place) from malformed
         if query or "?" in place:
             raise MalformedInput("a rule cannot have a query string", what="endpoint", text=place)
         return cls(
-            host if wild == whole else f"*.{host}",
+            f"*.{host}" if rest.startswith("*.") else host,
             scheme,
             PORTS[scheme] if port is None else port,
             path.removesuffix("/") or "/",

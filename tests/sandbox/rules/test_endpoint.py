@@ -503,3 +503,9 @@ def test_web_rule_cannot_be_altered(change):
 @pytest.mark.parametrize(("host", "is_covered"), [("8.8.8.8", True), ("10.0.0.1", False)])
 def test_web_rule_covers_only_public_addresses(host, is_covered):
     assert WEB.covers(Url.parse(f"https://{host}/"), "GET") is is_covered
+
+
+@pytest.mark.parametrize("host", ["a.example", "*.a.example"])
+def test_star_in_the_path_does_not_make_the_host_a_wildcard(host):
+    rule = EndpointRule.parse(f"https://{host}/b://*.c")
+    assert (rule.host, rule.path) == (host, "/b://*.c")
