@@ -485,10 +485,12 @@ class Fetch(HostCall):
         url = self.request.url
         method = self.request.method
         names = ports.secrets.names_for(agent, url, method)
-        spec = ports.labels.spec_of(agent) if names and ports.labels else None
+        if not names:
+            return CallPreview()
+        spec = ports.labels.spec_of(agent) if ports.labels else None
         if spec is not None and not named_rules(spec.endpoints, url, method):
             return CallPreview()  # the web rule never sends a secret
-        return CallPreview(fields=("http_fetch.secret",) if names else (), secrets=names)
+        return CallPreview(fields=("http_fetch.secret",), secrets=names)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return await context.waited(self._fetch_paid(context), leaves=True)

@@ -35,7 +35,9 @@ ORIGIN: Final = b"http://reader.akshi.internal/"
 REQUEST_BYTES_MAX: Final = 128 << 10  # one message part, in base64
 NAME_CHARS_MAX: Final = 255
 BLOCK_MS: Final = 1.0  # event loop time charged for forwarding one block
-_AFTER_DIGITS_MAX: Final = 9
+BLOCK_BYTES: Final = 64 << 10
+LISTED_BYTES_MAX: Final = 1_024  # a refused request is only parsed for its hint up to this size
+AFTER_DIGITS_MAX: Final = 9
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +80,7 @@ class ReadFileText(PathCall):
 
     @classmethod
     def listed_in(cls, first: Any) -> str:
-        is_short = isinstance(first, bytes) and len(first) <= 1_024
+        is_short = len(first) <= LISTED_BYTES_MAX
         return cls.read(json_cbor.loads(first)).path.mount_word if is_short else ""
 
     @property
@@ -204,7 +206,7 @@ def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str
             f"expected an object with string values and only the keys {', '.join(known)}"
         )
     after = asked.get("after") or "0"
-    if not (after.isascii() and after.isdecimal() and len(after) <= _AFTER_DIGITS_MAX):
+    if not (after.isascii() and after.isdecimal() and len(after) <= AFTER_DIGITS_MAX):
         raise MalformedInput("after: expected the `next` value of an earlier result")
     return known | asked, int(after)
 
@@ -218,7 +220,7 @@ async def _text(context: CallContext, source: DocumentSource, start: int, mask: 
     readers = require_port(context.ports.readers, "this node has no document reader")
     reading = readers.read((task.agent, task.originator, task.principal), source, start)
     data = await context.wait_with_clock_paused(context.waited(reading))
-    context.charge(BLOCK_MS * len(data) / (64 << 10))
+    context.charge(BLOCK_MS * len(data) / BLOCK_BYTES)
     if mask is not None:  # secrets in a compressed file only become visible now
         data = mask.cover(data)
         mask.report()

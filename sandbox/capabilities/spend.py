@@ -22,7 +22,15 @@ from sandbox.capabilities.base import (
     require_port,
 )
 from sandbox.errors import MalformedInput
-from sandbox.rules.budget import INFERENCE, PAYEE_CHARS_MAX, Account, Cost, Money, check_rail
+from sandbox.rules.budget import (
+    INFERENCE,
+    PAYEE_CHARS_MAX,
+    RAIL_CHARS_MAX,
+    Account,
+    Cost,
+    Money,
+    check_rail,
+)
 from sandbox.rules.labels import Egress, Flow, Reach
 
 if TYPE_CHECKING:
@@ -59,7 +67,7 @@ def read_charge(table: object) -> Charge:
         raise MalformedInput(f"the payment field {wrong!r} is missing or unknown")
     try:
         money = Money(table["amount_micros"], table["currency"])
-        rail = check_rail(_text("rail", table["rail"], 64))
+        rail = check_rail(_text("rail", table["rail"], RAIL_CHARS_MAX))
     except MalformedInput as malformed:
         raise MalformedInput(malformed.why) from malformed
     if money.micro == 0 or rail == INFERENCE:

@@ -332,8 +332,7 @@ class _Meter:
     def watch(self, task: "trio.lowlevel.Task") -> None:
         import trio
 
-        if not self._tasks:
-            trio.lowlevel.add_instrument(self)  # type: ignore[arg-type]
+        trio.lowlevel.add_instrument(self)  # type: ignore[arg-type]  # idempotent
         self._tasks.add(task)
 
     def task_spawned(self, task: "trio.lowlevel.Task") -> None:

@@ -133,12 +133,11 @@ class RiskTable:
     otherwise the longest match wins.
     """
 
-    __slots__ = ("_exact", "_known", "_lines", "_prefixes")
+    __slots__ = ("_known", "_lines", "_prefixes")
 
     def __init__(self, lines: Mapping[str, tuple[Tier, int]]) -> None:
         """Create a table from `lines`, a validated mapping of keys to (risk tier, weight)."""
         self._lines = dict(lines)
-        self._exact = {key: line for key, line in lines.items() if not key.endswith("*")}
         self._prefixes = {key[:-1]: line for key, line in lines.items() if key.endswith("*")}
         self._known: dict[str, RiskRatedField] = {}
 
@@ -186,7 +185,7 @@ class RiskTable:
         return Risk.of(map(self.judge, names))
 
     def _line(self, field: str) -> tuple[Tier, int]:
-        exact = self._exact.get(field)
+        exact = self._lines.get(field)
         if exact is not None:
             return exact
         end = len(field)

@@ -121,7 +121,9 @@ def is_typed(word: str, typed: str) -> bool:
     >>> is_typed("ann@x.org", "Mail it to ann@x.org."), is_typed("ann@x.org", "joann@x.org.uk")
     (True, False)
     """
-    at = typed.find(word) if 0 < len(word) <= TYPED_CHARS_MAX else -1
+    if not 0 < len(word) <= TYPED_CHARS_MAX:
+        return False
+    at = typed.find(word)
     while at >= 0:
         if _BEGINS_WORD.match(typed, at) and _ENDS_WORD.match(typed, at + len(word)):
             return True

@@ -91,8 +91,8 @@ class Use:
 
 def permissions_of(who: str, scope: Scope, *, hint: str = "") -> Permissions:
     """Convert the capabilities and spending limit in `scope` to `Permissions` for party `who`."""
-    spend = scope.spend and Money(scope.spend.micro, scope.spend.currency)
-    return Permissions(who, scope.caps, spend or None, hint)
+    spend = Money(scope.spend.micro, scope.spend.currency) if scope.spend else None
+    return Permissions(who, scope.caps, spend, hint)
 
 
 def permissions_of_client(name: str, scope: Scope) -> Permissions:

@@ -149,9 +149,8 @@ class Search:
         lowered = data.lower()
         for number, _, end in self._ends(lowered):
             for spelling, watch in self._spelled[number]:
-                start = end - len(spelling)
-                if start >= 0 and lowered.startswith(spelling, start):
-                    yield SecretHit(start, end, watch)
+                if lowered.endswith(spelling, 0, end):
+                    yield SecretHit(end - len(spelling), end, watch)
 
     def beginnings(self, data: bytes) -> Iterator[SecretHit]:
         """Yield matches of at least the first third of a secret, to catch truncated secrets.
@@ -333,11 +332,12 @@ class Redactor:
         ends: dict[str, int] = {}
         for hit in hits:
             name = hit.watch.name
-            if hit.start >= ends.get(name, 0):
+            earlier_end = ends.get(name, 0)
+            if hit.start >= earlier_end:
                 if name not in self.hits and self._on_found is not None:
                     self._on_found(hit.watch)
                 self.hits[name] = self.hits.get(name, 0) + 1
-            ends[name] = max(ends.get(name, 0), hit.end)
+            ends[name] = max(earlier_end, hit.end)
         return [(hit.start, hit.end) for hit in hits]
 
 
