@@ -164,6 +164,10 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the check only skips work that would find nothing",
     ),
+    ("sandbox/capabilities/assistant/notes.py", "_require_still_free", "operand dropped"): (
+        1,
+        "an agent with a writable folder has labels; the type checker does not know",
+    ),
     ("sandbox/capabilities/base.py", "entry_text", "operand dropped"): (
         1,
         "a text has at least as many bytes as characters; the operand saves encoding it",
@@ -183,6 +187,10 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
     ("sandbox/audit.py", "AuditRecord.from_cbor", "constant changed"): (
         1,
         "the keys have been checked, so the lengths are equal",
+    ),
+    ("sandbox/pacing/rate.py", "LoopShare.charged", "operand dropped"): (
+        1,
+        "the variable is set throughout the block; the type checker does not know",
     ),
     ("sandbox/pacing/rate.py", "TokenBucket.wait_s", "bound moved"): (
         2,
@@ -224,6 +232,14 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the check only skips work that would find nothing",
     ),
+    ("sandbox/rules/multi_search.py", "_Automaton.__init__", "constant changed"): (
+        1,
+        "no byte maps to the extra column",
+    ),
+    ("sandbox/rules/multi_search.py", "_Automaton.matches", "constant changed"): (
+        1,
+        "state 1 acts like a byte before the data, and `endswith` rejects matches that need it",
+    ),
     ("sandbox/rules/multi_search.py", "_Automaton.matches", "always true"): (
         1,
         "the check only skips work that would find nothing",
@@ -235,6 +251,34 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
     ("sandbox/rules/secrets.py", "Redactor.text", "never true"): (
         2,
         "the check only skips work that would find nothing",
+    ),
+    ("sandbox/rules/secrets.py", "Search.escaped_hits", "never true"): (
+        1,
+        "without hits, no offsets are mapped; the check only saves preparing the map",
+    ),
+    ("sandbox/rules/secrets.py", "_unquoted", "constant changed"): (
+        1,
+        "two passes leave no `%%`, so a third changes nothing",
+    ),
+    ("sandbox/rules/links.py", "_decoded", "always true"): (
+        1,
+        "ASCII has no format characters; the check only saves looking for them",
+    ),
+    ("sandbox/rules/tool_lines.py", "_LineIndex.__init__", "constant changed"): (
+        1,
+        "each set still gets a bit of its own",
+    ),
+    ("sandbox/rules/tool_lines.py", "_LineIndex.covering", "operand dropped"): (
+        1,
+        "once `covered` is 0, it stays 0; the operand only saves the lookups",
+    ),
+    ("sandbox/rules/tool_lines.py", "_LineIndex._mask_of", "operand dropped"): (
+        1,
+        "the folder would add no bit; the operand only saves checking the path",
+    ),
+    ("sandbox/rules/undoable.py", "_indented", "constant changed"): (
+        1,
+        "a tab in the first four columns fills them at any width from 4",
     ),
     ("identity/cbor.py", "loads", "operand dropped"): (
         1,

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from identity.trust import Capability
 from sandbox.capabilities.filesystem import (
     PATH_BYTES_MAX,
     GuestPath,
@@ -18,6 +19,7 @@ from sandbox.capabilities.filesystem import (
 )
 from sandbox.errors import MalformedInput
 from sandbox.rules.labels import Flow, Label, LabelRules
+from sandbox.rules.permissions import Use
 from tests.sandbox.fakes import spec
 
 
@@ -118,3 +120,12 @@ async def test_secret_that_is_masked_in_a_file_is_reported():
 def test_summary_of_permissions_marks_writable_folders():
     agent = SimpleNamespace(filesystem_allowed=("/a", "/b"), filesystem_writable=("/b",))
     assert covers(agent) == ("/a", "/b (writable)")
+
+
+def test_longest_path_is_still_parsed_for_its_mount_name():
+    path = ("/notes" + ("/" + "a" * 200) * PATH_BYTES_MAX)[:PATH_BYTES_MAX]
+    assert ReadFile.listed_in(path) == "/notes"
+
+
+def test_listing_the_root_needs_permission_for_any_folder():
+    assert ListFiles.read("/", "", 9).use("", None) == Use(Capability.FILESYSTEM, is_any=True)

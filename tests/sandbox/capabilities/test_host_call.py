@@ -1,6 +1,7 @@
 """The capability, effect and risk fields of each host function."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -8,7 +9,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import FUNCTIONS, RISKS
-from sandbox.capabilities.base import Effect
+from sandbox.capabilities.base import Effect, HostCall, Parameter
 from sandbox.capabilities.http_fetch import HEADERS_MAX
 from sandbox.gate import Ask, Audit, Begin, Consult, Recall, Request, host_call
 from sandbox.rules.approvals import ApprovalRule, Approved, Tier
@@ -171,3 +172,26 @@ def _recorded(request: Request, config: AgentSpec) -> Audit:
         answers = {Consult: STATE, Ask: Approved("apr-1")}
         step = script.send(answers.get(type(step)))
     return step
+
+
+def test_parameters_follow_the_signature_of_read() -> None:
+    class WithoutArguments(HostCall):
+        pass
+
+    class WithArguments(HostCall):
+        @classmethod
+        def read(cls, _name: str, _count: int, _options: object) -> "WithArguments":
+            return cls()
+
+    assert WithoutArguments.parameters == ()
+    assert WithArguments.parameters == (Parameter.TEXT, Parameter.U32, Parameter.JSON)
+
+
+def test_only_a_prompt_has_images() -> None:
+    assert asked(0, "task.now", ()).call.images_bytes == 0
+
+
+@pytest.mark.parametrize(("decided", "expected"), [("", "routed"), ("decided", "decided")])
+def test_permission_is_for_the_previewed_target_unless_the_call_names_one(decided, expected):
+    call = asked(0, "inference.prompt", ('{"prompt":"hi"}',)).call
+    assert call.use(decided, replace(STATE, target="routed")).target == expected

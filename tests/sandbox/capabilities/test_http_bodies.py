@@ -10,7 +10,7 @@ import pytest
 from sandbox.capabilities.blobs import CALL_MS
 from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_bodies import ReadBody, WriteBody
-from sandbox.capabilities.http_fetch import OutboundRequest, answer_of, read_fetch
+from sandbox.capabilities.http_fetch import Fetch, OutboundRequest, answer_of, read_fetch
 from sandbox.errors import MalformedInput
 from sandbox.formats.stored_body import READ_BYTES, READ_URL, WRITE_BYTES, WRITE_URL, StoredBody
 from sandbox.rules.endpoint import Url
@@ -92,3 +92,13 @@ def test_large_response_needs_a_store_and_the_agents_setting(store, is_allowed, 
     )
     request = replace(request, bodies=store, allows_large_response=is_allowed)
     assert request.may_store_response is expected
+
+
+def test_stored_body_is_rated_like_an_inline_body():
+    request = {"url": "https://a.example/", "method": "POST", "stored_body": str(BODY)}
+    assert "http_fetch.body" in Fetch.read(request).risk_fields
+
+
+def test_get_cannot_have_a_stored_body():
+    with pytest.raises(MalformedInput, match="cannot have a body"):
+        read_fetch({"url": "https://a.example/", "stored_body": str(BODY)})

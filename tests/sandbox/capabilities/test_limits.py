@@ -50,6 +50,11 @@ def ask(timeout_ms):
     return conversation.AskSender.read({"parts": [{"text": "?"}], "timeout_ms": timeout_ms})
 
 
+def non_ascii_keys(chars):
+    letters = "".join(chr(0x4E00 + at) for at in range(chars))
+    return mcp.fields_of({letters[at : at + 64]: 1 for at in range(0, chars, 64)})
+
+
 LIMITS = {
     "entry text": (base.TEXT_BYTES_MAX, lambda size: base.entry_text("a" * size)),
     "blob piece": (blobs.CALL_BYTES_MAX, put_blob),
@@ -75,6 +80,7 @@ LIMITS = {
         mcp.FIELDS_MAX,
         lambda count: mcp.fields_of({f"a{at}": 1 for at in range(count)}),
     ),
+    "non-ASCII argument keys": (mcp.FOLDED_CHARS_MAX, non_ascii_keys),
     "argument path": (mcp.FIELD_CHARS_MAX, nested_arguments),
     "memo": (spend.MEMO_CHARS_MAX, lambda size: spend.read_charge(CHARGE | {"memo": "a" * size})),
 }

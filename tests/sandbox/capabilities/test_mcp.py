@@ -121,3 +121,13 @@ def test_every_value_has_a_path_or_the_call_is_refused(arguments: dict[str, obje
         plain = fold(key)
         quoted = guest_json.write(plain)
         assert any(path.startswith((plain, quoted)) for path in fields)
+
+
+def test_plain_key_may_be_longer_than_a_key_that_needs_folding() -> None:
+    key = "a" * (mcp.KEY_CHARS_MAX + 1)
+    assert fields_of({key: 1}) == (key,)
+
+
+def test_ascii_keys_do_not_count_against_the_folding_limit() -> None:
+    keys = [f"Key{number:061}" for number in range(mcp.FOLDED_CHARS_MAX // 64 + 1)]
+    assert len(fields_of(dict.fromkeys(keys, 1))) == len(keys)

@@ -4,6 +4,7 @@ import base64
 import json
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +12,8 @@ from identity.blobs import BlobRef
 from identity.trust import Capability
 from sandbox.agents.task_context import TaskContext
 from sandbox.capabilities import reader
-from sandbox.capabilities.base import Unreadable
+from sandbox.capabilities.base import THREAD_MS, Unreadable
+from sandbox.capabilities.filesystem import FilePiece
 from sandbox.errors import ActFailed, FaultCode, PortRefused
 from sandbox.formats import json_cbor
 from sandbox.rules.labels import Label
@@ -69,13 +71,14 @@ async def test_extracting_text_counts_as_reading_the_file(tmp_path):
     assert await text(call, agent, str(notes)) == "rent"
 
 
-def test_only_short_requests_are_parsed_for_their_mount_name():
-    (short,), (long,) = (
-        request("file", path=f"/notes/{name}").arguments for name in ("a", "a/" * 600)
-    )
-    assert json_cbor.loads(short)["method"] == "POST"
-    assert "notes" in reader.ReadFileText.listed_in(short)
-    assert reader.ReadFileText.listed_in(long) == ""
+@pytest.mark.parametrize(("excess", "listed"), [(0, "/notes"), (1, "")])
+def test_only_short_requests_are_parsed_for_their_mount_name(excess, listed):
+    start = "/notes" + ("/" + "a" * 200) * 4 + "/a"
+    (shorter,) = request("file", path=start).arguments
+    padding = "a" * (reader.LISTED_BYTES_MAX - len(shorter) + excess)
+    (encoded,) = request("file", path=start + padding).arguments
+    assert json_cbor.loads(encoded)["method"] == "POST"
+    assert reader.ReadFileText.listed_in(encoded) == listed
 
 
 async def test_secret_in_extracted_text_is_masked_and_reported():
@@ -153,3 +156,68 @@ def test_text_of_a_writable_note_has_the_label_of_that_file():
     agent = SimpleNamespace(filesystem_writable=("/srv/notes",))
     flow = request("file", path="/notes/a.md").call.flow(agent, None)
     assert flow.source == Label.of_folder("/srv/notes", "/srv/notes/a.md")
+
+
+def test_cursor_may_reach_its_limit():
+    after = "9" * reader.AFTER_DIGITS_MAX
+    assert request("file", path="/notes/a", after=after).call.start == int(after)
+
+
+async def test_blob_cannot_be_read_on_a_node_that_only_has_conversations():
+    with pytest.raises(ActFailed, match="no blobs"):
+        await text(request("part", url=BLOB), blobs=None, conversations=SimpleNamespace())
+
+
+async def test_blob_that_no_earlier_task_has_is_read_as_the_current_task():
+    blobs = Mock(wraps=held_by(EARLIER))
+    conversations = SimpleNamespace(earlier_task_with=lambda *_: None)
+    with pytest.raises(PortRefused):
+        await text(request("part", url=BLOB), blobs=blobs, conversations=conversations)
+    probe, read = blobs.read.call_args_list
+    assert (probe.args, probe.kwargs) == ((OURS, CID), {"offset": 0, "count": 1})
+    assert read.args == (OURS, CID)
+
+
+async def test_text_is_returned_without_inflating_it_with_escapes():
+    assert "Miete €" in await opened(request("part", raw=raw("Miete €"))).perform("")
+
+
+async def read_one_piece(call):
+    """Let a reader take 4 of 8 requested bytes and return two blocks. Return piece and charges."""
+    pieces = []
+
+    async def read(_user, source, _start):
+        pieces.append(await source.read(0, 8))
+        return b"a" * 2 * reader.BLOCK_BYTES
+
+    async def in_thread(function):
+        return function()
+
+    context = Mock(task=task(), in_thread=in_thread)
+    context.waited = context.wait_with_clock_paused = lambda work: work
+    context.mount().piece.return_value = FilePiece(b"rent", 4, 1, "stamp")
+    context.ports = SimpleNamespace(
+        readers=SimpleNamespace(read=read),
+        secrets=None,
+        blobs=held_by(EARLIER),
+        conversations=SimpleNamespace(earlier_task_with=lambda *_: EARLIER),
+    )
+    await call.call.perform(context, "")
+    return pieces[0], [charge.args[0] for charge in context.charge.call_args_list]
+
+
+async def test_file_is_charged_for_its_thread_its_bytes_and_its_text():
+    _, charges = await read_one_piece(request("file", path="/notes/a.md"))
+    assert charges == [THREAD_MS, reader.BLOCK_MS / 2, 2 * reader.BLOCK_MS]
+
+
+@pytest.mark.parametrize(("body", "blocks"), [({"raw": raw("rent")}, 3), ({"url": BLOB}, 4)])
+async def test_part_is_charged_for_its_block_its_text_and_a_search_of_earlier_tasks(body, blocks):
+    _, charges = await read_one_piece(request("part", **body))
+    assert sum(charges) == blocks * reader.BLOCK_MS
+
+
+@pytest.mark.parametrize("body", [{"raw": raw("rent")}, {"url": BLOB}])
+async def test_part_has_no_modification_time(body):
+    piece, _ = await read_one_piece(request("part", **body))
+    assert (piece.data, piece.modified_ms) == (b"rent", 0)

@@ -80,3 +80,8 @@ def test_check_payment_id_accepts_only_32_hex_digits() -> None:
     for wrong in ("", ID[1:], "g" * 32, None, 7):
         with pytest.raises(MalformedInput):
             check_payment_id(wrong)
+
+
+def test_error_repeats_only_the_start_of_an_unknown_key() -> None:
+    with pytest.raises(MalformedInput, match=r"'a{40}'"):
+        read_charge(GOOD | {"a" * 1_000: 1})

@@ -221,3 +221,20 @@ def test_secret_is_sent_only_under_a_named_rule(rule, secrets):
     node = context(secrets=SimpleNamespace(names_for=lambda *_: ("token",)))
     node.ports.labels.spec_of = lambda _: replace(AGENT, endpoints=(rule,))
     assert Fetch.read({"url": "https://a.example/"}).preview("clerk", node.ports).secrets == secrets
+
+
+async def test_invalid_question_is_not_declassified_when_it_is_sent():
+    node = context()
+    node.task = task(agent="clerk")
+    node.number = 0
+    node.pass_label = Mock()
+    node.ports.tasks = SimpleNamespace(send=lambda **_: "new")
+    with pytest.raises(ActFailed):
+        await SendTask.read("self/research", [{"data": 4711}]).perform(node, f"{ME}/research")
+    node.pass_label.assert_not_called()
+
+
+@pytest.mark.parametrize(("names", "fields"), [((), ()), (("token",), ("http_fetch.secret",))])
+def test_request_is_rated_as_sending_a_secret_only_if_one_is_bound(names, fields):
+    ports = SimpleNamespace(secrets=SimpleNamespace(names_for=lambda *_: names), labels=None)
+    assert Fetch.read({"url": "https://a.example/"}).preview("clerk", ports).fields == fields

@@ -1,8 +1,10 @@
 """Rate limits, and throttling of tasks that exceed their share of the event loop."""
 
+import contextvars
 import time
 from collections import Counter
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -10,6 +12,7 @@ import trio.testing
 
 from identity.trust import Capability
 from sandbox.errors import MalformedInput
+from sandbox.pacing import rate
 from sandbox.pacing.rate import (
     IDLE_POLLS_MAX,
     TURN_MS,
@@ -278,3 +281,84 @@ async def test_overdrawn_share_yields_before_its_turn_is_over(autojump_clock, ta
     share = LoopShare(burst_ms=0, takes_idle_time=lambda: takes_idle_time)
     with trio.testing.assert_checkpoints():
         await share.settle()
+
+
+async def test_timed_block_is_charged_from_its_start():
+    loop = LoopTime()
+    share, charged_ms = recording_share(loop)
+    loop.used_s = 100
+    with share:
+        loop.used_s += 1
+    assert charged_ms == [1_000]
+
+
+async def test_each_step_of_a_charged_block_and_its_child_is_charged_once():
+    loop = LoopTime()
+    share, charged_ms = recording_share(loop)
+
+    async def work():
+        loop.used_s += 2
+
+    with share.charged():
+        loop.used_s += 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work)
+    assert sum(charged_ms) == 3_000
+
+
+async def test_share_that_takes_over_from_itself_keeps_its_timer_running():
+    share, charged_ms = recording_share(LoopTime())
+    with share.charged():
+        share.take_over()
+        assert charged_ms == []
+
+
+async def test_uncharged_task_does_not_keep_the_meter_installed(nursery):
+    share = LoopShare()
+    uncharged = contextvars.copy_context()
+    with share.charged():
+        uncharged.run(nursery.start_soon, trio.sleep_forever)
+    with pytest.raises(KeyError):
+        trio.lowlevel.remove_instrument(_meter())
+
+
+async def test_share_within_its_budget_does_not_look_for_idle_time(monkeypatch):
+    monkeypatch.setattr(trio.lowlevel, "current_statistics", Mock(side_effect=AssertionError))
+    share = LoopShare(takes_idle_time=lambda: True)
+    share.charge(TURN_MS)
+    await share.settle()
+
+
+@pytest.fixture
+def busy_polls(monkeypatch):
+    """Make the loop look busy, poll once a second, and return the times of the polls."""
+    times = []
+
+    def busy():
+        times.append(trio.current_time())
+        return SimpleNamespace(tasks_runnable=1)
+
+    monkeypatch.setattr(trio.lowlevel, "current_statistics", busy)
+    monkeypatch.setattr(rate, "IDLE_POLL_S", 1)
+    return times
+
+
+async def test_share_polls_a_busy_loop_until_its_debt_is_paid(autojump_clock, busy_polls):
+    share = LoopShare(share=1, burst_ms=1, takes_idle_time=lambda: True)
+    share.charge(4_000)
+    await share.settle()
+    assert busy_polls == [0, 1, 2, 3, 4]
+
+
+async def test_poll_interval_grows_with_the_tasks_that_are_waiting(autojump_clock, busy_polls):
+    share = LoopShare(share=1, burst_ms=1, takes_idle_time=lambda: True)
+    tasks = IDLE_POLLS_MAX + 1
+    for _ in range(2):  # the tasks of the first round no longer count in the second
+        began_s = trio.current_time()
+        busy_polls.clear()
+        share.charge(1_000)
+        async with trio.open_nursery() as nursery:
+            for _ in range(tasks):
+                nursery.start_soon(share.settle)
+        intervals = [at_s - began_s for at_s in busy_polls[tasks:]]
+        assert intervals == [1] * IDLE_POLLS_MAX + [tasks / IDLE_POLLS_MAX]

@@ -509,3 +509,25 @@ def test_web_rule_covers_only_public_addresses(host, is_covered):
 def test_star_in_the_path_does_not_make_the_host_a_wildcard(host):
     rule = EndpointRule.parse(f"https://{host}/b://*.c")
     assert (rule.host, rule.path) == (host, "/b://*.c")
+
+
+def test_error_for_a_bare_wildcard_does_not_call_it_the_web_rule():
+    with pytest.raises(MalformedInput) as refusal:
+        EndpointRule.parse("*")
+    assert refusal.value.text == "*"
+
+
+def test_cherokee_host_keeps_its_capitals_as_idna_requires():
+    assert Url.parse("https://\u13a0\u13a1.example/").host == "xn--58dc.example"
+
+
+def test_error_for_an_empty_host_gives_the_allowed_length():
+    with pytest.raises(MalformedInput, match=f"1 to {HOST_CHARS_MAX} characters"):
+        Url("https", "", 443)
+
+
+@pytest.mark.parametrize("text", ["8.8.8.8", "2606:4700::1111"])
+def test_range_that_a_later_python_reserves_is_not_public(monkeypatch, text):
+    address = ip_address(text)
+    monkeypatch.setattr(type(address), "is_global", False)
+    assert why_not_public(address) == "not global"

@@ -22,7 +22,7 @@ from sandbox.rules.labels import (
     objection,
     remedy,
 )
-from sandbox.rules.objections import Objection
+from sandbox.rules.objections import TEXT_BYTES_MAX, Objection
 
 PAGE = Label.from_outside("https://a.example")
 SECRET = Label.of("files:/notes", is_outside=False, is_private=True)
@@ -300,3 +300,7 @@ def test_only_an_offline_tool_may_mention_what_looks_like_a_host(reach, to, expe
     arguments = {"to": to, "text": "See README.md"}
     exit = replace(tool(arguments, reach), arguments_json=json.dumps(arguments))
     assert is_allowed(LabelRules(allow=(f"{MAIL} to ann",)), exit) is expected
+
+
+def test_objection_cuts_a_long_place_to_fit_its_record():
+    assert Objection(place="a" * (TEXT_BYTES_MAX + 1)).place == "a" * TEXT_BYTES_MAX

@@ -116,3 +116,56 @@ def test_typed_address_in_an_attribute_is_not_a_new_link():
 
 def test_mail_address_is_not_a_link():
     assert not has_link("ann@example.org")
+
+
+def test_typed_address_with_a_space_is_not_a_new_link():
+    assert not links.has_link(['<a href="https://b.org/a b">'], is_typed=lambda _: True)
+
+
+def test_typed_link_may_end_in_punctuation():
+    link = "https://b.org/wiki/Mercury_(planet)"
+    assert not links.has_link([link], is_typed=lambda word: word == link)
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_punctuation_around_a_typed_link_may_reach_its_limit(excess):
+    assert has_link("https://b.org" + "!" * (links.AROUND_CHARS_MAX + excess)) is bool(excess)
+
+
+def file_name(chars, number=0):
+    """Return a path that looks like a host name, so that only linkify can tell it apart."""
+    return f"{number}/".ljust(chars - len("b.com"), "a") + "b.com"
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+@pytest.mark.parametrize("limit", ["words", "word", "name", "names", "labels"])
+def test_text_may_reach_each_work_limit(limit, excess):
+    names_count = links.NAMES_CHARS_MAX // 64
+    words = {
+        "words": [f"{number}.5" for number in range(links.WORDS_MAX + excess)],
+        "word": ["1:".ljust(links.WORD_CHARS_MAX + excess, "0")],
+        "name": [file_name(links.NAME_CHARS_MAX + excess)],
+        "names": [file_name(64 + excess), *(file_name(64, at) for at in range(1, names_count))],
+        "labels": ["a/" + "b." * (links.LABELS_MAX + excess) + "com"],
+    }
+    assert has_link(" ".join(words[limit])) is bool(excess)
+
+
+def test_mail_addresses_and_attribute_values_do_not_count_against_the_work_limits():
+    assert not has_link(" ".join(f"{number}@example.org" for number in range(200)))
+    assert not has_link('<td align="left">' * (links.WORDS_MAX + 1))
+
+
+def test_quoted_text_is_one_address_only_in_markup():
+    assert has_link('<a href="www. a">')
+    assert not has_link('He wrote: "www. a"')
+
+
+def test_host_name_that_only_a_renderer_without_emphasis_sees_is_a_link():
+    assert has_link("DATA~.com")
+
+
+def test_ip_address_is_a_link_but_a_list_of_mail_addresses_is_not():
+    links._linkify.cache_clear()  # so that this test also runs the code that sets the options
+    assert has_link("192.0.2.7")
+    assert not has_link("ann@example.org,bob@example.org")

@@ -1,5 +1,8 @@
 """Every permission set must allow a call. Anything else is refused with a hint."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,6 +10,8 @@ from hypothesis import strategies as st
 from identity.errors import Malformed
 from identity.trust import CAPS_MAX, NOTHING, Capability, CapRight, Scope, TrustStore
 from sandbox.errors import FaultCode
+from sandbox.formats.hints import RunOn
+from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.permissions import (
     Permissions,
@@ -19,6 +24,7 @@ from sandbox.rules.permissions import (
     refusal,
 )
 from tests.raising import raises_malformed
+from tests.sandbox.fakes import spec
 from tests.sandbox.rules.sample_permissions import DID, HINT, USES, fetch, given_to
 from tests.strategies import key_of, scopes
 
@@ -192,3 +198,44 @@ def test_use_of_a_url_names_only_its_origin():
 
 def test_sender_without_a_chain_is_its_own_principal():
     assert principal_of("did:key:zAnn", (), b"") == "did:key:zAnn"
+
+
+def test_daily_limit_of_a_scope_becomes_money():
+    assert given_to(spend="2EUR").spend_per_day == Money.parse("2EUR")
+
+
+def test_refusal_suggests_no_flags_without_a_command_for_them():
+    _, why = refusal((Permissions("a token"),), USES["filesystem"], spec())
+    assert why == "a token may not use filesystem here"
+
+
+@pytest.mark.parametrize(
+    ("changes", "remedy"),
+    [
+        ({}, f"; {RunOn.AGENT_NODE} {HINT} --spend AMOUNT/day"),
+        (
+            {"name": "laptop"},
+            f"; {RunOn.AGENT_NODE} akshi-node trust add laptop --spend AMOUNT/day",
+        ),
+        ({"hint": "repeat it with"}, "; repeat it with --spend AMOUNT/day"),
+        ({"hint": ""}, ""),
+    ],
+    ids=["peer", "own device", "client", "no command"],
+)
+def test_missing_budget_names_the_command_that_gives_one(changes, remedy):
+    party = replace(given_to("spend"), **changes)
+    _, why = refusal((party,), Use(Capability.SPEND, is_payment=True))
+    assert why.partition("no amount a day")[2] == remedy
+
+
+def test_scope_may_have_the_most_capabilities():
+    caps = [f"mcp:server{number}" for number in range(CAPS_MAX)]
+    assert len(read_scope(caps, None, TrustStore()).caps) == CAPS_MAX
+
+
+def test_petname_is_resolved_only_as_the_node_of_an_agent_address():
+    store = SimpleNamespace(by_petname={"bob": SimpleNamespace(did=DID)}.get)
+    scope = read_scope(["a2a:bob/reader", "mcp:bob/read"], None, store)
+    assert set(map(str, scope.caps)) == {f"a2a:{DID}/reader", "mcp:bob/read"}
+    with pytest.raises(Malformed, match="a2a:bob"):
+        read_scope(["a2a:bob"], None, store)

@@ -68,6 +68,7 @@ SPELLED = {
     .replace(">", "&gt;")
     .replace('"', "&quot;")
     .replace("'", "&#x27;"),
+    "html text": TOKEN.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;"),
     "hex": TOKEN.encode().hex(),
     "hex upper": TOKEN.encode().hex().upper(),
 }
@@ -75,7 +76,7 @@ SPELLED = {
 
 @pytest.mark.parametrize("spelling", SPELLED)
 def test_redactor_removes_every_encoding_of_a_secret(spelling: str) -> None:
-    redactor = Redactor(Search([WATCH]))
+    redactor = Redactor(Search([Watch.over("token", TOKEN.encode())]))
     spelled = SPELLED[spelling].encode()
     came = redactor.feed(b"before " + spelled + b" after") + redactor.finish()
     assert MARK in came
@@ -261,7 +262,8 @@ def test_secret_is_found_in_double_encoded_json(echo: str) -> None:
 def test_base64_secret_is_redacted_wholly_at_each_alignment(before, lead):
     encoded = base64.b64encode(before + TOKEN.encode() + b"tail").decode()
     end = (len(before) + len(TOKEN)) * 4 // 3
-    assert Redactor(Search([WATCH])).text(encoded) == encoded[:lead] + MARK.decode() + encoded[end:]
+    redactor = Redactor(Search([Watch.over("token", TOKEN.encode())]))
+    assert redactor.text(encoded) == encoded[:lead] + MARK.decode() + encoded[end:]
 
 
 def test_secrets_are_redacted_in_order_when_one_contains_another():
@@ -288,3 +290,38 @@ def test_basic_credentials_are_watched_from_their_minimum_lengths():
     for pair, watched in ((f"a:{password}", password), (shortest, shortest)):
         value = base64.b64encode(pair.encode()).decode()
         assert watched.encode() in secrets.texts_of(value, ["Basic {}"])
+
+
+def test_redactor_scans_in_whole_batches_and_holds_back_a_possible_secret():
+    search = Search([OTHER])
+    redactor = Redactor(search)
+    words = b"a " * (SCAN_BYTES // 2)
+    for ready_bytes in (SCAN_BYTES - search.longest + 1, SCAN_BYTES):
+        assert redactor.feed(words[:-1]) == b""
+        assert len(redactor.feed(words[-1:])) == ready_bytes
+
+
+def test_batch_is_at_least_as_long_as_the_data_that_is_scanned_again():
+    longest = Watch("long", (b"a" * 2 * SCAN_BYTES,))
+    assert Redactor(Search([longest])).scan_bytes == 2 * SCAN_BYTES - 1
+
+
+def test_small_batches_release_nothing_that_could_start_a_secret():
+    redactor = Redactor(Search([Watch("token", (b"0123456789abcdef",))]))
+    redactor.scan_bytes = 1
+    assert redactor.feed(b"0123456789") == b""
+    assert redactor.feed(b"abcdef") + redactor.finish() == MARK
+
+
+def test_secret_at_the_start_of_the_held_back_data_counts_once():
+    search = Search([OTHER])
+    redactor = Redactor(search)
+    redactor.feed(b"." * SCAN_BYTES + (b"ab" * 10).ljust(search.longest - 1, b"."))
+    redactor.finish()
+    assert redactor.hits == {"other": 1}
+
+
+def test_matches_within_a_longer_match_of_the_same_secret_count_once():
+    redactor = Redactor(Search([Watch("token", (b"abcdefgh", b"bc", b"ef"))]))
+    redactor.text("abcdefgh")
+    assert redactor.hits == {"token": 1}

@@ -15,6 +15,9 @@ from sandbox.rules.remedies import BUDGET, MissingTrust, allow_command, endpoint
         (MissingRight("x", "filesystem", "/notes"), "x filesystem:PATH/notes"),
         (MissingRight("x", "http_fetch", "GET https://a.org"), "x 'http_fetch:GET a.org'"),
         (MissingRight("x", "http_fetch", "GET a"), "x 'http_fetch:GET a'"),
+        (MissingRight("x", "http_fetch"), "x http_fetch:HOST"),
+        (MissingRight("x", "filesystem", "notes"), "x filesystem:DIRECTORY"),
+        (MissingRight("x", "journal", "/notes"), "x journal"),
         (MissingRight("x", "spend", section=BUDGET), "x --budget AMOUNT"),
     ],
 )
@@ -44,3 +47,8 @@ def test_trust_command_grants_everything_missing_or_just_one_call():
 @pytest.mark.parametrize(("host", "flag"), [("10.0.0.1", "private "), ("8.8.8.8", "")])
 def test_suggested_rule_is_private_only_for_a_private_address(host, flag):
     assert endpoint_rule(f"GET https://{host}") == f"{flag}GET {host}"
+
+
+def test_trust_command_for_one_call_grants_everything_if_the_call_needs_it():
+    command = trust_command(MissingTrust(("mcp",)), "B", "x", for_one_call=True)
+    assert command == "akshi-node trust add B --cap mcp"

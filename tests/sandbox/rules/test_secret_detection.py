@@ -1,13 +1,16 @@
 """Partial secrets, secrets in files and streams, and which values count as secrets."""
 
 import base64
+from unittest.mock import Mock
 
 import pytest
 
 from akshi_mesh.features.secrets.known import is_weak
+from sandbox.rules import secrets
 from sandbox.rules.secrets import (
     FLOWING_SCAN_BYTES,
     MARK,
+    Mask,
     Redactor,
     Search,
     Watch,
@@ -23,7 +26,7 @@ BASIC = "Basic {base64}"
 
 
 def redact_for_owner(text):
-    return Redactor(SEARCH, with_parts=True).text(text)
+    return Redactor(Search([WATCH]), with_parts=True).text(text)
 
 
 @pytest.mark.parametrize("length", [12, 17, len(TOKEN)])
@@ -45,8 +48,38 @@ def test_partly_percent_encoded_secret_is_redacted_precisely(before):
     assert redact_for_owner(f"{before} {mixed}%20{mixed}.") == f"{before} [redacted]%20[redacted]."
 
 
-def test_search_without_secrets_finds_no_prefixes():
-    assert not list(Search([]).beginnings(TOKEN.encode()))
+def test_long_secret_is_redacted_from_its_first_third():
+    secret = TOKEN * 3
+    redactor = Redactor(Search([Watch("token", (secret.encode(),))]), with_parts=True)
+    assert redactor.text(TOKEN) == MARK.decode()
+    assert redactor.text(TOKEN[:-1]) == TOKEN[:-1]
+
+
+def test_search_without_secrets_finds_nothing_and_does_no_work(monkeypatch):
+    for name in ("matcher", "_unquoted"):
+        monkeypatch.setattr(secrets, name, Mock(side_effect=AssertionError))
+    search = Search([])
+    assert not list(search.beginnings(TOKEN.encode()))
+    assert not search.found(b"%41")
+
+
+def test_matcher_for_prefixes_is_built_once(monkeypatch):
+    search = Search([WATCH])
+    monkeypatch.setattr(secrets, "matcher", Mock(wraps=secrets.matcher))
+    for _ in range(2):
+        assert list(search.beginnings(TOKEN.encode()))
+    secrets.matcher.assert_called_once()
+
+
+def test_data_without_escapes_is_not_decoded_and_searched_again(monkeypatch):
+    monkeypatch.setattr(secrets, "_unquoted", Mock(side_effect=AssertionError))
+    assert SEARCH.found(TOKEN.encode()) == [WATCH]
+    assert not list(SEARCH.escaped_hits(TOKEN.encode()))
+
+
+def test_margin_of_a_mask_is_the_rest_of_the_longest_secret():
+    assert Mask(Search([Watch("token", (b"abcd", b"ab"))])).margin == 3
+    assert Mask(Search([])).margin == 0
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-16-le"])
@@ -83,6 +116,13 @@ def test_streamed_text_is_not_split_at_a_space_inside_a_secret():
 def test_streamed_word_longer_than_any_secret_is_released():
     length = SEARCH.longest + FLOWING_SCAN_BYTES
     assert Redactor(SEARCH).flowing().feed(b"a" * length) == b"a" * (FLOWING_SCAN_BYTES + 1)
+
+
+def test_long_streamed_word_is_scanned_in_batches():
+    flowing = Redactor(SEARCH).flowing()
+    flowing.feed(b"a" * SEARCH.longest)
+    assert flowing.feed(b"a" * (FLOWING_SCAN_BYTES - 1)) == b""
+    assert flowing.feed(b"a") == b"a" * FLOWING_SCAN_BYTES
 
 
 def encoded(text):

@@ -13,6 +13,7 @@ from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url
 from sandbox.rules.secrets import (
     FORMAT_CHARS_MAX,
+    HEADER_CHARS_MAX,
     VALUE_BYTES_MAX,
     VALUE_BYTES_MIN,
     Injection,
@@ -256,3 +257,10 @@ def test_a_stored_field_of_another_type_is_malformed(key: int, value: object) ->
 def test_stored_binding_with_an_invalid_host_names_its_secret():
     with pytest.raises(MalformedInput, match="weather"):
         replace(StoredBinding.of(BOUND), host="not a host").binding("weather")
+
+
+def test_header_and_format_may_reach_their_limits():
+    header = "x" * HEADER_CHARS_MAX
+    format_ = "{}".rjust(FORMAT_CHARS_MAX, "x")
+    binding = SecretBinding.parse("x", "api.example.com", header=header, format=format_)
+    assert (binding.header, binding.format) == (header, format_)

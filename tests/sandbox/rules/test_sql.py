@@ -85,3 +85,13 @@ def test_statement_may_reach_its_limits():
     smallest = -(1 << 63)
     statement = read_statement("SELECT 1".ljust(SQL_BYTES_MAX), [smallest] * PARAMETERS_MAX)
     assert statement.parameters == (smallest,) * PARAMETERS_MAX
+
+
+def test_error_counts_parameters_from_one() -> None:
+    with pytest.raises(MalformedInput, match="parameter 2:"):
+        read_statement("x", [1, []])
+
+
+def test_error_for_an_infinite_result_names_only_that_cause() -> None:
+    with pytest.raises(ActFailed, match="result contains a number that is not finite"):
+        json_row([float("inf")])

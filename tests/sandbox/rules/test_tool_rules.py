@@ -10,7 +10,7 @@ from sandbox.errors import MalformedInput
 from sandbox.rules import bindings, destinations
 from sandbox.rules.destinations import PATH_CHARS_MAX, ArgumentLeaf, LeafKind
 from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
-from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers_bound, is_below
+from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers, covers_bound, is_below
 
 TOOL = "call-tool s/t"
 NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
@@ -185,3 +185,32 @@ def test_host_name_in_free_text_matters_only_to_a_tool_with_network(has_network)
 def test_free_argument_frees_the_keys_that_lead_to_it_but_not_their_values():
     leaves = destinations.leaves_of({"a": {"b": [{"c": "free"}, "bound"]}})
     assert [leaf.text for leaf in bound(leaves, [("a", "b", "c")])] == ["bound"]
+
+
+def test_free_argument_frees_its_undeclared_name():
+    assert not bound(destinations.leaves_of({"a": {"b": "free"}}, names=()), [("a", "b")])
+
+
+def test_rule_frees_the_keys_that_lead_to_a_nested_argument():
+    assert is_free(["with any edits.a.b to ann"], {"to": "ann", "edits": {"a": {"b": 1}}})
+
+
+def test_folder_rule_does_not_cover_an_empty_key():
+    assert not is_free(["in /ann/notes"], {"path": "/ann/notes/a", "": None})
+
+
+def test_rule_without_a_folder_covers_no_path():
+    assert not is_free(["with any minutes to ann"], {"path": "/etc/a"})
+
+
+@pytest.mark.parametrize("other", ['where {"to": "bob"}', f"exactly sha256:{'0' * 64}"])
+def test_where_and_exactly_rules_do_not_widen_another_rule(other):
+    assert not is_free(["with any chat to ann", other], {"chat": "ann"})
+
+
+@pytest.mark.parametrize(
+    ("line", "arguments"), [("to ann", {"to": "ann"}), ("with any minutes to default", {})]
+)
+def test_plain_rules_and_calls_without_arguments_are_left_to_other_checks(line, arguments):
+    leaves = destinations.leaves_of(arguments)
+    assert not covers((f"{TOOL} {line}",), TOOL, leaves, typed="", has_network=True)

@@ -120,10 +120,13 @@ def test_line_within_a_block_is_not_plain(note):
     "note",
     [
         "---\na: 1\n---\n@",
+        "---\n---\n@",
         "Title\n---\n@\n---",
         "```\na\n```\n@\n```\nb\n```",
         "- ```\n  a\n  ```\n@",
         "```a``` and `b`\n@",
+        "`a`, `b` and `c`\n@",
+        "}\n@\n{a}",
         "An open ` mark\n\n@",
         "@\n<script>",
         "<b>a</b> {{b}} <!-- c --> <% d %> <? e ?> }\n#+begin\n#+end\n@",
@@ -137,6 +140,8 @@ def test_line_outside_the_blocks_of_a_note_is_plain(note):
 def test_indented_line_is_code_unless_it_is_in_a_list():
     assert is_plain("- a\n  b\n\n@", "\t- c")
     assert not is_plain("- a\n\nText\n\n@", "\t- c")
+    assert not is_plain(" Text\n\n@", "\t- c")
+    assert not is_plain("@", "\t- c")
 
 
 def test_change_may_not_turn_other_lines_into_a_block():
@@ -148,3 +153,13 @@ def test_note_that_is_too_long_to_scan_is_not_covered():
     lines = ["a"] * undoable.NOTE_LINES_MAX
     assert undoable.covers_text(lines, lines, [], changes_urls=False)
     assert not undoable.covers_text([*lines, "b"], lines, [], changes_urls=False)
+
+
+def test_opening_fence_belongs_to_its_block():
+    assert not undoable.covers_text(["```text"], ["```js"], [], changes_urls=False)
+
+
+def test_overlapping_blocks_visit_each_line_once():
+    """Otherwise a note with many kinds of tags would take quadratic time."""
+    lines = ["<a>", "<b>", "</b><c>", "", "</a>", "</c>"]
+    assert list(undoable._between_marks(lines)) == list(range(len(lines)))

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from identity.trust import Capability
-from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX, _ChangeMemory
+from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX, _ChangeMemory, may_remember
 from sandbox.capabilities.assistant.recall import QUERY_CHARS_MAX
 from sandbox.capabilities.base import Allow, Deny, NeedApproval
 from sandbox.errors import FaultCode
@@ -140,3 +140,9 @@ async def test_change_hides_private_facts_unless_the_agent_is_of_0_6(
 def test_change_of_the_memory_has_no_default():
     with pytest.raises(NotImplementedError):
         _ChangeMemory("tea").change(context_of())
+
+
+def test_memory_is_not_offered_without_the_database_capability():
+    assert may_remember(context_of())
+    incapable = replace(ASSISTANT, capabilities=frozenset({Capability.INFERENCE}))
+    assert not may_remember(context_of(incapable))

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sandbox.capabilities.assistant.notes import TEXT_CHARS_MAX, NoteChange
+from sandbox.capabilities.assistant.notes import NAMES_MAX, TEXT_CHARS_MAX, NoteChange
 from sandbox.capabilities.base import THREAD_MS, Allow, Unreadable
 from sandbox.errors import FaultCode
 from sandbox.rules.labels import CLEAN, Label
@@ -69,3 +69,58 @@ async def test_exemption_is_used_up_only_if_it_spared_an_approval(label, holds, 
     context.charge.assert_called_once_with(THREAD_MS)
     await call.perform(context, NOTES)
     assert notes.write.await_args.args[-1].exemption is (change.exemption if is_used else None)
+
+
+@pytest.mark.parametrize(("label", "is_undoable"), [(UNTRUSTED, True), (CLEAN, False)])
+async def test_undoable_change_counts_only_after_untrusted_text_and_uses_no_exemption(
+    label, is_undoable
+):
+    change = NoteChange("a.md", "", "milk", exemption=Mock(), is_undoable=True)
+    notes = AsyncMock(**{"plan.return_value": change})
+    context = context_of(WRITER, notes=notes, labels=Mock(current=lambda _id: label))
+    call = request_to("append-note", WRITE).call
+    await call.prepare(context)
+    await call.perform(context, NOTES)
+    written = notes.write.await_args.args[-1]
+    assert (written.is_undoable, written.exemption) == (is_undoable, None)
+
+
+def test_append_neither_ticks_nor_removes_items():
+    call = request_to("append-note", WRITE | {"tick": ["tea"], "remove": ["tea"]}).call
+    assert (call.tick, call.remove) == ((), ())
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_valid"),
+    [
+        ({"tick": ["tea"] * NAMES_MAX}, True),
+        ({"tick": ["tea"] * (NAMES_MAX + 1)}, False),
+        ({"tick": [1]}, False),
+        ({"tick": ["tea"], "new": "milk"}, False),
+        ({"heading": "a" * TEXT_CHARS_MAX}, False),
+        ({"heading": "a\0"}, False),
+    ],
+    ids=["most items", "too many", "no string", "items and text", "long heading", "control"],
+)
+def test_items_and_heading_of_an_edit_are_validated(fields, is_valid):
+    call = request_to("edit-note", {"path": "a.md", "old": "", "new": ""} | fields).call
+    assert isinstance(call, Unreadable) is not is_valid
+
+
+def test_heading_is_read_without_surrounding_spaces():
+    assert request_to("append-note", WRITE | {"heading": " Dairy "}).call.heading == "Dairy"
+
+
+@pytest.mark.parametrize(
+    ("path", "heading", "shown"),
+    [
+        ("append-note", "", "/notes/a.md"),
+        ("append-note", "dairy", "/notes/a.md, under Dairy"),
+        ("edit-note", "", "/notes/a.md, under Dairy"),
+    ],
+)
+async def test_append_shows_only_a_heading_that_the_agent_named(path, heading, shown):
+    notes = AsyncMock(**{"plan.return_value": NoteChange("a.md", "", "milk", heading="Dairy")})
+    call = request_to(path, WRITE | {"heading": heading}).call
+    await call.prepare(context_of(WRITER, notes=notes, labels=Mock(current={}.get)))
+    assert call.shown_arguments[0] == shown

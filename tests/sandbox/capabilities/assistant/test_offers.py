@@ -5,6 +5,7 @@ import json
 import random
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -12,14 +13,16 @@ import trio
 from akshi_mesh.features.memory import offers as stored_offers
 from akshi_mesh.features.memory import port
 from identity.trust import Capability
-from sandbox.capabilities.assistant.offers import gets_offers
+from sandbox.capabilities.assistant.clean_prompt import OwnWords, clean_prompt
+from sandbox.capabilities.assistant.offers import gets_offers, has_offers
+from sandbox.capabilities.base import CallPreview
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.rules.approvals import ApprovalRule, Approved
-from sandbox.rules.labels import CLEAN, LabelRules
+from sandbox.rules.labels import CLEAN, NO_FLOW, LabelRules
 from sandbox.rules.offers import OfferedCall, OfferPurpose, offers_in
 from sandbox.rules.origins import OWNER, UNTYPED, VOICE, with_origin
 from sync.clock import DAY_MS
-from tests.sandbox.capabilities.assistant.calls import rights
+from tests.sandbox.capabilities.assistant.calls import context_of, request_to, rights
 from tests.sandbox.capabilities.assistant.offers_world import ASSISTANT, Hostile, World, text_of
 
 SECRET = "secret-4711"
@@ -368,6 +371,33 @@ async def test_invalid_body_is_refused(new_world, path, body):
     assert world.prompts == []
 
 
+@pytest.mark.parametrize("labels", [None, LabelRules()])
+def test_agent_without_ask_less_gets_no_prompt_even_for_a_recorded_turn(labels):
+    context = context_of(
+        replace(ASSISTANT, labels=labels, memory=False, endpoints=()), offers=Mock()
+    )
+    call = request_to("offers", "research").call
+    assert not has_offers(context)
+    assert call.completed(context) is call
+    context.ports.offers.claim.assert_not_called()
+
+
+def test_node_without_the_port_makes_no_offers():
+    context = context_of(ASSISTANT, offers=None)
+    assert not has_offers(context)
+    assert request_to("offers", "research").call.flow(ASSISTANT, context) == NO_FLOW
+
+
+def test_call_that_sends_no_prompt_has_no_route_and_no_cost():
+    ports = Mock(**{"models.route.side_effect": PortRefused(FaultCode.UNAVAILABLE, "no model")})
+    assert request_to("offers", "research").call.preview("assistant", ports) == CallPreview()
+
+
+def test_prompt_of_an_agent_without_a_model_leaves_the_choice_to_the_router():
+    agent = replace(ASSISTANT, model="")
+    assert clean_prompt(agent, OfferPurpose.RESEARCH, [OwnWords("Why?")], (), "").model is None
+
+
 async def play_hostile(guest, seed):
     """Make calls whose choice, order and arguments depend on the private file."""
     secret = await guest.read_secret()
@@ -436,6 +466,12 @@ def test_only_whole_calls_that_fit_the_purpose_are_offers():
         ("both", True),
         ("third fact", False),
     ]
+
+
+def test_known_fact_is_offered_again_only_as_an_ordinary_fact():
+    calls = reply(("remember", {"fact": "a"}), ("remember", {"fact": "b", "private": True}))
+    offers = offers_in(OfferPurpose.REMEMBER, calls, ["a", "b"])
+    assert offers == [OfferedCall(OfferPurpose.REMEMBER, "a")]
 
 
 def test_any_reply_gives_at_most_three_short_offers():

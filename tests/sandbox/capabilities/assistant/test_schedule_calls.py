@@ -250,3 +250,15 @@ def test_change_after_untrusted_text_asks_unless_it_can_be_undone(request_, lack
     context.ports.schedule_changes.can_undo.return_value = lacking != "can_undo"
     verdict = verdict_on(request_, context, label=UNTRUSTED)
     assert isinstance(verdict, NeedApproval if lacking else Allow)
+
+
+def test_snoozing_needs_no_approval_even_if_it_cannot_be_undone():
+    agent = replace(ASSISTANT, labels=LabelRules(ask_less=True))
+    context = node(agent, found=SNOOZE, task=replace(OWN_TASK, is_attended=True))
+    context.ports.schedule_changes.can_undo.return_value = False
+    assert isinstance(verdict_on(MOVE, context, label=UNTRUSTED), Allow)
+
+
+@pytest.mark.parametrize("body", ["Tokyo", {"zone": "Tokyo"}])
+def test_time_zone_is_plain_text_or_json(body):
+    assert request_to("set-time-zone", body).call.text == "Asia/Tokyo"
