@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
 
-# How the sentences about facts begin. A stored confirmation has no other field for its subject, so
-# these words cannot change.
+# The first words of the confirmations about facts. Stored confirmations are recognized by these
+# prefixes, so they must not change.
 FACT_STORED: Final = "Fact stored"
 FACT_DELETED: Final = "Fact deleted"
 FACT_MADE_ORDINARY: Final = "This fact is no longer private"
@@ -25,7 +25,8 @@ class ModelTakeover:
 
     Attributes:
         outage_id: Stays the same until the preferred model answers again.
-        why: Completes "the preferred model ...". It has none of the provider's text.
+        why: The reason, as the end of the sentence "the preferred model ...". It never quotes the
+            provider.
     """
 
     outage_id: str
@@ -39,9 +40,10 @@ class UndoableChange:
     """The confirmation of a change that is undone together with the rest of its turn.
 
     Attributes:
-        sentence, quote: As for `ConfirmationPort.confirm`.
+        sentence: The node's own description of the change.
+        quote: The text that the agent chose, such as a note's name.
         whole: The lines to show in place of `quote`, if any. `- ` and `+ ` start the changed ones.
-        is_attended: As in `TaskRun`.
+        is_attended: Whether the owner is watching the task; see `TaskRun`.
     """
 
     sentence: str
@@ -65,7 +67,7 @@ class ConfirmationPort(Protocol):
         """
 
     def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
-        """Like `confirm`, for a task of the owner. It may have ended while the change was made."""
+        """Like `confirm`, for a task that is known to be the owner's and may already have ended."""
 
     def note_takeover(self, task: "TaskRun", takeover: ModelTakeover) -> None:
         """Record that a fallback model has answered, once per task and outage. Never raises."""

@@ -68,7 +68,7 @@ ROUTES: Final[dict[bytes, type[HostCall]]] = {
     ASSISTANT + b"pause-watcher": schedule_changes.PauseWatcher,
     ASSISTANT + b"set-time-zone": schedule_changes.SetTimeZone,
 }
-# Those that need a capability, and so appear under their own names in approvals and the dashboard.
+# The functions that need a capability, and so appear by name in approvals and the dashboard.
 GUARDED_FUNCTIONS: Final = {
     call.name: call for call in ROUTES.values() if call.capability and call.name not in FUNCTIONS
 }
@@ -86,20 +86,22 @@ _ACCEPTING_GET: Final = {
 }
 _REFUSING_GET: Final = frozenset(ROUTES.values()) - _ACCEPTING_GET
 _PREFIXES: Final = tuple(sorted(ROUTES, key=len, reverse=True))
+# Canonical CBOR sorts keys by length, so a request starts with the map's header (one byte), the key
+# `url`, and the header of a string of 24 to 255 bytes (0x78 and the length).
+_URL_KEY: Final = b"\x63url\x78"
+_URL_OFFSET: Final = 1 + len(_URL_KEY) + 1
 
 
 def function_at(request: Any) -> type[HostCall] | None:
     """Return the function at the URL of a CBOR-encoded HTTP request, without parsing it."""
-    # Canonical CBOR sorts keys by length, so a request starts with the map's header, the key `url`,
-    # and the header of a text of 24 to 255 bytes.
-    has_url = isinstance(request, bytes) and request[1:6] == b"\x63url\x78"
-    if not (has_url and request.startswith(_PREFIXES, 7)):
+    has_url = isinstance(request, bytes) and request.startswith(_URL_KEY, 1)
+    if not (has_url and request.startswith(_PREFIXES, _URL_OFFSET)):
         return None
-    return next(ROUTES[prefix] for prefix in _PREFIXES if request.startswith(prefix, 7))
+    return next(ROUTES[prefix] for prefix in _PREFIXES if request.startswith(prefix, _URL_OFFSET))
 
 
 def check_method(function: type[HostCall], arguments: Sequence[Any]) -> None:
-    """Raise `MalformedInput` if the valid `arguments` call `function` with a URL alone."""
+    """Raise `MalformedInput` if the parsed `arguments` use GET on a function that needs POST."""
     if function in _REFUSING_GET:
         method = arguments[0].get("method", "GET")
         if method in SAFE_METHODS:

@@ -35,8 +35,8 @@ class AssistantProfile:
             them without approval.
         exempts_scheduled_urls: A scheduled run may read, without approval, the URLs that the owner
             typed when asking for the schedule.
-        has_wide_note_exceptions: The owner's own words also cover respelled words, joined names and
-            ticks; see `note_exceptions.py`.
+        has_wide_note_exceptions: More writes to notes need no approval; see `is_wide` in
+            `note_exceptions.py`.
     """
 
     tool_history: bool
@@ -59,7 +59,7 @@ class AssistantProfile:
 def profile_of(
     edition: Edition | None, switches: Mapping[str, bool], *, is_own_python: bool
 ) -> AssistantProfile:
-    """Return the behaviors of an agent. Without an edition, they are those of release 0.6."""
+    """Return an agent's behaviors. An agent without an edition behaves as in release 0.6."""
     is_0_7 = edition == "0.7"
     return AssistantProfile(
         **switches,

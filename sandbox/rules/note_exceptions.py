@@ -1,6 +1,8 @@
 """The writes to a note that need no approval in release 0.7, although the task read untrusted text.
 
-This module is frozen: change it only to close a leak, and add no exception to it.
+A write is exempt if it adds only words that the owner typed, or ticks off (checks) a list item.
+Agents of that release rely on exactly these rules, so change them only to close a leak. New
+exemptions belong in `undoable.py`.
 
 Spec: docs/spec/labels.md, "Notes".
 """
@@ -33,7 +35,7 @@ class ExemptionReason(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Exemption:
-    """The exception that a change qualifies for, and how much it adds to the task's used lines."""
+    """Why a change is exempt, and how many `lines` it counts against OWN_LINES_MAX."""
 
     reason: ExemptionReason
     lines: int = 1
@@ -51,7 +53,8 @@ class NoteExceptions:
 
     Attributes:
         typed: What the owner typed into the task.
-        is_wide: Whether the owner's words also cover respelled words, joined names and ticks.
+        is_wide: Whether these are exempt too: a typed word whose spelling the model corrected, a
+            note name made of two typed passages, and ticking off items that the owner named.
         has_read_untrusted: Whether the task has read untrusted text.
         lines_used: The lines that exceptions have covered in the task's earlier calls of this kind.
     """

@@ -1,8 +1,8 @@
 """Offers: calls that a model wrote from the owner's words alone, and so need no approval.
 
 After a task has read private or untrusted data, any call that it writes may carry that data. With
-`ask_less`, the task can have the node send a *clean prompt*, which holds nothing that the task has
-read or chosen. The calls in the reply are offers, and the task may make each of them once.
+`ask_less`, the task can have the node send a *clean prompt*, which contains nothing that the task
+has read or chosen. The calls in the reply are offers, and the task may make each of them once.
 Spec: docs/spec/labels.md.
 """
 
@@ -27,7 +27,7 @@ class OfferPurpose(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class OfferedCall:
-    """A whole call: a question for a web agent, or a fact and its kind."""
+    """A call with all its arguments: a question for a web agent, or a fact to remember."""
 
     purpose: OfferPurpose
     text: str
@@ -46,8 +46,9 @@ def offers_in(
 ) -> list[OfferedCall]:
     """Return the offers among a model's tool `calls`, ignoring any that do not fit `purpose`.
 
-    No offer changes the ordinary `facts` that the prompt had, so using one cannot change the turn's
-    other clean prompt. A fact that is offered as both kinds is private.
+    `facts` are the ordinary facts that the prompt contained. An offer to make one of them private
+    is dropped, because the task could use it to alter the turn's other clean prompt. A fact that is
+    offered as both ordinary and private is private.
 
     >>> call = {"name": "research", "arguments": '{"question": " Is it  open? "}'}
     >>> [offer.text for offer in offers_in(OfferPurpose.RESEARCH, [call, call], [])]

@@ -1,4 +1,6 @@
-"""The origin that the owner's node can state for a message part, in place of `attachment`.
+"""Read and write the origin of a message part, which determines the part's data flow label.
+
+A file normally gets the label `attachment`. The owner's node can state a more precise origin:
 
     "metadata": {"akshi": {"origin": "owner"}}
 

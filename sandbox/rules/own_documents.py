@@ -1,7 +1,7 @@
 """The allow rule that covers an agent only while it is one of the owner's documents agents.
 
-The built-in documents agent can pass a question to nobody but its model, whereas another agent with
-its name could send it anywhere. Spec: docs/spec/labels.md, "The owner's documents agents".
+The built-in documents agent sends a question only to its model, whereas another agent with the
+same name could send it anywhere. Spec: docs/spec/labels.md, "The owner's documents agents".
 """
 
 from typing import Final
@@ -19,4 +19,5 @@ def rule_for(address: str) -> str:
 
 
 def is_rule(line: str) -> bool:
+    """Return whether an allow rule has the form that `rule_for` returns."""
     return line.startswith("send ") and line.endswith(CONDITION)

@@ -1,7 +1,7 @@
 """Decide whether a change needs no approval, because the owner sees all of it and can undo it.
 
-The node gathers the facts, and none of them is the agent's claim. Spec: docs/spec/labels.md,
-"Changes that can be undone".
+Every input comes from the node, never from the agent. A `covers_*` function returns whether this
+exemption covers a change. Spec: docs/spec/labels.md, "Changes that can be undone".
 """
 
 import re
@@ -21,7 +21,9 @@ NOTICE_MS: Final = 3_600_000  # the time that the owner has to undo a change to 
 # Note apps and their plugins can run text that has these marks when a note opens.
 _ACTIVE: Final = re.compile(r"[`<{]|~~~|!\[|\[:|#\+")
 _FRONT_MATTER_MARKS: Final = ("---", "+++", ";;;")
-_FENCE_LINE: Final = re.compile(r"([\s>*+\-\d.)]*+)(`{3,}+(?!.*`)|~{3,}+)(.*)")
+_FENCE_LINE: Final = re.compile(
+    r"(?P<indent>[\s>*+\-\d.)]*+)(?P<mark>`{3,}+(?!.*`)|~{3,}+)(?P<info>.*)"
+)
 _LIST_START: Final = re.compile(r"[\s>]*+(?:[-*+]|\d++[.)])(?:\s|$)")
 # An autolink, or an element that has no content.
 _COMPLETE_TAG: Final = re.compile(
@@ -32,7 +34,7 @@ _OPENERS: Final = {"%>": "<%", "?>": "<?", "-->": "<!--", "}": "{", "#+end": "#+
 
 
 class ShownSize(NamedTuple):
-    """The room that confirmations take in a chat, after escaping."""
+    """The size of the confirmations in a chat message, after escaping."""
 
     lines: int
     chars: int
@@ -54,6 +56,7 @@ def applies(rules: LabelRules | None, *, is_attended: bool) -> bool:
 
 
 def has_read_untrusted(label: Label) -> bool:
+    """Return whether `label` has an untrusted source other than the owner's own voice notes."""
     return bool(label.outside - {SPEECH})
 
 
@@ -67,11 +70,15 @@ def fits(earlier: ShownSize, change: ShownSize) -> bool:
 
 
 def covers_cancel(*, due_ms: int | None, now_ms: int) -> bool:
-    """Return whether the owner has time to undo canceling a schedule. A paused one has no time."""
+    """Return whether the owner has time to undo canceling a schedule before it is due.
+
+    `due_ms` is None for a paused schedule, which is never covered.
+    """
     return due_ms is not None and due_ms - now_ms > NOTICE_MS
 
 
 def covers_move(*, is_reminder: bool, old_ms: int | None, new_ms: int | None, now_ms: int) -> bool:
+    """Return whether the owner has time to undo moving a reminder, before either time is due."""
     return is_reminder and all(covers_cancel(due_ms=at, now_ms=now_ms) for at in (old_ms, new_ms))
 
 
@@ -126,8 +133,8 @@ def _fenced(lines: Sequence[str]) -> Iterator[int]:
             yield at
         if opening is None:
             opening = fence
-        elif fence and fence[2].startswith(opening[2]) and not fence[3].strip():
-            is_aligned = fence[1] == re.sub(r"[^\s>]", " ", opening[1])
+        elif fence and fence["mark"].startswith(opening["mark"]) and not fence["info"].strip():
+            is_aligned = fence["indent"] == re.sub(r"[^\s>]", " ", opening["indent"])
             opening = None if is_aligned else opening
 
 
@@ -148,7 +155,8 @@ def _in_open_span(lines: Sequence[str]) -> Iterator[int]:
     is_open = False
     for at, line in enumerate(lines):
         runs = [] if _FENCE_LINE.fullmatch(line) else re.findall(r"`+", line)
-        opens = runs[::2] != runs[1::2] or "[:" in line
+        has_unpaired_run = runs[::2] != runs[1::2]
+        opens = has_unpaired_run or "[:" in line
         is_open = opens or (is_open and bool(line.strip()))
         if is_open:
             yield at
@@ -160,6 +168,7 @@ def _between_marks(lines: Sequence[str]) -> Iterator[int]:
     Matching them in pairs would need each language's quoting rules. If a kind of mark may be left
     open, its block extends to the end of the note.
     """
+    # For each opening mark, the (line number, is opening) pairs of the marks of its kind.
     marks: defaultdict[str, list[tuple[int, bool]]] = defaultdict(list)
     for at, line in enumerate(lines):
         for mark in _BLOCK_MARK.findall(_COMPLETE_TAG.sub("", line).lower()):

@@ -1,4 +1,4 @@
-"""What the assistant's host calls share: their base class, their response and their storage."""
+"""The base class, the response format and the storage port of the assistant's host calls."""
 
 import json
 from collections.abc import Mapping
@@ -58,20 +58,22 @@ class AssistantPort(Protocol):
     def remember(self, task: "TaskRun", fact: str, *, call_number: int | None = None) -> None:
         """Store a fact for the task's sender. Raises ActFailed if the memory is full.
 
-        The approval of the call `call_number` can make the fact not private.
+        The fact is private if the task has read private data, unless the owner chose otherwise
+        when approving the host call `call_number`.
         """
 
     def forget(self, task: "TaskRun", fact: str) -> None:
         """Delete one of the sender's facts. Raises ActFailed if none has this text."""
 
     def remember_by_kind(self, task: "TaskRun", fact: str, *, call_number: int | None) -> None:
-        """Like `remember`, but no fault and no ordinary fact depends on the private facts.
+        """Like `remember`, but reveal nothing about the existing private facts.
 
-        Without `call_number`, the fact is private.
+        Neither an error nor the set of ordinary (non-private) facts depends on them. If
+        `call_number` is None, the new fact is private.
         """
 
     def remember_as_ordinary(self, task: "TaskRun", fact: str) -> None:
-        """Store an ordinary fact whatever the task has read, unless a private one has its text."""
+        """Store `fact` as not private, unless a private fact with the same text exists."""
 
     def forget_by_words(self, task: "TaskRun", query: str) -> bool:
         """Delete the one fact that matches `query`, and return whether it was an ordinary one.

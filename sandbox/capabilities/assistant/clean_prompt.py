@@ -1,7 +1,7 @@
 """Compose a clean prompt, from the agent's configuration and the owner's own words.
 
-Nothing here may depend on what a task has read or chosen; see `sandbox/rules/offers.py`. The texts
-are sent to the model.
+The prompt must not depend on any data that the task has read, or on any choice that it has made.
+`sandbox/rules/offers.py` explains why. The string constants below are sent to the model.
 """
 
 from collections.abc import Sequence
@@ -62,10 +62,11 @@ class OwnWords:
     spoken: str = ""
 
     def for_purpose(self, purpose: OfferPurpose) -> str:
+        """Return the words that a prompt for `purpose` may contain."""
         # Speech may be misheard, which is harmless in a question but not in a lasting fact.
-        return (
-            self.typed if purpose is OfferPurpose.REMEMBER else self.typed + self.spoken
-        ).strip()
+        if purpose is OfferPurpose.REMEMBER:
+            return self.typed.strip()
+        return (self.typed + self.spoken).strip()
 
 
 def clean_prompt(
@@ -75,7 +76,7 @@ def clean_prompt(
     facts: Sequence[str],
     time: str,
 ) -> Prompt | None:
-    """Return the prompt for the last of `turns`, or None if that has none of the owner's words."""
+    """Return the prompt for the last of `turns`, or None if the owner wrote nothing in it."""
     *earlier, last = (turn.for_purpose(purpose) for turn in turns)
     if not last:
         return None

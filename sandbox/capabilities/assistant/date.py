@@ -46,7 +46,8 @@ class ReadMessageTimes(AssistantCall):
         port = assistant_of(context)
         zone = _zone_of(context)
         local_name = port.local_zone_name()
-        has_zone = bool(context.agent.timezone)  # see `ReadDate`
+        # Without the setting, a local time would reveal the machine's time zone.
+        has_zone = bool(context.agent.timezone)
         times = {
             key: (at_ms, describe_time(at_ms, zone, local_name=local_name) if has_zone else "")
             for key, at_ms in port.message_times(context.task).items()
@@ -55,6 +56,7 @@ class ReadMessageTimes(AssistantCall):
 
 
 def _zone_of(context: CallContext) -> str:
+    """Return the time zone of the schedule that started the task, or else the agent's."""
     schedules = context.ports.schedules
     terms = schedules.terms_of(context.task.id) if schedules else None
     return (terms.timezone if terms else "") or context.agent.timezone

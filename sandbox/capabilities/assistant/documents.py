@@ -9,14 +9,16 @@ from identity.keys import Did
 from sandbox.builtin import DOCUMENTS
 from sandbox.capabilities.a2a import pattern_of
 from sandbox.capabilities.base import CallContext
+from sandbox.rules.own_documents import CONDITION
 from sandbox.rules.permissions import client_in
 
 
 def may_get_files(context: CallContext) -> bool:
     """Return whether only this node and unrestricted full devices sent or forwarded the task."""
     task = context.task
-    # A chain that starts with an agent does not say for whom that agent works.
-    if client_in(task.chain) or (task.chain and "/" in task.chain[0]):
+    # A delegation chain that starts with an agent (`NODE/AGENT`) does not say who asked that agent.
+    starts_with_agent = bool(task.chain) and "/" in task.chain[0]
+    if starts_with_agent or client_in(task.chain):
         return False
     nodes = {hop.partition("/")[0] for hop in (task.sender, task.originator, *task.chain)}
     devices = context.ports.devices
@@ -29,8 +31,9 @@ def may_get_files(context: CallContext) -> bool:
 def own_agents(context: CallContext, addresses: Iterable[str]) -> list[str]:
     """Return the documents agents on the owner's devices, among `addresses`.
 
-    The usual name counts too, since a device with release 0.6 does not say which agents are built
-    in. A wrong guess costs only a request, which passes the gate like any other message.
+    An agent counts if its pinned description says so, or if it has the default name. The name is
+    needed because a device with release 0.6 does not report which agents are built in. A wrong
+    guess costs only one request, which the gate checks like any other message.
     """
     if not may_get_files(context):
         return []
@@ -56,5 +59,5 @@ def _is_on_own_device(context: CallContext, address: str) -> bool:
 def have_rules(context: CallContext, addresses: Iterable[str]) -> bool:
     """Return whether each agent has an allow rule. The gate still decides whether it applies."""
     allow = context.agent.labels.allow if context.agent.labels else ()
-    rules = {rule.removesuffix(" if documents") for rule in allow}
+    rules = {rule.removesuffix(CONDITION) for rule in allow}
     return all(f"send {address}" in rules for address in addresses)

@@ -15,7 +15,7 @@ from sandbox.capabilities.base import CallContext, Effect, WaitTerms, no_flow, r
 from sandbox.capabilities.blobs import CALL_MS
 from sandbox.rules.labels import Carrier, Flow
 
-_POLL_MS: Final = 50
+_POLL_MS: Final = 50  # too short a delay for the user to notice
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +58,8 @@ class LoadConversation(LoadToolHistory):
     is_synchronous = False
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        # A correction arrives just before the cancellation of the turn that it interrupts, and that
-        # turn's calls are only readable once it has ended.
+        # When the user interrupts a turn with a new message, this task can start before that turn
+        # is canceled. Wait for the turn to end, because only then are its tool calls readable.
         port = assistant_of(context)
         waited_ms = 0
         while waited_ms < port.wait_for_earlier_turns_ms(context.task):
@@ -103,7 +103,10 @@ class SaveNotes(SaveToolHistory):
 
 
 def _seal_label(context: CallContext) -> None:
-    """Store the task's label for its conversation, since a parked task can end without running."""
+    """Add the task's data flow label to its conversation now, together with the saved text.
+
+    This cannot wait for the task's end, because a suspended task can end without running again.
+    """
     if context.ports.labels is not None:
         context.ports.labels.seal(context.task.id)
 

@@ -1,4 +1,7 @@
-"""Host functions for the facts that an assistant remembers about a task's sender."""
+"""Host functions for the facts that an assistant remembers about a task's sender.
+
+A fact is either *private*, so that reading it gives a task a private label, or *ordinary*.
+"""
 
 from dataclasses import dataclass, replace
 from typing import Final, Self
@@ -22,7 +25,7 @@ from sandbox.rules.offers import OfferedCall, OfferPurpose
 from sandbox.rules.permissions import Use
 
 FACT_CHARS_MAX: Final = 500  # short enough to review in an approval request
-# A conversation that has stored a private fact still contains it, so it is private from then on.
+# The label that a task gets when it stores a private fact, which its conversation still contains.
 PRIVATE_FACT: Final = Label.of(MEMORY, is_outside=False, is_private=True)
 
 
@@ -98,7 +101,7 @@ class _ChangeMemory(_MemoryCall):
 
     @property
     def offer(self) -> OfferedCall | None:
-        """The offer that would cover this call."""
+        """The offer that would exempt this call from approval; see `sandbox/rules/offers.py`."""
         return None
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override

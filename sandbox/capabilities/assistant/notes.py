@@ -1,7 +1,8 @@
 """Host functions that write to a folder in `[agents.filesystem] writable`, for the owner.
 
 Whether a write needs approval depends on what it changes. So `prepare` first works out the change,
-the gate judges and shows that change, and `perform` makes no other. See docs/spec/labels.md.
+the gate checks and shows that change, and `perform` makes exactly that change. See
+docs/spec/labels.md.
 """
 
 from collections.abc import Mapping
@@ -34,7 +35,7 @@ from sandbox.rules.undoable import has_read_untrusted
 if TYPE_CHECKING:
     from sandbox.ports import Ports, TaskRun
 
-PLACE: Final = "notes"
+PLACE: Final = "notes"  # the destination that an approval request names
 TEXT_CHARS_MAX: Final = 12_000  # per call: a long recipe, which an approval request can still show
 NAMES_MAX: Final = 100  # items that one call ticks off or removes
 Kind = Literal["append", "edit", "keep"]
@@ -244,7 +245,8 @@ class _WriteCall(HostCall):
             return (self.path,)
         change = plan.change
         path = f"/{mount_name(plan.request.root)}/{change.below}"
-        # A notification may show an append, so it has only a heading that the agent already knows.
+        # A notification may show an append. It must not quote the note, so an append only shows a
+        # heading that the agent named itself.
         if change.heading and (self.heading or self.kind == "edit"):
             path += f", under {change.heading}"
         return (path, change.old, change.new) if self.kind == "edit" else (path, change.new)
@@ -299,9 +301,10 @@ def _reach(context: CallContext, plan: _Plan) -> Reach:
 
 
 def _require_still_free(context: CallContext, plan: _Plan) -> None:
-    """Refuse a write that was planned anew after a crash, if it would now need approval.
+    """Refuse a write that was planned again after a crash, if it would now need approval.
 
-    It may have been allowed as undoable, and the note or the turn's other changes may differ now.
+    The gate may have allowed the write as undoable, but the note or the turn's other changes may
+    differ now.
     """
     rules = context.agent.labels
     exit = Egress(_reach(context, plan), PLACE)

@@ -1,4 +1,8 @@
-"""The host functions through which a task gets offers; see `sandbox/rules/offers.py`."""
+"""The host functions through which a task gets offers.
+
+An *offer* is a call that needs no approval, because a model wrote it from a *clean prompt*, which
+contains only the owner's own words. `sandbox/rules/offers.py` explains the rule.
+"""
 
 import json
 from collections.abc import Sequence
@@ -38,7 +42,7 @@ _NO_PROMPT: Final = Prompt(())
 
 
 class CleanInput(NamedTuple):
-    """What a turn's clean prompts hold.
+    """The data from which a turn's clean prompts are composed.
 
     Attributes:
         turns: The conversation's latest turns that may be shown, ending with this one.
@@ -61,7 +65,10 @@ class OfferPort(Protocol):
         """Return whether the task's words were recorded."""
 
     def tie_to_fact(self, task_id: bytes, fact: str) -> None:
-        """Leave the turn out of later turns' prompts whenever `fact` is not an ordinary fact."""
+        """Record that the task's turn is about `fact`.
+
+        Later prompts omit that turn while the fact is private or deleted.
+        """
 
     def claim(self, task: "TaskRun", purpose: OfferPurpose, number: int) -> CleanInput | None:
         """Reserve the task's one prompt for `purpose` for its call `number`.
@@ -91,7 +98,7 @@ def gets_offers(agent: AgentSpec) -> bool:
 
 
 def has_offers(context: CallContext) -> bool:
-    """Return whether the task may get offers."""
+    """Return whether the task may get offers: its agent does, and the owner sent it directly."""
     port = context.ports.offers
     return gets_offers(context.agent) and port is not None and port.has_turn(context.task.id)
 
@@ -163,7 +170,9 @@ class RequestOffers(AskModel):
 
     @property
     def has_unseen_content(self) -> bool:
-        return True  # its purpose is to save a request, so it must not cause one
+        # This makes the gate refuse the call instead of asking for approval. The call exists to
+        # avoid an approval request, so it must not cause one.
+        return True
 
     def scope(self, target: str) -> str:
         return AskModel(_NO_PROMPT).scope(target)

@@ -23,7 +23,7 @@ class RecallPort(Protocol):
     async def search(
         self, task: "TaskRun", text: str, *, facts: list[str], timezone: str
     ) -> Mapping[str, object]:
-        """Return the passages and those of `facts` that best match `text`."""
+        """Return the conversation passages and the `facts` that best match `text`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,8 @@ class SearchMemory(RecallFacts):
         return cls(require_max_length("the query", query, QUERY_CHARS_MAX))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        return Flow(Label.unknown(CONVERSATIONS))  # a missing hit is information too
+        # The label does not depend on the results, because an empty result reveals something too.
+        return Flow(Label.unknown(CONVERSATIONS))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = require_port(context.ports.recall, "this node cannot search conversations")

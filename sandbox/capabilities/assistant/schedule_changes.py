@@ -65,7 +65,10 @@ class ScheduleChangePort(Protocol):
     """Changes an agent's schedules. A `when` of None cancels. Methods raise ActFailed."""
 
     def conversational(self) -> "ScheduleChangePort":
-        """Return this port as the assistant's tools use it; see "Conversational calls"."""
+        """Return the variant of this port that the assistant's tools use.
+
+        See "Conversational calls" in docs/spec/schedules.md.
+        """
 
     def overview(self, agent: str) -> ScheduleReport:
         """List the agent's schedules."""
@@ -112,7 +115,7 @@ def may_pause(context: CallContext) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ShowSchedules(ListSchedules):
-    """Like `ListSchedules`, without IDs, and with the stored texts apart from the node's words."""
+    """Like `ListSchedules`, but return a `ScheduleReport` and omit the IDs."""
 
     name = "schedule.show-schedules"
 
@@ -122,7 +125,7 @@ class ShowSchedules(ListSchedules):
 
 @dataclass(frozen=True, slots=True)
 class CancelMatch(ScheduleCall):
-    """Remove the only schedule that has `words`. After untrusted text, this may need approval."""
+    """Remove the one schedule that matches `words`. After untrusted text, this may ask first."""
 
     name = "schedule.cancel-match"
     past_tense = "canceled a schedule"
@@ -183,7 +186,7 @@ class CancelMatch(ScheduleCall):
 
 @dataclass(frozen=True, slots=True)
 class MoveMatch(CancelMatch):
-    """Move the only schedule that has `words`. Moving a scheduled task always needs approval."""
+    """Move the one schedule that matches `words`. Moving a scheduled task needs approval."""
 
     name = "schedule.move-match"
     past_tense = "moved a schedule"

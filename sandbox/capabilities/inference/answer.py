@@ -19,7 +19,10 @@ ANSWER_CHARS_MAX: Final = 512 * 1024  # the model's text plus its tool call argu
 
 @dataclass(frozen=True, slots=True)
 class ModelAnswer:
-    """A model's response as JSON for the guest, and its actual cost."""
+    """A model's response as JSON for the guest, and its actual cost.
+
+    `takeover` is set if a fallback model answered in place of the preferred model.
+    """
 
     json: str
     cost: Money | None

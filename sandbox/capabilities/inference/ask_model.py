@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
 
 
-_CUT_OFF = ("length", "max_tokens")  # finish reasons
+_CUT_OFF = ("length", "max_tokens")  # the finish reasons of a truncated response
 # An optional callback that receives the model's text as it streams in.
 on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
 
@@ -181,7 +181,7 @@ class AskModel(CallWithoutTarget):
     async def perform(self, context: CallContext, target: str) -> str:
         models = require_port(context.ports.models, "this node has no models")
         # Do not use `context.waited`, which would interrupt the call on cancellation. The port
-        # stops by itself, because only it knows whether the request has already left the node.
+        # handles that, because only it knows whether the request has already left the node.
         with context.paying(), self._streaming(context, target) as streamed:
             try:
                 answered = await context.wait_with_clock_paused(

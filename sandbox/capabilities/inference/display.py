@@ -1,4 +1,4 @@
-"""Show a prompt in an approval request, which has no room for images or long texts."""
+"""Show a prompt in an approval request, which is too small for images or long text."""
 
 import base64
 import hashlib

@@ -8,7 +8,7 @@ from typing import Final, Self
 from sandbox.capabilities.inference.prompt import Table
 from sandbox.rules.budget import MICRO, MICRO_MAX, Headroom, Money
 
-# For routes without `max_tokens`: the default output limit, which leaves room for reasoning, and
+# For routes without `max_tokens`: the default output limit, which allows for reasoning, and
 # the floor when a budget or a provider error lowers the limit.
 TOKENS_USUAL: Final = 4_096
 TOKENS_MIN: Final = 1_024
