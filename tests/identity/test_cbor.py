@@ -280,6 +280,12 @@ def test_loads_rejects_indefinite_length_when_counting_values() -> None:
         cbor.loads(b"\x9f" + bytes(100) + b"\xff", values_max=3)
 
 
+def test_loads_reports_a_reserved_length_instead_of_counting_past_it() -> None:
+    with raises_malformed("cbor") as refused:
+        cbor.loads(b"\x9c" + bytes(100), values_max=3)
+    assert "more than" not in str(refused.value)
+
+
 def _values_in(value: object) -> int:
     if isinstance(value, dict):
         return 1 + sum(1 + _values_in(item) for item in value.values())

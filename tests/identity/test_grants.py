@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from identity import cbor, envelope, errors
 from identity.errors import BadSignature, Expired, FromTheFuture, Malformed, TrustRefused
 from identity.grants import (
+    _TEXT_CHARS_MAX,
     CHAIN_BYTES_MAX,
     LIFE_MS_MAX,
     LINKS_MAX,
@@ -368,3 +369,11 @@ def test_chain_that_is_not_an_array_is_malformed():
         open_grant(
             cbor.dumps(7), network=NETWORK, now_ms=NOW_MS, holder=D.public_key, issuer=C.public_key
         )
+
+
+def test_text_may_just_reach_its_limit():
+    longest = TEXT_PREFIX.ljust(_TEXT_CHARS_MAX, "!")
+    with raises_malformed("grant", match="not valid base64"):
+        grant_bytes(longest)
+    with raises_malformed("grant", match="as `grant make` prints it"):
+        grant_bytes(longest + "!")

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from identity import cbor
-from identity.cbor import AS_BYTES, OPTIONAL, Between, Length, Packed, Record, Utf8Length
+from identity.cbor import AS_BYTES, NULLABLE, OPTIONAL, Between, Length, Packed, Record, Utf8Length
 from identity.errors import Malformed
 from identity.trust import Right
 from tests.forging import one_bit_off
@@ -69,6 +69,12 @@ VALUE: dict[int, Any] = {
     **{1: "tea", 2: 7, 3: 2, 4: [[b"ab", 1]], 5: ["a2a:*"]},
     **{6: cbor.dumps([b"ab", 1]), 9: "", 10: b""},
 }
+
+
+@pytest.fixture(autouse=True)
+def _without_cached_layouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each test read the annotations again, so that it also checks that code."""
+    monkeypatch.setattr(cbor, "_LAYOUTS", {})
 
 
 def test_encode_writes_each_field_by_its_type() -> None:
@@ -154,3 +160,32 @@ def test_decode_refuses_a_missing_field_and_long_data() -> None:
         Order.decode(bytes(4_097))
     with raises_malformed("cbor", match="expected an array"):
         Item.decode(ORDER.encode())
+
+
+@dataclass(frozen=True, slots=True)
+class Tip(Record):
+    cents: Annotated[None | int, 1, NULLABLE]  # noqa: RUF036 - either order must work
+
+
+def test_nullable_field_is_written_as_null_and_may_not_be_omitted() -> None:
+    assert Tip(None).to_value() == {1: None}
+    assert Tip.from_value({1: 5}) == Tip(5)
+    with raises_malformed("cbor", match="cents is missing"):
+        Tip.from_value({})
+
+
+def test_own_error_class_of_a_record_is_not_wrapped_again() -> None:
+    class BadOrderError(ValueError):
+        pass
+
+    failure = BadOrderError("sold out")
+
+    class StrictItem(Item):
+        MALFORMED: ClassVar = BadOrderError
+
+        def check(self) -> None:
+            raise failure
+
+    with pytest.raises(BadOrderError) as refused:
+        StrictItem.decode(ITEM.encode())
+    assert refused.value is failure

@@ -280,6 +280,10 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "a tab in the first four columns fills them at any width from 4",
     ),
+    ("identity/grants.py", "open_grant", "constant changed"): (
+        1,
+        "there is one holder for each part, so the lengths that `zip` would check are equal",
+    ),
     ("identity/cbor.py", "loads", "operand dropped"): (
         1,
         "the check only skips work that would find nothing",
@@ -299,6 +303,10 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
     ("identity/cbor.py", "Record.to_value", "operand dropped"): (
         1,
         "it only bypasses a cache",
+    ),
+    ("identity/cbor.py", "Record.from_value", "constant changed"): (
+        1,
+        "the lengths that `zip` would check have just been compared",
     ),
     ("identity/cbor.py", "Record.from_value", "operand dropped"): (
         1,

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from sandbox.errors import MalformedInput
-from sandbox.rules import bindings, destinations
+from sandbox.rules import bindings, destinations, tool_lines
 from sandbox.rules.destinations import PATH_CHARS_MAX, ArgumentLeaf, LeafKind
 from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
 from sandbox.rules.tool_lines import EXACTLY, ToolLine, bound, covers, covers_bound, is_below
@@ -16,6 +16,12 @@ TOOL = "call-tool s/t"
 NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
 EDITS = [{"oldText": "a", "newText": "b"}]
 IN_NOTES = "with any edits.oldText,edits.newText,content in /ann/notes"
+
+
+@pytest.fixture(autouse=True)
+def _without_cached_indexes():
+    """Let each test index its rules again, so that it also checks that code."""
+    tool_lines._index_of.cache_clear()
 
 
 def is_free(lines, arguments, reach=Reach.CHANGES):
