@@ -497,7 +497,7 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
         service.of_tasks,
         send=lambda peer, body: node.links.send(peer, CALLS, body),
         answers=lambda peer: node.mesh.support.supports(peer, Feature.CALLS),
-        is_own_device=node.trust.is_own_device,
+        is_own_device=lambda peer: node.trust.is_own_device(peer),  # noqa: PLW0108 - built later
     )
     node.router.on_message[CALLS] = exchange.take
     node.runs.append(exchange.run)
