@@ -98,6 +98,17 @@ def test_refused_task_hints_trust_command_for_tag(node):
         assert policy.may_task(key, "render") is None
 
 
+def test_trust_command_for_member_with_own_entry_extends_the_rule_that_allows_the_agent(node):
+    key = node.member("gpu")
+    node.trust.add("acme", tags=["gpu"], allow=["a2a:render", "a2a:clerk"])
+    node.trust.add(str(Did(key)), allow=["a2a:clerk"])
+    for_tag = f"akshi-node trust add {node.acme.did} --tag gpu"
+    for_entry = f"akshi-node trust add {Did(key)}"
+    assert node.trust.command_for(key, "render") == for_tag
+    assert node.trust.command_for(key, "clerk") == for_entry
+    assert node.trust.command_for(key, "unlisted") == for_entry
+
+
 def test_members_with_tag_share_budget_unless_one_has_its_own(node):
     node.trust.add("acme", tags=["ci"], spend="2EUR/day")
     first, second, rich = (node.member("ci") for _ in range(3))
