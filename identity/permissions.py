@@ -23,7 +23,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Annotated, Final, NamedTuple, Self
 
 from identity.cbor import Length, Record
@@ -219,9 +219,9 @@ class CapRight:
         """
         if self.capability != other.capability:
             return False
-        if self.scope is None or self.scope == other.scope:
-            return True
-        return other.scope is not None and self.covers_target(other.scope)
+        if other.scope is None:
+            return self.scope is None
+        return self.covers_target(other.scope)
 
     def covers_target(self, target: str) -> bool:
         """Return whether this capability applies to the resource `target`.
@@ -269,13 +269,13 @@ class _ScopeForm(NamedTuple):
     covers: Callable[[str, str], bool]
 
 
-def _want(pattern: re.Pattern[str], what: str) -> Callable[[str], str | None]:
-    return lambda scope: None if pattern.fullmatch(scope) else f"expected {what} after the colon"
+def _why_no_match(pattern: re.Pattern[str], what: str, scope: str) -> str | None:
+    return None if pattern.fullmatch(scope) else f"expected {what} after the colon"
 
 
 def _why_no_agents(scope: str) -> str | None:
-    node, slash, agents = scope.partition("/")
-    if not slash or not _GLOB.fullmatch(agents):
+    node, _, agents = scope.partition("/")
+    if not _GLOB.fullmatch(agents):
         return "expected did:key:…/agent or self/agent after the colon"
     if node.startswith("@"):
         return None if is_tag(node[1:]) else "expected a tag of a-z, 0-9, _ and - after the @"
@@ -321,9 +321,9 @@ def _covers_pair(scope: str, other: str) -> bool:
 # Capabilities that are not listed here do not accept a scope.
 _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "a2a": _ScopeForm(_why_no_agents, _covers_pair),
-    "filesystem": _ScopeForm(_want(_GLOB, "the name of a directory"), matches),
+    "filesystem": _ScopeForm(partial(_why_no_match, _GLOB, "the name of a directory"), matches),
     "http_fetch": _ScopeForm(_why_no_endpoint, _covers_endpoint),
-    "inference": _ScopeForm(_want(_MODEL, "the name of a model"), matches),
+    "inference": _ScopeForm(partial(_why_no_match, _MODEL, "the name of a model"), matches),
     "mcp": _ScopeForm(_why_no_tools, _covers_pair),
 }
 
@@ -422,8 +422,8 @@ class Scope(Record):
 
         If the budgets have different currencies, this scope's budget is used.
         """
-        spend = self.spend or other.spend
-        if other.spend and spend and other.spend.covers(spend):
+        spend = self.spend
+        if spend is None or (other.spend and other.spend.covers(spend)):
             spend = other.spend
         # At the limit, leaving out capabilities only narrows the scope.
         kept = sorted((self.caps | other.caps) - {SPEND}, key=str)[: CAPS_MAX - 1]

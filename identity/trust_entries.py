@@ -58,8 +58,7 @@ class Trusted:
         if self.rate is not None and not _RATE.fullmatch(self.rate):
             expected = "expected a count and a unit, such as 60/min (s, min, h, d)"
             raise Malformed("trust", f"rate {self.rate[:80]!r}: {expected}")
-        if self.tags:
-            check_tags(self.tags)
+        check_tags(self.tags)
 
     @property
     def did(self) -> Did:
@@ -79,7 +78,7 @@ def is_petname(text: str) -> bool:
 
     The name `self` is reserved for this node.
     """
-    fits = 0 < len(text) <= PETNAME_LENGTH_MAX and text != "self"
+    fits = len(text) <= PETNAME_LENGTH_MAX and text != "self"
     return fits and _PETNAME.fullmatch(text) is not None
 
 

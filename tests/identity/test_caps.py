@@ -336,3 +336,15 @@ def test_scope_is_printed_with_its_budget():
     assert str(Scope.of(caps, budget)) == f"mcp, spend {budget}"
     assert str(Scope.of(caps, None)) == "mcp, spend"
     assert str(Scope.of([], None)) == "nothing"
+
+
+def test_final_slash_does_not_narrow_an_endpoint():
+    wide = CapRight.parse("http_fetch:slash.example/v1/")
+    assert wide.covers(CapRight.parse("http_fetch:slash.example/v1/x"))
+
+
+@pytest.mark.parametrize("capability", ["filesystem", "inference"])
+def test_name_in_a_scope_may_not_have_spaces(capability):
+    assert CapRight.parse(f"{capability}:a-b").scope == "a-b"
+    with raises_malformed("capability", match="the name of a"):
+        CapRight.parse(f"{capability}:a b")

@@ -291,3 +291,20 @@ def test_neither_certificate_may_be_issued_beyond_the_clock_skew():
 def test_appointment_with_an_invalid_name_or_tag_is_malformed(body):
     with pytest.raises(Malformed):
         membership._AppointmentBody.decode(cbor.dumps(body))
+
+
+def test_issue_time_of_a_list_without_an_expiry_must_fit_the_database():
+    late = ACME.unchecked(
+        None,
+        {1: 1, 2: b"", 3: b""},
+        kind=Kind.REVOKED_MEMBERS,
+        issued_ms=membership.NUMBER_MAX + 1,
+        expires_ms=None,
+    )
+    with pytest.raises(Malformed, match="out of range"):
+        opened_list(late)
+
+
+def test_third_link_is_refused_before_it_is_decoded():
+    with pytest.raises(Malformed, match="more than 3 values"):
+        opened(cbor.dumps([b"link"] * 3))

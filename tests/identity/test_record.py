@@ -169,7 +169,7 @@ class Tip(Record):
 
 def test_nullable_field_is_written_as_null_and_may_not_be_omitted() -> None:
     assert Tip(None).to_value() == {1: None}
-    assert Tip.from_value({1: 5}) == Tip(5)
+    assert [Tip.from_value({1: cents}) for cents in (None, 5)] == [Tip(None), Tip(5)]
     with raises_malformed("cbor", match="cents is missing"):
         Tip.from_value({})
 
@@ -189,3 +189,9 @@ def test_own_error_class_of_a_record_is_not_wrapped_again() -> None:
     with pytest.raises(BadOrderError) as refused:
         StrictItem.decode(ITEM.encode())
     assert refused.value is failure
+    with pytest.raises(BadOrderError):
+        StrictItem.decode(b"")
+
+
+def test_text_may_just_reach_its_limit_in_bytes() -> None:
+    assert Order.from_value({**VALUE, 9: "é" * 60}).note == "é" * 60

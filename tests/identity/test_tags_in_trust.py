@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from identity import trust_json
 from identity.errors import Malformed, TrustRefused
 from identity.keys import twin
 from identity.trust import TAGS_MAX, CapRight, Fleet, Right, TagLine, TrustStore, check_tags
@@ -92,3 +93,10 @@ def test_trust_file_with_duplicate_fleet_is_rejected():
 def test_accepted_fork_can_be_removed():
     store = TrustStore().with_accepted_fork(ANN).with_accepted_fork(BOB)
     assert store.without_accepted_fork(ANN).accepted_forks == {BOB}
+
+
+def test_tag_entries_of_an_edited_file_may_be_in_any_order():
+    fleet = Fleet(ACME, "acme", (ALL, GPU))
+    written = trust_json.fleet_to_object(fleet)
+    written["lines"].reverse()
+    assert trust_json.fleet_from_object(written) == fleet

@@ -453,3 +453,13 @@ def test_duplicate_capability_or_revoked_key_in_the_file_is_malformed():
     for change in ({"trusted": twice}, {"revoked": [ALICE_DID, ALICE_DID]}):
         with pytest.raises(Malformed, match="twice"):
             TrustStore.from_json(json.dumps(document | change))
+
+
+def test_file_is_indented_by_two_spaces():
+    assert TrustStore().to_json().startswith('{\n  "version"')
+
+
+def test_file_may_just_reach_its_limit(monkeypatch):
+    text = TrustStore().to_json()
+    monkeypatch.setattr("identity.trust_json.JSON_LENGTH_MAX", len(text))
+    assert TrustStore.from_json(text) == TrustStore()

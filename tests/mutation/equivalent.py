@@ -284,6 +284,18 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "there is one holder for each part, so the lengths that `zip` would check are equal",
     ),
+    ("identity/membership.py", "open_revocations", "constant changed"): (
+        1,
+        "an issue time of 1 ms after 1970 is not in the future either",
+    ),
+    ("identity/membership.py", "_open", "constant changed"): (
+        1,
+        "a missing expiry time is below the limit whether it counts as 0 or 1",
+    ),
+    ("identity/permissions.py", "_covers_endpoint", "operand dropped"): (
+        1,
+        "a permission's own scope was validated when it was made; the type checker does not know",
+    ),
     ("identity/cbor.py", "loads", "operand dropped"): (
         1,
         "the check only skips work that would find nothing",
