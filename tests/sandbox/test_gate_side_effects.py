@@ -512,3 +512,10 @@ def test_replayed_listing_has_the_format_of_the_release_that_stored_it(stored):
 def test_changed_data_ends_a_replay_and_names_the_file(call, target, what):
     with pytest.raises(Nondeterministic, match=f"the data {what} has changed"):
         replay(call, target, stored="other", read=LISTING)
+
+
+def test_replayed_listing_over_the_audit_rate_limit_ends_the_replay():
+    stored = RememberedAnswer(LIST.hash, b"h" + hashlib.sha256(LISTING.encode()).digest())
+    conversation = [(Recall(2), stored), (Audit(AuditEvent.ALLOWED, LIST), False)]
+    with pytest.raises(Nondeterministic):
+        answer(LIST, conversation, agent(filesystem_allowed=("/srv/shelf",)))
