@@ -149,6 +149,13 @@ def read_pieces(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
 
 def read_tar(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
     """Parse the tar archive in a backup of format 1. Raises UsageError, which names `source`."""
+    try:
+        yield from _tar_pieces(file, source)
+    except tarfile.TarError as failure:
+        raise UsageError(f"{source}: invalid backup: its archive is malformed") from failure
+
+
+def _tar_pieces(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
     with tarfile.open(fileobj=file, mode="r|") as archive:
         for member in archive:
             if member.isdir():

@@ -125,6 +125,11 @@ def test_piece_outside_the_folder_is_refused(tmp_path, kind, name):
     assert list((tmp_path / "staged").iterdir()) == []
 
 
+def test_malformed_tar_archive_is_refused():
+    with pytest.raises(UsageError):
+        list(pieces.read_tar(io.BytesIO(b"not a tar archive"), "test"))
+
+
 def test_any_input_yields_bounded_pieces_or_our_error():
     rng = random.Random(1)
     valid = io.BytesIO()
