@@ -291,12 +291,12 @@ def copy_database(path: Path, folder: Path) -> list[Path]:
             return path.stat().st_mtime_ns, file.read(_WAL_HEADER_BYTES)
 
     for _ in range(COPIES_MAX):
-        before = state()
-        copies = [
-            Path(shutil.copyfile(file, folder / file.name)) for file in (path, log) if file.exists()
-        ]
-        if state() == before:
-            return copies
+        with suppress(FileNotFoundError):  # SQLite deletes the WAL when it closes the database
+            before = state()
+            files = [file for file in (path, log) if file.exists()]
+            copies = [Path(shutil.copyfile(file, folder / file.name)) for file in files]
+            if state() == before:
+                return copies
     return []
 
 

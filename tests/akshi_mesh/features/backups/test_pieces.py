@@ -130,6 +130,22 @@ def test_malformed_tar_archive_is_refused():
         list(pieces.read_tar(io.BytesIO(b"not a tar archive"), "test"))
 
 
+def test_database_copy_is_retried_if_sqlite_deletes_the_wal(tmp_path, monkeypatch):
+    database, wal, copies = tmp_path / "a.db", tmp_path / "a.db-wal", tmp_path / "copies"
+    copies.mkdir()
+    database.write_text("pages")
+    wal.write_text("frames")
+    copyfile = shutil.copyfile
+
+    def copy_after_deletion(source, target):
+        if source == wal:
+            wal.unlink()
+        return copyfile(source, target)
+
+    monkeypatch.setattr(shutil, "copyfile", copy_after_deletion)
+    assert packing.copy_database(database, copies) == [copies / "a.db"]
+
+
 def test_any_input_yields_bounded_pieces_or_our_error():
     rng = random.Random(1)
     valid = io.BytesIO()
