@@ -78,6 +78,8 @@ class BackupsService:
         if sender is None:
             return CopyResult(is_on=False)
         await sender.make_if_changed()
+        if sender is not self._sender:  # the settings have changed, and its result was discarded
+            return await self.copy_now()
         if sender.progress.error:
             raise Damaged(f"could not make a copy: {sender.progress.error}")
         newest = sender.progress.parts[-1]

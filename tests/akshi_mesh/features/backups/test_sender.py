@@ -195,6 +195,19 @@ async def test_owner_is_told_once_after_three_days_of_failure(tmp_path, skip):
         assert node.status()["warnings"] == []
 
 
+async def test_copy_reports_that_copies_were_turned_off_while_it_ran(tmp_path, monkeypatch):
+    async def turn_off(*_arguments):
+        CopySettings.path_in(node.home).unlink()
+        await node.call(operations.copy)
+        raise OSError("the folder of the part was deleted")
+
+    async with copying(tmp_path) as (node, _):
+        settings = CopySettings.load(node.home)
+        CopySettings(1, settings.permit, "").save(node.home)  # new settings have no copy yet
+        monkeypatch.setattr(making, "make_part", turn_off)
+        assert not (await node.call(operations.copy)).is_on
+
+
 @pytest.mark.usefixtures("made")
 @pytest.mark.parametrize("lost", ["part", "files.json"])
 async def test_damaged_local_files_lead_to_a_new_full_copy(tmp_path, lost):
