@@ -142,6 +142,7 @@ class CopySender:
                 if await self._find_destinations():
                     await self._make_if_changed()
                     self._update(error="")
+                    self._clear_lag_if_caught_up()
                 else:
                     self._fail(OTHER_GROUP)
             except (OperatorError, AkshiError, OSError) as failure:
@@ -203,8 +204,11 @@ class CopySender:
                 self._update(holders=(*others, after))
                 if not after.error and after.made_ms == self.progress.made_ms:
                     self._confirmed.add(key)
-                if self.progress.safe_ms == self.progress.made_ms and not self.progress.error:
-                    self._update(behind_ms=0, told_ms=0)
+                self._clear_lag_if_caught_up()
+
+    def _clear_lag_if_caught_up(self) -> None:
+        if self.progress.safe_ms == self.progress.made_ms and not self.progress.error:
+            self._update(behind_ms=0, told_ms=0)
 
     async def _send(
         self, key: bytes, parts: tuple[MadePart, ...], before: HolderState

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import asynccontextmanager, closing
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -16,7 +17,7 @@ from akshi_mesh.features.backups import (
     sender,
     store,
 )
-from akshi_mesh.features.backups.progress import CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.progress import FOLDER, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.process.home import did_of
@@ -206,6 +207,19 @@ async def test_copy_reports_that_copies_were_turned_off_while_it_ran(tmp_path, m
         CopySettings(1, settings.permit, "").save(node.home)  # new settings have no copy yet
         monkeypatch.setattr(making, "make_part", turn_off)
         assert not (await node.call(operations.copy)).is_on
+
+
+async def test_transient_failure_leaves_no_warning_on_an_idle_node(tmp_path, monkeypatch):
+    async with copying(tmp_path) as (node, _):
+        copier = sender.CopySender(node, CopySettings.load(node.home))
+        await copier.make_if_changed()
+        await copier.send(FOLDER)
+        with monkeypatch.context() as failing:
+            failing.setattr(sender, "_fingerprint", Mock(side_effect=OSError("I/O error")))
+            await copier.make_if_changed()
+        assert copier.progress.error
+        await copier.make_if_changed()
+        assert list(copier.health.problems(sender.wall_ms() + DAY_MS)) == []
 
 
 @pytest.mark.usefixtures("made")
