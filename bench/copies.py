@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.features.backups import operations
-from akshi_mesh.features.backups.packer import TIME_STEP_MS
+from akshi_mesh.features.backups.packer import MTIME_RESOLUTION_MS
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.idle import SETTLED_S, wake_ups
 from bench.local_node import process_tree, temporary_directory
@@ -84,7 +84,7 @@ def _copy(server: NodeProcess) -> tuple[int, int]:
     def written_bytes() -> int:  # this includes the children that have exited
         return int(Path(f"/proc/{_pid(server)}/io").read_text().partition("wchar:")[2].split()[0])
 
-    time.sleep(TIME_STEP_MS / 1_000)
+    time.sleep(MTIME_RESOLUTION_MS / 1_000)
     before = written_bytes()
     result = server.client.call(operations.copy)
     assert all(delivery.has_copy for delivery in result.deliveries), result

@@ -116,6 +116,11 @@ class LockHolder:
         )
 
     @property
+    def boot_or_host(self) -> str:
+        """The kernel's boot ID, or the host name on a system that has no boot ID."""
+        return self.host if self.boot == _UNKNOWN else self.boot
+
+    @property
     def elsewhere(self) -> str:
         """Describe the other machine or container that the process is in, or "" if it is local."""
         if self.boot != _line("/proc/sys/kernel/random/boot_id"):

@@ -1,6 +1,11 @@
 """Back up a node, keep sealed copies of it on other devices, and restore it.
 
-`packing.py` lists what a backup contains, `pieces.py` turns those files into a stream and back, and
-`installing.py` makes a home from them. `backup_file.py` encrypts the stream with a passphrase, and
-`sealed.py` seals it to the recovery code. Start with `commands.py`. Spec: docs/spec/copies.md.
+A *backup file* is written on request, and encrypted with a passphrase (`backup_file.py`). A *copy*
+is a backup that the node makes automatically, and *seals*: only the owner's recovery code decrypts
+it (`sealed.py`). A copy consists of one or two *parts*: a full backup, and perhaps a *difference*,
+which is a differential backup. A *holder* is a device or a folder that stores copies.
+
+Both kinds have the same content. `packing.py` lists the files, `pieces.py` turns them into a stream
+and back, and `installing.py` makes a home from them. Start with `commands.py` for the command line,
+and with `service.py` for the running node. Spec: docs/spec/copies.md.
 """

@@ -1,4 +1,4 @@
-"""Turn automatic copies on and off, and make one now."""
+"""The commands `backup --automatic`, `--off` and `--now`, and related hooks for device groups."""
 
 import os
 import secrets
@@ -26,53 +26,66 @@ from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_
 from identity.trust_entries import is_petname
 
 MARKER_TEXT: Final = "Sealed copies of Akshi nodes. To restore one: akshi-node restore FOLDER\n"
-WHAT_IT_OPENS: Final = (
+CONTENTS_WARNING: Final = (
     "a copy has this node's key, secrets, chats, facts, reminders and notes; only your recovery "
     "code opens it, and whoever has that code and a copy has all of them"
 )
 
 
 def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
-    """Ask for the recovery code, store the settings, and make the first copy."""
+    """Ask for the recovery code, store the settings, and make the first copy.
+
+    `to` is a folder to keep copies in. If it is None, any folder that was set earlier stays.
+
+    Raises:
+        UsageError: The folder is unsuitable, a host-only device has no folder, or there is neither
+            a terminal nor `yes`.
+    """
     session.require_home()
     home = session.home
     group = home_hooks().stored_group(home)
-    before = _settings_if_readable(session)
-    folder = before.folder if before else ""
+    previous = _settings_if_readable(session)
+    folder = previous.folder if previous else ""
     if to:
         folder = str(_check_folder(session, to))
     me = did_of(home).public_key
     if group.id is not None and me not in group.full_devices and not folder:
         why = "your other devices hold no copies of a host-only device"
         raise UsageError(why, hint=f"{TURN_ON} --to FOLDER")
-    output.note(WHAT_IT_OPENS)
-    places = [group.names[key] for key in group.members if key != me]
-    places += [folder] if folder else []
+    output.note(CONTENTS_WARNING)
+    holders = [group.names[key] for key in group.members if key != me]
+    holders += [folder] if folder else []
     if not yes:
         if not sys.stdin.isatty():
             raise UsageError("to agree without a terminal, add --yes")
-        where = ", ".join(places) or "the devices that you add"
+        where = ", ".join(holders) or "the devices that you add"
         click.confirm(f"Keep sealed copies of this node on {where}?", abort=True, err=True)
-    # A new recovery code is only made if neither the group nor earlier copies have one.
-    expected = group.id or (before.permit.recovery if before else None)
-    code = "" if expected else format_recovery_code(secrets.token_bytes(SECRET_BYTES))
-    recovery = read_recovery_key(str(Did(expected))) if expected else recovery_key(code)
+    known_key = group.id or (previous.permit.recovery if previous else None)
+    if known_key:
+        new_code = None
+        recovery = read_recovery_key(str(Did(known_key)))
+    else:  # neither the group nor earlier copies have a recovery code
+        new_code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))
+        recovery = recovery_key(new_code)
     if to:
         Path(folder).mkdir(mode=0o700, exist_ok=True)
         Path(folder, store.MARKER).write_text(MARKER_TEXT)
     name = group.names.get(me) or _host_name()
     CopySettings(VERSION, CopyPermit.sign(recovery, me, name), folder).save(home)
-    if code:
-        output.note(f"recovery code: {code}")
+    if new_code:
+        output.note(f"recovery code: {new_code}")
         output.note("write it on paper now: it is shown only once, and nothing else opens a copy")
     if not home.is_held():
         session.answer(CopyResult(is_on=True), text="copies begin when the node starts")
         output.hint("akshi-node run --detach")
-    elif not _copy(session) and not places:
+        return
+    is_delivered = _copy(session)
+    if not is_delivered and not holders:
         output.hint(f"add a device, or name a folder on another disk: {TURN_ON} --to FOLDER")
 
 
 def _host_name() -> str:
+    """Return a device name for a node that is not in a group yet."""
     hostname = socket.gethostname().partition(".")[0]
     return hostname if is_petname(hostname) else "first"
 
@@ -84,21 +97,21 @@ def _settings_if_readable(session: Session) -> CopySettings | None:
         return None
 
 
-def _check_folder(session: Session, typed: Path) -> Path:
+def _check_folder(session: Session, given: Path) -> Path:
     """Return the folder's real path. Raise UsageError if it is not a safe place for copies."""
-    folder = Path(os.path.realpath(typed))
+    folder = Path(os.path.realpath(given))
     if not (folder.is_dir() or (folder.parent.is_dir() and not folder.exists())):
-        raise UsageError(f"{typed}: no such folder", hint="mount the disk, or create the folder")
+        raise UsageError(f"{given}: no such folder", hint="mount the disk, or create the folder")
     if str(folder).encode(errors="replace").decode() != str(folder):
         raise UsageError("the folder's path is not valid UTF-8", hint="choose another folder")
     hint = "choose a folder on another disk"
     if folder.is_relative_to(session.home.path):
-        raise UsageError(f"{typed} is inside the node's home", hint=hint)
+        raise UsageError(f"{given} is inside the node's home", hint=hint)
     config = session.last_config()
     readable = [path for spec in config.agents for path in (*spec.filesystem_allowed, *spec.read)]
     for used in (*folders.writable_folders(config), *map(Path, readable)):
         if folder.is_relative_to(os.path.realpath(used)):
-            raise UsageError(f"{typed} is inside {used}, which an agent uses", hint=hint)
+            raise UsageError(f"{given} is inside {used}, which an agent uses", hint=hint)
     existing = folder if folder.exists() else folder.parent
     if existing.stat().st_dev == session.home.path.stat().st_dev:
         output.note(
@@ -109,6 +122,7 @@ def _check_folder(session: Session, typed: Path) -> Path:
 
 
 def turn_off(session: Session) -> None:
+    """Stop making copies. The holders keep those that they have."""
     session.require_home()
     CopySettings.path_in(session.home).unlink(missing_ok=True)
     if session.home.is_held():
@@ -119,6 +133,7 @@ def turn_off(session: Session) -> None:
 
 
 def copy_now(session: Session) -> None:
+    """Make and send a copy. Raises CommandFailed if it reaches no holder."""
     if not _copy(session):
         raise CommandFailed("no device or folder has the copy", hint="akshi-node doctor")
 
@@ -137,8 +152,8 @@ def _copy(session: Session) -> bool:
             output.note(f"could not copy to {delivery.holder}: {delivery.why}")
         elif delivery.is_same_machine:
             output.note(f"{delivery.holder} is on this machine, so its copy does not count")
-    for sentence in result.left_out:
-        output.note(f"the copy is incomplete: {sentence}")
+    for warning in result.left_out:
+        output.note(f"the copy is incomplete: {warning}")
     return bool(holders)
 
 
@@ -155,7 +170,7 @@ def recovery_key_of_copies(session: Session) -> SigningKey | None:
 
 
 def note_copies(session: Session) -> None:
-    """After the device group has changed, say how to turn copies on if none are being made."""
+    """After the device group has changed, explain how to turn copies on if none are being made."""
     settings = _settings_if_readable(session)
     if settings is None:
         output.hint(f"to keep copies of this node on your other devices: {TURN_ON}")

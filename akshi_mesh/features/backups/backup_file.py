@@ -8,7 +8,6 @@ Format 1 has a tar archive in place of the pieces, and no folders.
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -46,9 +45,10 @@ def write_backup(session: Session, file: Path) -> int:
     ):
         target.write(MAGIC + salt)
         with encryption.encrypting(target.write, _key(passphrase, salt)) as content:
-            read = map(pieces.pieces_of, snapshot.entries)
-            pieces.write_pieces(content, chain.from_iterable(read))
-    with suppress(OSError):  # a backup may be the last thing that a failing disk allows
+            for entry in snapshot.entries:
+                pieces.write_pieces(content, pieces.pieces_of(entry))
+    # Record the time for `doctor`. The backup has succeeded even if the home's disk is failing.
+    with suppress(OSError):
         make_private_directory(session.home.copies_path)
         manual_backup_path(session.home).touch(mode=0o600)
     for note in (*snapshot.notes, *snapshot.left_out):
@@ -78,7 +78,7 @@ def read_backup(home: Home, file: Path, options: RestoreOptions) -> Restored:
 
 
 def unpack_backup(file: Path, folder: Path) -> None:
-    """Write the files of the backup in `file` to the empty `folder`. Raises UsageError."""
+    """Unpack the backup in `file` into the empty `folder`. Raises UsageError or Refused."""
     with _reading(file) as content, output.progress("opening the backup"):
         pieces.unpack(content, folder, str(file))
 
@@ -90,7 +90,8 @@ def _reading(file: Path) -> Iterator[Iterator[pieces.BackupPiece]]:
         read = _READERS.get(source.read(len(MAGIC)))
         if read is None:
             raise UsageError(f"{file}: not a backup that this release can read")
-        key = _key(ask_backup(), source.read(SALT_BYTES).ljust(SALT_BYTES))
+        salt = source.read(SALT_BYTES).ljust(SALT_BYTES)  # a truncated file fails to decrypt below
+        key = _key(ask_backup(), salt)
         why = "wrong passphrase, or the backup is corrupt"
         with encryption.decrypting(source.read, key, name=str(file), if_unreadable=why) as content:
             yield read(content, str(file))

@@ -26,16 +26,16 @@ class ChosenCopy:
 
     path: Path
     parts: list[CopyPart]
-    witnesses: list[Home]  # the nodes on this machine, which may know more about its device
+    local_homes: list[Home]  # the nodes on this machine, which may know more about its device
 
     @property
     def device(self) -> bytes:
         return self.parts[0].device
 
-    def note_time(self) -> None:
+    def print_age(self) -> None:
         """Show when the copy was made, and any newer copy on this machine."""
         output.note(f"the copy was made at {output.when(self.parts[-1].made_ms)}")
-        held = (store.folder_of(store.held_folder(home), self.device) for home in self.witnesses)
+        held = (store.folder_of(store.held_folder(home), self.device) for home in self.local_homes)
         copies = [copy for folder in {self.path.parent, *held} for copy in store.copies_in(folder)]
         own_ms = store.received_ms_of(self.path) or self.parts[-1].made_ms
         newest = max(copies, key=lambda copy: copy.received_ms, default=None)
@@ -43,33 +43,43 @@ class ChosenCopy:
             output.note(f"a newer copy arrived at {output.when(newest.received_ms)}: {newest.path}")
 
 
-def choose_copy(session: Session, path: Path | None, who: str | None, *, asks: bool) -> ChosenCopy:
-    """Find and verify the copy at `path`, or else a held copy of the device `who`.
+def choose_copy(
+    session: Session, path: Path | None, device_name: str | None, *, ask_owner: bool
+) -> ChosenCopy:
+    """Find and verify the copy at `path`, or else this node's copy of the device `device_name`.
 
-    Where there are several, the newest is used, unless `asks` leaves the choice to the owner.
+    If there are several copies, the newest is used. With `ask_owner`, the owner chooses instead.
+
+    Raises:
+        UsageError: There is no such copy, it is invalid, or the choice is ambiguous.
     """
     if path is None:
         session.require_home()
-        devices = held_devices(session.home, home_hooks().stored_group(session.home), who or "")
+        devices = held_devices(
+            session.home, home_hooks().stored_group(session.home), device_name or ""
+        )
         root = store.held_folder(session.home)
-        folders = [store.folder_of(root, key) for key in (devices if asks else devices[:1])]
+        folders = [store.folder_of(root, key) for key in (devices if ask_owner else devices[:1])]
         copies = [copy for folder in folders for copy in store.copies_in(folder)]
-        path = _select(copies, asks=asks)
-    elif copies := _copies_below(path):
-        path = _select(copies, asks=asks)
+        path = _select(copies, ask_owner=ask_owner)
+    elif copies := _copies_under(path):
+        path = _select(copies, ask_owner=ask_owner)
     path = path.resolve()
     with output.progress("verifying the copy"):
         parts = sealed.verify_copy(path)
-    if who is not None and store.folder_of(path.parents[1], parts[0].device) != path.parent:
-        raise sealed.InvalidCopy(path, f"it was signed by {Did(parts[0].device)}, not by {who}")
-    # The witnesses are this node, the default node, and any node whose home holds the copy.
+    # A copy that was found by name must be in the folder of the device that signed it.
+    if device_name is not None and store.folder_of(path.parents[1], parts[0].device) != path.parent:
+        raise sealed.InvalidCopy(
+            path, f"it was signed by {Did(parts[0].device)}, not by {device_name}"
+        )
+    # Consult this node, the default node, and any node whose home holds the copy.
     homes = [session.home, Home.find(None, os.environ)]
     holders = (Home(parent, session.home.runtime_dir) for parent in path.parents)
     homes += (home for home in holders if path.is_relative_to(store.held_folder(home)))
     return ChosenCopy(path, parts, [home for home in dict.fromkeys(homes) if home.exists])
 
 
-def _copies_below(path: Path) -> list[StoredCopy]:
+def _copies_under(path: Path) -> list[StoredCopy]:
     """Return the copies in `path`, if it is a device's folder or the folder of `--to`."""
     folders = [store.folder_of(path, device) for device in store.devices_in(path)]
     if len(folders) > 1:
@@ -78,9 +88,9 @@ def _copies_below(path: Path) -> list[StoredCopy]:
     return store.copies_in(folders[0] if folders else path)
 
 
-def _select(copies: list[StoredCopy], *, asks: bool) -> Path:
+def _select(copies: list[StoredCopy], *, ask_owner: bool) -> Path:
     copies = sorted(copies, key=lambda copy: -copy.received_ms)
-    if not asks or len(copies) == 1:
+    if not ask_owner or len(copies) == 1:
         return copies[0].path
     why = "a copy that arrived after the loss may be a thief's"
     if not sys.stdin.isatty():

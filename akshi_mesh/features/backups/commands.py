@@ -52,8 +52,15 @@ def backup(
 
     if to is not None and not automatic:
         raise UsageError("--to only applies to --automatic; pass both, or neither")
-    modes = {"FILE": file is not None, "--automatic": automatic, "--now": now, "--off": off}
-    modes |= {"--list": list_, "--delete": delete is not None, "--take-over": take_over}
+    modes = {
+        "FILE": file is not None,
+        "--automatic": automatic,
+        "--now": now,
+        "--off": off,
+        "--list": list_,
+        "--delete": delete is not None,
+        "--take-over": take_over,
+    }
     _require_one(modes, hint="akshi-node backup --automatic")
     if file is not None:
         _write_file(session, file)
@@ -74,9 +81,13 @@ def backup(
 
 
 def _require_one(choices: Mapping[str, bool], *, hint: str) -> None:
-    given = [name for name, is_given in choices.items() if is_given]
-    if not given:
+    if not any(choices.values()):
         raise UsageError(f"expected one of {', '.join(choices)}", hint=hint)
+    _refuse_combination(choices)
+
+
+def _refuse_combination(choices: Mapping[str, bool]) -> None:
+    given = [name for name, is_given in choices.items() if is_given]
     if len(given) > 1:
         raise UsageError(f"{given[0]} cannot be combined with {given[1]}")
 
@@ -131,15 +142,14 @@ def restore(
     modes = {"--check": check, "--data-only": data_only}
     # --in-place and --keep-chats can be combined with each other, so they count as one mode.
     modes["--in-place" if in_place else "--keep-chats"] = in_place or keep_chats
-    if any(modes.values()):
-        _require_one(modes, hint="")
+    _refuse_combination(modes)
     if data_only:
         session.require_home()
     source: ChosenCopy | Path
     if file is not None and not file.is_dir():
         source = file
     else:
-        source = choosing.choose_copy(session, file, from_, asks=data_only)
+        source = choosing.choose_copy(session, file, from_, ask_owner=data_only)
     if check:
         inspecting.check(session, source)
     elif data_only:

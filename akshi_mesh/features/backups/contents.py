@@ -40,6 +40,7 @@ class SavedFolder:
 
     @property
     def is_valid(self) -> bool:
+        """Whether `path` is absolute, normalized and not the root, and `stored` is well-formed."""
         root, *names = self.path.split("/")
         is_normal = not root and {"", ".", ".."}.isdisjoint(names)
         is_usable = 1 < len(self.path) <= _PATH_CHARS_MAX and _is_path(self.path)
@@ -48,13 +49,14 @@ class SavedFolder:
 
 @dataclass(frozen=True, slots=True)
 class BackupContents:
-    """The metadata of a backup. The backup may be forged, so `take` validates each field.
+    """The metadata of a backup. The backup may be forged, so `extract_from` validates each field.
 
     Attributes:
         home: The path of the home that was backed up.
         without_database: The agents whose databases are missing from the backup.
         folders: The saved folders. None of them is inside another.
-        spellings: The absolute path of each grant that runtime.toml spells differently.
+        spellings: Maps each granted path as runtime.toml spells it, such as `~/notes`, to its
+            absolute path on the old machine. Paths that are spelled that way already are omitted.
     """
 
     home: str
@@ -64,13 +66,18 @@ class BackupContents:
     spellings: dict[str, str] = field(default_factory=dict)
 
     def write(self, folder: Path) -> Path:
+        """Write the file into `folder`, and return its path."""
         path = folder / FILE_NAME
         path.write_text(json.dumps(asdict(self)))
         return path
 
     @classmethod
-    def take(cls, folder: Path) -> Self:
-        """Read and delete the file in `folder`, which is an unpacked backup. Raises UsageError."""
+    def extract_from(cls, folder: Path) -> Self:
+        """Read the file in the unpacked backup `folder`, and delete it so that it is not installed.
+
+        Raises:
+            UsageError: The file is missing or malformed.
+        """
         path = folder / FILE_NAME
         try:
             with path.open("rb") as file:
@@ -80,12 +87,12 @@ class BackupContents:
             fields = None
         match fields:
             case {"home": str(home), "made_ms": int(made_ms)} if 0 <= made_ms <= TIME_MS_MAX:
-                busy = fields.get("without_database", [])
+                agents = fields.get("without_database", [])
                 saved = _parse_folders(fields.get("folders", []), folder)
                 spellings = fields.get("spellings", {})
-                is_valid = isinstance(busy, list) and _is_path(home) and _are_paths(spellings)
+                is_valid = isinstance(agents, list) and _is_path(home) and _are_paths(spellings)
                 if is_valid and saved is not None:
-                    return cls(home, made_ms, tuple(map(str, busy)), saved, spellings)
+                    return cls(home, made_ms, tuple(map(str, agents)), saved, spellings)
         raise UsageError(f"invalid backup: its {FILE_NAME} is missing or malformed")
 
 
@@ -111,7 +118,8 @@ def _parse_folders(listed: object, unpacked: Path) -> tuple[SavedFolder, ...] | 
 
 def _are_paths(spellings: object) -> bool:
     return isinstance(spellings, dict) and all(
-        isinstance(path, str) and _is_path(text + path) for text, path in spellings.items()
+        isinstance(path, str) and _is_path(spelling) and _is_path(path)
+        for spelling, path in spellings.items()
     )
 
 

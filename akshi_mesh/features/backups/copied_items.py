@@ -1,6 +1,6 @@
 """Read the facts, schedules and agents of an unpacked copy, which a thief may have written.
 
-The database is read as it is found, because a migration would run its triggers.
+The database is read without migrating it, because a migration would run its triggers.
 """
 
 import json
@@ -8,7 +8,8 @@ import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from types import NoneType
+from typing import Any, Final, get_args, get_type_hints
 
 import apsw
 
@@ -24,20 +25,32 @@ from sync.storage.database import Database
 ROWS_MAX: Final = 25_000  # per table; a node stores at most 20,000 schedules
 ROW_BYTES_MAX: Final = 40_000  # holds the longest schedule, and fits into a request when escaped
 CONFIG_BYTES_MAX: Final = 1 << 20
-_NULL: Final = type(None)
+_SCHEDULE_KINDS: Final = get_args(get_type_hints(CopiedSchedule)["kind"])
 # The columns to read, with their types. Those that an older release lacks are read as NULL.
 _FACT: Final[Mapping[str, tuple[type, ...]]] = {
-    **dict.fromkeys(("agent", "principal", "text"), (str,)),
-    **dict.fromkeys(("at_ms", "is_private"), (int,)),
-    "causes": (str, _NULL),
+    "agent": (str,),
+    "principal": (str,),
+    "text": (str,),
+    "at_ms": (int,),
+    "is_private": (int,),
+    "causes": (str, NoneType),
 }
 _SCHEDULE: Final[Mapping[str, tuple[type, ...]]] = {
-    **dict.fromkeys(("agent", "name", "kind", "rule", "timezone", "text", "conversation"), (str,)),
-    **dict.fromkeys(("is_by_agent", "is_silent"), (int,)),
-    **dict.fromkeys(("due_ms", "has_baseline"), (int, _NULL)),
-    **dict.fromkeys(("label", "typed_urls"), (str, _NULL)),
+    "agent": (str,),
+    "name": (str,),
+    "kind": (str,),
+    "rule": (str,),
+    "timezone": (str,),
+    "text": (str,),
+    "conversation": (str,),
+    "is_by_agent": (int,),
+    "is_silent": (int,),
+    "due_ms": (int, NoneType),
+    "has_baseline": (int, NoneType),
+    "label": (str, NoneType),
+    "typed_urls": (str, NoneType),
     "creator": (bytes,),
-    "scope": (bytes, _NULL),
+    "scope": (bytes, NoneType),
 }
 
 
@@ -49,17 +62,17 @@ class CopiedItems:
         items: The facts and the schedules, as (agent name, item) pairs.
         malformed: The number of rows that could not be read.
         assistants: The names of the built-in assistants.
-        configured: The number of schedules in runtime.toml.
+        configured_schedules: The number of schedules in runtime.toml.
     """
 
     items: list[tuple[str, CopiedFact | CopiedSchedule]] = field(default_factory=list)
     malformed: int = 0
     assistants: set[str] = field(default_factory=set)
-    configured: int = 0
+    configured_schedules: int = 0
 
 
 def read_items(copy: Home) -> CopiedItems:
-    """Return the items of the unpacked `copy`. Raises UsageError if its database is damaged."""
+    """Return the items of the unpacked `copy`. Raises UsageError for a bad database."""
     found = CopiedItems()
     _read_config(copy, found)
     if not copy.database_path.exists():
@@ -69,13 +82,14 @@ def read_items(copy: Home) -> CopiedItems:
         with closing(Database.read_only(str(copy.database_path), as_found=True)) as database:
             for table, columns, parse in tables:
                 for row in _rows(database, table, columns):
-                    if row and NAME_PATTERN.fullmatch(row["agent"]) and (item := parse(row)):
+                    item = parse(row) if row else None
+                    if row and item and NAME_PATTERN.fullmatch(row["agent"]):
                         found.items.append((row["agent"], item))
                     else:
                         found.malformed += 1
-    except (StoreError, apsw.Error, UnicodeDecodeError) as damage:
-        why = f"could not read the copy's database: {damage}"
-        raise UsageError(why, hint="choose an older copy") from damage
+    except (StoreError, apsw.Error, UnicodeDecodeError) as failure:
+        why = f"could not read the copy's database: {failure}"
+        raise UsageError(why, hint="choose an older copy") from failure
     return found
 
 
@@ -89,6 +103,8 @@ def _rows(
         return
     stored = {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
     names = [name if name in stored else "NULL" for name in columns]
+    # SQLite returns an oversized row as all NULLs, so it is never loaded, and fails the type check
+    # below. `coalesce` keeps a NULL column from making the whole sum NULL.
     size = " + ".join(f"coalesce(octet_length({name}), 0)" for name in names)
     values = ", ".join(f"iif({size} <= {ROW_BYTES_MAX}, {name}, NULL)" for name in names)
     rows = database.rows(f"SELECT {values} FROM {table} NOT INDEXED LIMIT {ROWS_MAX + 1}")  # noqa: S608 - constants
@@ -112,7 +128,7 @@ def _fact(row: Mapping[str, Any]) -> CopiedFact | None:
 
 
 def _schedule(row: Mapping[str, Any]) -> CopiedSchedule | None:
-    if row["kind"] not in ("remind", "run", "watch"):
+    if row["kind"] not in _SCHEDULE_KINDS:
         return None
     fields = {name: value for name, value in row.items() if name != "agent"}
     for name in ("is_by_agent", "is_silent", "has_baseline"):
@@ -121,7 +137,10 @@ def _schedule(row: Mapping[str, Any]) -> CopiedSchedule | None:
 
 
 def _read_config(copy: Home, found: CopiedItems) -> None:
-    """Note the assistants and schedules in runtime.toml. Loading it would open what it names."""
+    """Record the assistants and schedules in runtime.toml. An invalid file has none.
+
+    This does not use `load_config`, which would open the paths that the untrusted file specifies.
+    """
     agents = None
     with suppress(OSError, ValueError, RecursionError), copy.config_path.open("rb") as file:
         agents = tomllib.loads(file.read(CONFIG_BYTES_MAX).decode()).get("agents")
@@ -130,5 +149,5 @@ def _read_config(copy: Home, found: CopiedItems) -> None:
             if agent.get("builtin") == ASSISTANT:
                 found.assistants.add(str(agent.get("name")))
             schedules = agent.get("schedules")
-            found.configured += len(schedules) if isinstance(schedules, list) else 0
-            found.configured += 1 if "schedule" in agent else 0
+            found.configured_schedules += len(schedules) if isinstance(schedules, list) else 0
+            found.configured_schedules += 1 if "schedule" in agent else 0

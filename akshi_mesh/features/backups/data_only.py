@@ -1,7 +1,8 @@
 """`restore --data-only`: add a copy's facts, reminders and notes to this node's assistant.
 
-The same pass over the copy runs twice: first as a preview that changes nothing, and then to add the
-accepted items. The copy may be forged, so the feature that stores an item validates it.
+Each item is first offered to the node as a preview, which changes nothing. Once the owner agrees,
+the items that the preview accepted are offered again, and stored. The copy may be forged, so the
+feature that stores an item validates it.
 """
 
 import os
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -35,28 +37,48 @@ from sandbox.errors import MalformedInput
 from sandbox.rules.names import NAME_PATTERN
 
 FILES_MAX: Final = 50_000  # per folder; an assistant searches only 20,000 names
-_NOUNS: Final = ("fact", "reminder", "job", "note")
 _FOREIGN: Final = "a lost device, or a sender that is not one of your devices, stored them"
-_FULL: Final = {
-    "fact": "the memory is full; make room with `memory remove`, after: akshi-node memory list",
-    "schedule": "this node has too many schedules; to make room: akshi-node schedule remove NAME",
-}
+_MALFORMED: Final = "they are malformed"
+_MEMORY_FULL: Final = (
+    "the memory is full; make room with `memory remove`, after: akshi-node memory list"
+)
+_SCHEDULES_FULL: Final = (
+    "this node has too many schedules; to make room: akshi-node schedule remove NAME"
+)
+
+
+class _Kind(StrEnum):
+    """A kind of item. The value is its noun in messages, and its plural is a `--json` key."""
+
+    FACT = "fact"
+    REMINDER = "reminder"
+    JOB = "job"
+    NOTE = "note"
 
 
 class _NewItem(NamedTuple):
-    noun: str
+    """An item that this node lacks. `add` stores it, and counts the outcome in the given tally."""
+
+    kind: _Kind
     description: str
-    add: "Callable[[_Tally], None]"  # adds the item, and counts the outcome in another tally
+    add: "Callable[[_Tally], None]"
 
 
 @dataclass(slots=True)
 class _Tally:
-    """The result of one pass."""
+    """The outcome of the preview, or of storing the items.
+
+    Attributes:
+        present: The number of items that this node already has.
+        left_out: The number of rejected items, by kind and reason.
+        malformed: The number of database rows that could not be read as an item.
+    """
 
     is_preview: bool
     new: list[_NewItem] = field(default_factory=list)
-    present: int = 0  # the items that this node already has
-    left_out: Counter[tuple[str, str]] = field(default_factory=Counter)  # by noun and reason
+    present: int = 0
+    left_out: Counter[tuple[_Kind, str]] = field(default_factory=Counter)
+    malformed: int = 0
 
 
 def add_data(
@@ -67,7 +89,7 @@ def add_data(
     Raises:
         NoNode: This node is not running.
         Refused: There is neither a terminal nor `yes`.
-        UsageError: The copy's database is damaged.
+        UsageError: The copy's database is corrupt.
     """
     with closing(session.node()) as node:
         node.call(schedules.list_, limit=1)  # fails early if the node is stopped
@@ -78,13 +100,13 @@ def add_data(
         _preview_notes(preview, session.home, copy, contents, agents)
         show = output.note if session.as_json else output.print_wrapped
         for item in preview.new:
-            show(f"{item.noun} {item.description}")
+            show(f"{item.kind} {item.description}")
         _note_left_out(preview)
         if preview.new and not yes:
             if not sys.stdin.isatty():
                 why = "nothing was added, because there is no terminal to confirm it"
                 raise Refused(why, hint="check the list above, and repeat the command with --yes")
-            question = f"Add {_counted(preview)} from the copy of {exact(name)}?"
+            question = f"Add {_format_counts(preview)} from the copy of {exact(name)}?"
             click.confirm(question, abort=True, err=True)
         done = _Tally(is_preview=False, present=preview.present)
         for item in preview.new:
@@ -96,7 +118,7 @@ def _preview_items(
     tally: _Tally, node: Client, device: bytes, copied: CopiedItems, agents: Sequence[AgentSpec]
 ) -> None:
     targets = {spec.name: spec for spec in agents}
-    # An assistant may have another name here, if that leaves no doubt.
+    # If exactly one assistant on each side has no namesake on the other, the two are paired.
     sources = copied.assistants - targets.keys()
     spare = [spec for spec in _assistants(agents) if spec.name not in copied.assistants]
     if len(sources) == len(spare) == 1:
@@ -107,17 +129,16 @@ def _preview_items(
             why = f"this node has no agent {agent}"
             if agent in copied.assistants:
                 why += f"; to add it: akshi-node agents add assistant --name {agent}"
-            tally.left_out[_noun(item), why] += 1
+            tally.left_out[_kind_of(item), why] += 1
         elif isinstance(item, memory.CopiedFact) and not spec.behaviors.memory:
             why = f"{spec.name} has no memory; to turn it on: akshi-node memory on {spec.name}"
-            tally.left_out["fact", why] += 1
+            tally.left_out[_Kind.FACT, why] += 1
         else:
             _add_item(node, device, spec.name, item, tally)
-    if copied.malformed:
-        tally.left_out["item", "they are malformed"] += copied.malformed
-    if copied.configured:
+    tally.malformed = copied.malformed
+    if copied.configured_schedules:
         why = "they are part of the copy's runtime.toml; create them again with `schedule add`"
-        tally.left_out["job", why] += copied.configured
+        tally.left_out[_Kind.JOB, why] += copied.configured_schedules
 
 
 def _add_item(
@@ -131,24 +152,24 @@ def _add_item(
         outcome = node.call(memory.add_copied, agent, device, item, is_preview=tally.is_preview)
     else:
         outcome = node.call(schedules.add_copied, agent, device, item, is_preview=tally.is_preview)
-    noun = _noun(item)
+    kind = _kind_of(item)
     if outcome == "new":
         description = f"for {agent} ({exact(_details(item))}): {exact(item.text)}"
-        tally.new.append(_NewItem(noun, description, partial(_add_item, node, device, agent, item)))
+        tally.new.append(_NewItem(kind, description, partial(_add_item, node, device, agent, item)))
     elif outcome == "present":
         tally.present += 1
     elif outcome == "full":
-        why = _FULL["fact" if noun == "fact" else "schedule"]
-        tally.left_out[noun, why] += 1
-        output.note(f"no room for the {noun}: {exact(item.text)}")
+        why = _MEMORY_FULL if kind is _Kind.FACT else _SCHEDULES_FULL
+        tally.left_out[kind, why] += 1
+        output.note(f"no room for the {kind}: {exact(item.text)}")
     else:
-        tally.left_out[noun, _FOREIGN if outcome == "foreign" else "they are malformed"] += 1
+        tally.left_out[kind, _FOREIGN if outcome == "foreign" else _MALFORMED] += 1
 
 
-def _noun(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
+def _kind_of(item: memory.CopiedFact | schedules.CopiedSchedule) -> _Kind:
     if isinstance(item, memory.CopiedFact):
-        return "fact"
-    return "reminder" if item.kind == "remind" else "job"
+        return _Kind.FACT
+    return _Kind.REMINDER if item.kind == "remind" else _Kind.JOB
 
 
 def _details(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
@@ -166,6 +187,7 @@ def _assistants(agents: Sequence[AgentSpec]) -> list[AgentSpec]:
 def _preview_notes(
     tally: _Tally, home: Home, copy: Home, contents: BackupContents, agents: Sequence[AgentSpec]
 ) -> None:
+    """Preview each saved folder's files, for the assistant's writable folder of the same name."""
     assistants = _assistants(agents)
     roots = {os.path.realpath(root) for spec in assistants for root in spec.filesystem_writable}
     for folder in contents.folders:
@@ -180,13 +202,13 @@ def _preview_notes(
         elif len(candidates) != 1:
             why = _why_no_folder(name, assistants, has_several=bool(candidates))
         else:
-            why = _why_vouched(candidates[0], agents)
+            why = _why_labels_would_be_lost(candidates[0], agents)
         for path in files:
             if why:
-                tally.left_out["note", why] += 1
+                tally.left_out[_Kind.NOTE, why] += 1
                 continue
-            below = str(path.relative_to(source))
-            _add_note(CopiedNote(path, candidates[0], below, str(home.path), agents), tally)
+            relative = str(path.relative_to(source))
+            _add_note(CopiedNote(path, candidates[0], relative, str(home.path), agents), tally)
 
 
 def _files_in(source: Path, copy: Home) -> Iterator[Path]:
@@ -200,25 +222,26 @@ def _files_in(source: Path, copy: Home) -> Iterator[Path]:
 
 def _why_no_folder(name: str, assistants: Sequence[AgentSpec], *, has_several: bool) -> str:
     agent = assistants[0].name if assistants else ASSISTANT
-    if not NAME_PATTERN.fullmatch(name.replace(" ", "_")):  # the copy must not word a command
+    # The name is untrusted, and becomes part of a suggested command.
+    if not NAME_PATTERN.fullmatch(name.replace(" ", "_")):
         name = "notes"
-    right = shlex.quote(f"filesystem:~/{name}")
+    capability = shlex.quote(f"filesystem:~/{name}")
     why = "several folders could take them" if has_several else "no folder here can take them"
     first = "" if assistants else "akshi-node agents add assistant; "
     return (
         f"{why}; exactly one writable folder must be named {name}: "
-        f"{first}akshi-node agents allow {agent} {right} --write"
+        f"{first}akshi-node agents allow {agent} {capability} --write"
     )
 
 
-def _why_vouched(root: str, agents: Sequence[AgentSpec]) -> str:
+def _why_labels_would_be_lost(root: str, agents: Sequence[AgentSpec]) -> str:
     """Return why files in `root` would not count as untrusted and private, or an empty string."""
     for spec in agents:
-        vouched = (*spec.labels.trusted, *spec.labels.public) if spec.labels else ()
+        exempt = (*spec.labels.trusted, *spec.labels.public) if spec.labels else ()
         for source, path in folders_of(spec).items():
             folder = Path(os.path.realpath(path))
             overlaps = folder.is_relative_to(root) or Path(root).is_relative_to(folder)
-            if overlaps and source in vouched:
+            if overlaps and source in exempt:
                 return (
                     f"{spec.name} lists {source} as trusted or public, so they would lose their "
                     "label; remove it from [agents.labels] in runtime.toml"
@@ -228,46 +251,48 @@ def _why_vouched(root: str, agents: Sequence[AgentSpec]) -> str:
 
 def _add_note(note: CopiedNote, tally: _Tally) -> None:
     try:
-        below = home_hooks().add_note(note, tally.is_preview)
+        stored_path = home_hooks().add_note(note, tally.is_preview)
     except (MalformedInput, OSError) as refusal:
         why = refusal.why if isinstance(refusal, MalformedInput) else refusal.strerror
-        tally.left_out["note", f"{exact(note.below)}: {why}"] += 1
+        tally.left_out[_Kind.NOTE, f"{exact(note.below)}: {why}"] += 1
         return
-    if not below:
+    if not stored_path:
         tally.present += 1
         return
-    description = exact(f"{note.root}/{below}")
-    if below != note.below:
+    description = exact(f"{note.root}/{stored_path}")
+    if stored_path != note.below:
         description += f" (beside {exact(note.below)}, which differs and is kept)"
-    tally.new.append(_NewItem("note", description, partial(_add_note, note)))
+    tally.new.append(_NewItem(_Kind.NOTE, description, partial(_add_note, note)))
 
 
-def _counts(tally: _Tally) -> dict[str, int]:
-    counts = Counter(item.noun for item in tally.new)
-    return {noun: counts[noun] for noun in _NOUNS}
+def _counts(tally: _Tally) -> dict[_Kind, int]:
+    counts = Counter(item.kind for item in tally.new)
+    return {kind: counts[kind] for kind in _Kind}
 
 
-def _counted(tally: _Tally) -> str:
-    *first, last = (output.plural(count, noun) for noun, count in _counts(tally).items())
+def _format_counts(tally: _Tally) -> str:
+    *first, last = (output.plural(count, kind) for kind, count in _counts(tally).items())
     return f"{', '.join(first)} and {last}"
 
 
 def _note_left_out(tally: _Tally) -> None:
-    for (noun, why), count in tally.left_out.items():
-        output.note(f"{output.plural(count, noun)} left out: {why}")
+    for (kind, why), count in tally.left_out.items():
+        output.note(f"{output.plural(count, kind)} left out: {why}")
+    if tally.malformed:
+        output.note(f"{output.plural(tally.malformed, 'item')} left out: {_MALFORMED}")
 
 
 @output.ignoring_closed_pipes()
 def _report(session: Session, done: _Tally, preview: _Tally) -> None:
     _note_left_out(done)
     counts = _counts(done)
-    left_out = done.left_out.total() + preview.left_out.total()
+    left_out = done.left_out.total() + preview.left_out.total() + preview.malformed
     session.answer(
-        {f"{noun}s": count for noun, count in counts.items()}
+        {f"{kind}s": count for kind, count in counts.items()}
         | {"present": done.present, "left_out": left_out},
-        text=f"added {_counted(done)}; {done.present} already here, {left_out} left out",
+        text=f"added {_format_counts(done)}; {done.present} already here, {left_out} left out",
     )
-    if counts["job"]:
+    if counts[_Kind.JOB]:
         output.note("each job is held until you approve it: akshi-node schedule approve NAME")
         output.hint("akshi-node schedule list")
     if left_out:

@@ -1,4 +1,4 @@
-"""Find the blocks that have changed since a full copy.
+"""Make a differential backup, which has the blocks that have changed since a full one.
 
 The node cannot open its own copies, so it keeps an index of the full one: a hash of each block.
 The hashes are read from the disk as needed, so memory does not grow with the databases.
@@ -7,7 +7,6 @@ The hashes are read from the disk as needed, so memory does not grow with the da
 import hashlib
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from itertools import groupby
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple
@@ -41,7 +40,9 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPi
                     files[entry.name] = None
                 elif piece.kind is PieceKind.END:
                     end = hashes.tell()
-                    files[entry.name] = _IndexedFile(piece.offset, piece.modified_ns, start, end)
+                    files[entry.name] = _IndexedFile(
+                        piece.file_bytes, piece.modified_ns, start, end
+                    )
                 yield piece
     (index / _FILES).write_text(json.dumps(files))
 
@@ -63,20 +64,25 @@ def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Back
         for entry in entries:
             if entry.name not in files:
                 yield from pieces_of(entry)
-            elif (old := files[entry.name]) and not _is_untouched(entry, old):
+                continue
+            old = files[entry.name]
+            if old is not None and not _is_untouched(entry, old):
                 yield from _changes(entry, old, hashes)
 
 
 def _is_untouched(entry: BackupEntry, old: _IndexedFile) -> bool:
-    with suppress(OSError):
-        found = entry.path.lstat()
-        return (found.st_size, found.st_mtime_ns) == (old.size_bytes, old.modified_ns)
-    return False
+    try:
+        status = entry.path.lstat()
+    except OSError:  # `_changes` handles a file that is missing or unreadable
+        return False
+    return (status.st_size, status.st_mtime_ns) == (old.size_bytes, old.modified_ns)
 
 
 def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[BackupPiece]:
+    """Yield a DATA piece for each run of changed blocks, and then an END or DELETED piece."""
+
     def is_changed(block: bytes) -> bool:
-        """Compare the file's next block with the index."""
+        """Compare `block` with the next hash. `groupby` calls this once per block, in order."""
         return hashes.tell() >= old.end or hashes.read(HASH_BYTES) != _hash(block)
 
     hashes.seek(old.start)

@@ -1,4 +1,4 @@
-"""Compress and encrypt a stream, so that a change, a reordering or a cut is detected.
+"""Compress and encrypt a stream, so that modification, reordering and truncation are detected.
 
     header (24) ‖ chunk … ‖ final chunk
 
@@ -19,9 +19,9 @@ from akshi_mesh.errors import UsageError
 KEY_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_KEYBYTES
 CHUNK_BYTES: Final = 1 << 16
 _HEADER_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES
-_TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
-_LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
-_MORE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
+_OVERHEAD_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
+_TAG_FINAL: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
+_TAG_MESSAGE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def encrypting(write: Callable[[bytes], object], key: bytes) -> Iterator[IO[byte
     file = cast("IO[bytes]", encrypted)
     with gzip.GzipFile(fileobj=file, mode="wb", compresslevel=1) as compressed:
         yield cast("IO[bytes]", compressed)
-    encrypted.push(_LAST)
+    encrypted.push(_TAG_FINAL)
 
 
 @contextmanager
@@ -40,11 +40,11 @@ def decrypting(
 ) -> Iterator[IO[bytes]]:
     """Yield a file with the content of the encrypted stream that `read` returns.
 
-    The first chunk is checked before the block runs, and any unread rest afterwards.
+    The first chunk is checked before the block runs, and any unread chunks after it.
 
     Raises:
-        UsageError: The stream was changed or cut. The message starts with `name`, and ends with
-            `if_unreadable` if not even the first chunk could be decrypted.
+        UsageError: The stream was modified or truncated. The message starts with `name`, and ends
+            with `if_unreadable` if not even the first chunk could be decrypted.
     """
     decrypted = _Decryptor(read, key, name)
     decrypted.pull(if_unreadable)
@@ -58,6 +58,8 @@ def decrypting(
 
 
 class _Encryptor:
+    """A write-only file that encrypts in chunks. The caller must push the final chunk."""
+
     def __init__(self, write: Callable[[bytes], object], key: bytes) -> None:
         self._write = write
         self._buffer = bytearray()
@@ -67,7 +69,7 @@ class _Encryptor:
     def write(self, data: bytes) -> int:
         self._buffer += data
         while len(self._buffer) > CHUNK_BYTES:
-            self.push(_MORE)
+            self.push(_TAG_MESSAGE)
         return len(data)
 
     def push(self, tag: int) -> None:
@@ -77,13 +79,15 @@ class _Encryptor:
 
 
 class _Decryptor:
+    """A read-only file that returns only authenticated data."""
+
     def __init__(self, read: Callable[[int], bytes], key: bytes, name: str) -> None:
         self._read = read
         self._name = name
         self._buffer = bytearray()
         self._has_ended = False
         self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
-        header = read(_HEADER_BYTES).ljust(_HEADER_BYTES)
+        header = read(_HEADER_BYTES).ljust(_HEADER_BYTES)  # if it is short, the first `pull` fails
         sodium.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, key)
 
     def read(self, size: int) -> bytes:
@@ -95,10 +99,10 @@ class _Decryptor:
 
     def pull(self, if_unreadable: str) -> None:
         """Decrypt the next chunk into the buffer."""
-        chunk = self._read(CHUNK_BYTES + _TAG_BYTES)
+        chunk = self._read(CHUNK_BYTES + _OVERHEAD_BYTES)
         try:
             data, tag = sodium.crypto_secretstream_xchacha20poly1305_pull(self._state, chunk)
         except CryptoError as failure:
             raise UsageError(f"{self._name}: {if_unreadable}") from failure
         self._buffer += data
-        self._has_ended = tag == _LAST
+        self._has_ended = tag == _TAG_FINAL

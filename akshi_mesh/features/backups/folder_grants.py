@@ -1,4 +1,4 @@
-"""Find the paths that runtime.toml grants to agents, and point them to a folder's new place."""
+"""Find the paths that runtime.toml grants to agents, and point them to a folder's new location."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -12,7 +12,7 @@ _DEPTH_MAX: Final = 6  # the longest key path that `_paths` matches
 
 
 def relative_grants(edit: ConfigEdit) -> dict[str, str]:
-    """Return the absolute path of each grant whose meaning may differ on another machine."""
+    """Map each granted path that depends on this machine, like `~/notes`, to its absolute path."""
     written = [text for _, text, is_grant in _paths(edit.values) if is_grant]
     paths = {text: placed(text, base=edit.path.absolute().parent) for text in written}
     return {text: path for text, path in paths.items() if text != path}
@@ -21,9 +21,10 @@ def relative_grants(edit: ConfigEdit) -> dict[str, str]:
 def repoint(
     edit: ConfigEdit, spellings: Mapping[str, str], moves: Mapping[str, str], home: Path
 ) -> None:
-    """Change each path in a folder that `moves` maps to a new path.
+    """Update the paths in `edit` that are inside a folder which has moved.
 
-    `spellings` is the result of `relative_grants` on the old machine. The file will be in `home`.
+    `moves` maps each folder's old absolute path to its new one, and `spellings` is the result of
+    `relative_grants` on the old machine. A relative path stays if it is still right from `home`.
     """
     for key_path, text, is_grant in list(_paths(edit.values)):
         old = Path(spellings.get(text, text) if is_grant else text)
@@ -35,7 +36,7 @@ def repoint(
 
 
 def _paths(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str, bool]]:
-    """Yield each string that may be a path, with its key, and whether it is certainly a grant."""
+    """Yield (key, text, is_grant) for each granted path, and each MCP argument or variable."""
     for key_path, text in _strings(values, ()):
         match key_path:
             case (
@@ -52,5 +53,6 @@ def _strings(value: object, key_path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
     if isinstance(value, str) and "\0" not in value:
         yield key_path, value
     elif isinstance(value, dict | list) and len(key_path) < _DEPTH_MAX:
-        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+        children = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, item in children:
             yield from _strings(item, (*key_path, key))

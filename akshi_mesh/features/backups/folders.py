@@ -23,16 +23,16 @@ FOLDER_BYTES_MAX: Final = 256 << 20
 FOLDER_FILES_MAX: Final = 20_000
 NAMES_MAX: Final = 100_000  # listed per folder; this bounds the time and memory of a scan
 _LEVELS_MAX: Final = 100  # `shutil.rmtree` recurses
-_PATH_BYTES_MAX: Final = 2_048  # half of PATH_MAX, so that the path also fits below a new parent
+_PATH_BYTES_MAX: Final = 2_048  # half of PATH_MAX, so that the path also fits in a new parent
 _SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # these can be regenerated
 _NOTE_SUFFIXES: Final = (".md", ".markdown", ".txt", ".org")
 _EXAMPLES_MAX: Final = 3
 
 
 class ListedFile(NamedTuple):
-    """A regular file or a directory, at the path `below` inside a folder."""
+    """A regular file or a directory, with the `parts` of its path relative to a folder."""
 
-    below: tuple[str, ...]
+    parts: tuple[str, ...]
     size_bytes: int
     modified_ns: int
     is_directory: bool
@@ -44,12 +44,14 @@ class FolderListing:
 
     Attributes:
         unreadable: The relative paths that could not be listed or read.
-        is_cut: Whether the scan stopped at `NAMES_MAX`.
+        too_long: The relative paths that are too long, or nested too deeply, to be restored.
+        is_truncated: Whether the scan stopped at `NAMES_MAX`.
     """
 
     files: list[ListedFile] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
-    is_cut: bool = False
+    too_long: list[str] = field(default_factory=list)
+    is_truncated: bool = False
 
 
 def writable_folders(config: "Config") -> list[Path]:
@@ -60,6 +62,7 @@ def writable_folders(config: "Config") -> list[Path]:
 
 
 def is_skipped(name: str) -> bool:
+    """Return whether backups ignore this file name, because it is hidden or a cache."""
     return name.startswith(".") or name in _SKIPPED_NAMES
 
 
@@ -67,10 +70,10 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
     """List `folder` breadth first, without hidden files, links, caches and the node's `home`."""
     listing = FolderListing()
     root = os.path.realpath(folder)
-    skipped_home = home and os.path.realpath(home)
+    skipped_home = os.path.realpath(home) if home else None
     pending: deque[tuple[str, ...]] = deque([()])
     names_left = NAMES_MAX
-    while pending and not listing.is_cut:
+    while pending and not listing.is_truncated:
         parent = pending.popleft()
         try:
             with os.scandir(Path(root, *parent)) as scan:
@@ -79,61 +82,67 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
             listing.unreadable.append("/".join(parent) or ".")
             continue
         names_left -= len(children)
-        listing.is_cut = names_left < 0
+        listing.is_truncated = names_left < 0
         for child in children:
             if is_skipped(child.name) or child.path == skipped_home:
                 continue
-            below = (*parent, child.name)
+            parts = (*parent, child.name)
+            relative_path = "/".join(parts)
             try:
-                found = child.stat(follow_symlinks=False)
+                status = child.stat(follow_symlinks=False)
             except FileNotFoundError:
                 continue
             except OSError:
-                listing.unreadable.append("/".join(below))
+                listing.unreadable.append(relative_path)
                 continue
-            is_directory = stat.S_ISDIR(found.st_mode)
-            if not is_directory and not stat.S_ISREG(found.st_mode):
+            is_directory = stat.S_ISDIR(status.st_mode)
+            if not is_directory and not stat.S_ISREG(status.st_mode):
                 continue
-            is_too_long = len(os.fsencode("/".join(below))) > _PATH_BYTES_MAX
-            if is_too_long or len(below) > _LEVELS_MAX or not os.access(child.path, os.R_OK):
-                listing.unreadable.append("/".join(below))
-                continue
-            listing.files.append(ListedFile(below, found.st_size, found.st_mtime_ns, is_directory))
-            if is_directory:
-                pending.append(below)
+            if len(os.fsencode(relative_path)) > _PATH_BYTES_MAX or len(parts) > _LEVELS_MAX:
+                listing.too_long.append(relative_path)
+            elif not os.access(child.path, os.R_OK):
+                listing.unreadable.append(relative_path)
+            else:
+                file = ListedFile(parts, status.st_size, status.st_mtime_ns, is_directory)
+                listing.files.append(file)
+                if is_directory:
+                    pending.append(parts)
     return listing
 
 
 def choose_files(folder: Path, listing: FolderListing) -> tuple[list[ListedFile], list[str]]:
-    """Return what fits into a backup, and up to three sentences about the rest."""
+    """Return the files within the size and count limits, and warnings about the others."""
 
     def rank(file: ListedFile) -> tuple[bool, bool, int]:
         """Put notes first, then other files, then directories; each from the smallest up."""
-        is_note = file.below[-1].lower().endswith(_NOTE_SUFFIXES)
+        is_note = file.parts[-1].lower().endswith(_NOTE_SUFFIXES)
         return file.is_directory, not is_note, file.size_bytes
 
     chosen: list[ListedFile] = []
-    too_large: list[ListedFile] = []
+    omitted: list[ListedFile] = []
     bytes_left = FOLDER_BYTES_MAX
     for file in sorted(listing.files, key=rank):
         size_bytes = 0 if file.is_directory else file.size_bytes
         if size_bytes <= bytes_left and len(chosen) < FOLDER_FILES_MAX:
             chosen.append(file)
             bytes_left -= size_bytes
-        elif not file.is_directory:  # a file brings its directories along
-            too_large.append(file)
-    sentences = []
-    if too_large:
-        too_large.sort(key=lambda file: -file.size_bytes)
-        sentences.append(
+        elif not file.is_directory:  # a restore creates each file's parents anyway
+            omitted.append(file)
+    warnings = []
+    if omitted:
+        omitted.sort(key=lambda file: -file.size_bytes)
+        warnings.append(
             f"{folder} exceeds {FOLDER_BYTES_MAX >> 20} MiB or {FOLDER_FILES_MAX:,} files, so the "
-            f"backup leaves out {_examples(['/'.join(file.below) for file in too_large])}"
+            f"backup leaves out {_examples(['/'.join(file.parts) for file in omitted])}"
         )
     if listing.unreadable:
-        sentences.append(f"{folder}: the backup could not read {_examples(listing.unreadable)}")
-    if listing.is_cut:
-        sentences.append(f"{folder}: the backup considers only the first {NAMES_MAX:,} names")
-    return sorted(chosen), sentences
+        warnings.append(f"{folder}: the backup could not read {_examples(listing.unreadable)}")
+    if listing.too_long:
+        paths = _examples(listing.too_long)
+        warnings.append(f"{folder}: the backup leaves out paths that are too long: {paths}")
+    if listing.is_truncated:
+        warnings.append(f"{folder}: the backup considers only the first {NAMES_MAX:,} names")
+    return sorted(chosen), warnings
 
 
 def _examples(paths: list[str]) -> str:
@@ -154,11 +163,11 @@ def fingerprint(home: "Home", config: "Config") -> bytes:
 
 def _file_states(path: Path, home: Path) -> Iterator[tuple[object, ...]]:
     with suppress(OSError):  # a missing path differs from an empty folder by yielding nothing
-        found = path.stat()
+        status = path.stat()
         yield (str(path),)
-        if not stat.S_ISDIR(found.st_mode):
-            yield found.st_size, found.st_mtime_ns
+        if not stat.S_ISDIR(status.st_mode):
+            yield status.st_size, status.st_mtime_ns
         elif not path.samefile(home):  # the node keeps writing to its home
             for file in list_folder(path, home).files:
                 # A directory's time also changes with its hidden files.
-                yield (file.below,) if file.is_directory else file
+                yield (file.parts,) if file.is_directory else file

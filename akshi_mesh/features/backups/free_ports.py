@@ -3,7 +3,6 @@
 import errno
 import socket
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,25 +18,26 @@ _HTTP_SECTIONS: Final = ("dashboard", "clients")
 
 
 def choose_free_ports(path: Path, reserved: Collection[int]) -> list[str]:
-    """Edit the runtime.toml at `path` to avoid unusable and `reserved` ports. Return notes.
+    """Edit the runtime.toml at `path` to avoid unusable and `reserved` ports.
 
-    An invalid file is left as it is, for `config check` to report.
+    Return a note about each change. An invalid file is left as it is, for `config check` to report.
     """
-    with suppress(OperatorError, AkshiError, ValueError, TypeError):
+    try:
         edit = ConfigEdit(path)
         notes = list(_change_ports(edit, set(reserved)))
         if edit.is_changed:  # without validating it, since certificates may still be missing
             replace_file(path, edit.text.encode())
-        return notes
-    return []
+    except (OperatorError, AkshiError, ValueError, TypeError):
+        return []
+    return notes
 
 
 def _change_ports(edit: ConfigEdit, taken: set[int]) -> Iterator[str]:
-    typed = edit.get(("mesh", "listen"))
-    address = LISTEN_DEFAULT if typed is None else parse_listen(str(typed))
+    configured = edit.get(("mesh", "listen"))
+    address = LISTEN_DEFAULT if configured is None else parse_listen(str(configured))
     if address is not None:
-        is_foreign = _bind_error(address.host, 0) == errno.EADDRNOTAVAIL
-        host = LOOPBACK if is_foreign else address.host
+        is_other_machine = _bind_error(address.host, 0) == errno.EADDRNOTAVAIL
+        host = LOOPBACK if is_other_machine else address.host
         port = _free_port(address.port, taken)
         if (host, port) != (address.host, address.port):
             listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -45,13 +45,16 @@ def _change_ports(edit: ConfigEdit, taken: set[int]) -> Iterator[str]:
             yield f"the node now listens on {listen}, since {address} is not available here"
     for section in _HTTP_SECTIONS:
         old = edit.get((section, "port"))
-        if type(old) is int and (port := _free_port(old, taken)) != old:
+        if type(old) is not int:  # `isinstance` would also accept a boolean
+            continue
+        port = _free_port(old, taken)
+        if port != old:
             edit.set((section, "port"), port)
             yield f"[{section}] now has the port {port}, since {old} is not available here"
 
 
 def _free_port(wanted: int, taken: set[int]) -> int:
-    """Return the first free port from `wanted` on, and add it to `taken`."""
+    """Return the first free port from `wanted` on and add it to `taken`, or else `wanted`."""
     if not wanted:  # port 0 lets the kernel choose
         return wanted
     for port in range(wanted, min(wanted + TRIES_MAX, 1 << 16)):
@@ -62,10 +65,11 @@ def _free_port(wanted: int, taken: set[int]) -> int:
 
 
 def _bind_error(host: str, port: int) -> int | None:
+    """Return the errno of an attempt to bind to the address, or None if it succeeds."""
     try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as trial:
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the node does
-            trial.bind((host, port))
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the node does
+            probe.bind((host, port))
     except OSError as failure:
         return failure.errno
     return None

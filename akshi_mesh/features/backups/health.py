@@ -1,11 +1,11 @@
-"""Say what is wrong with a node's backups, for `status`, `doctor` and the dashboard."""
+"""Report problems with a node's backups, for `status`, `doctor` and the dashboard."""
 
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.cli.output import duration, when
-from akshi_mesh.features.backups.progress import FOLDER, CopyProgress
+from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.process.home import Home
 from sandbox.builtin import ASSISTANT
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import LastCopy
     from sandbox.agent_spec import AgentSpec
 
-BEHIND_MS: Final = 3_600_000  # far longer than a change takes to reach a holder that is on
-MANUAL_MS: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
+LAG_MS_MAX: Final = 3_600_000  # far longer than a change takes to reach an online holder
+MANUAL_AGE_MS_MAX: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
 TURN_ON: Final = "akshi-node backup --automatic"
 
 
 class BackupProblem(NamedTuple):
     why: str
-    remedy: str = ""
+    remedy: str = ""  # empty if no single command helps
 
     def __str__(self) -> str:
         return f"{self.why}: {self.remedy}" if self.remedy else self.why
@@ -43,7 +43,7 @@ def problems_without_copies(
     except OSError:
         yield BackupProblem("the assistant's facts, reminders and chats have no backup", TURN_ON)
         return
-    if age_ms > MANUAL_MS:
+    if age_ms > MANUAL_AGE_MS_MAX:
         yield BackupProblem(f"the last backup is {duration(age_ms / 1_000)} old", TURN_ON)
 
 
@@ -54,10 +54,11 @@ class CopyHealth(NamedTuple):
     name_of: Callable[[bytes], str]
 
     def holder_name(self, key: bytes) -> str:
-        return self.progress.settings.folder if key == FOLDER else self.name_of(key)
+        return self.progress.settings.folder if key == FOLDER_KEY else self.name_of(key)
 
     def last_copy(self) -> "LastCopy | None":
-        made_ms = self.progress.safe_ms
+        """Return the newest copy that is not on this machine, or None if there is none."""
+        made_ms = self.progress.off_machine_ms
         holders = [
             self.holder_name(holder.key)
             for holder in self.progress.holders
@@ -66,21 +67,22 @@ class CopyHealth(NamedTuple):
         return {"made_ms": made_ms, "holders": sorted(holders)} if made_ms else None
 
     def problems(self, now_ms: int) -> Iterator[BackupProblem]:
+        """Yield each reason why the node's data may not survive the loss of this machine."""
         progress = self.progress
         if progress.error:
             yield BackupProblem(f"no new copies are made: {progress.error}")
-        if not progress.safe_ms:
+        if not progress.off_machine_ms:
             yield self._no_copy()
-        elif progress.behind_ms and now_ms - progress.behind_ms > BEHIND_MS:
-            why = f"no other machine has a copy that is newer than {when(progress.safe_ms)}"
+        elif progress.behind_since_ms and now_ms - progress.behind_since_ms > LAG_MS_MAX:
+            why = f"no other machine has a copy that is newer than {when(progress.off_machine_ms)}"
             yield BackupProblem(why, "turn a device on, then run akshi-node backup --now")
         for holder in progress.holders:
             if holder.error:
                 yield BackupProblem(
                     f"could not copy to {self.holder_name(holder.key)}: {holder.error}"
                 )
-        for sentence in progress.left_out:
-            yield BackupProblem(f"the copies are incomplete: {sentence}")
+        for warning in progress.left_out:
+            yield BackupProblem(f"the copies are incomplete: {warning}")
 
     def _no_copy(self) -> BackupProblem:
         why = "no other machine has a copy of this node"

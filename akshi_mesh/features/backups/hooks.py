@@ -14,10 +14,12 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
+    """Provide the check that keeps a node from running after another machine has replaced it."""
     hooks.stood_down.fill(_stood_down)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
+    """Provide the hooks that other features' commands call. Each imports its code on first use."""
     hooks.backup_findings.fill(_findings)
     hooks.recovery_key_of_copies.fill(_recovery_key_of_copies)
     hooks.note_copies.fill(_note_copies)

@@ -19,6 +19,8 @@ from sync.storage.database import Database
 
 @dataclass(frozen=True, slots=True)
 class OpenedBackup:
+    """A backup that is unpacked in the temporary `home`. `name` refers to it in messages."""
+
     home: Home
     contents: BackupContents
     did: Did
@@ -27,7 +29,7 @@ class OpenedBackup:
 
 @contextmanager
 def opened(session: Session, source: ChosenCopy | Path) -> Iterator[OpenedBackup]:
-    """Unpack a copy or a backup file into a private temporary folder."""
+    """Ask for the passphrase or recovery code, and unpack `source` into a temporary folder."""
     # /tmp is often in memory, and too small for a large home.
     parent = session.home.cache_path if session.home.cache_path.is_dir() else None
     with TemporaryDirectory(dir=parent, prefix="backup-") as folder:
@@ -36,13 +38,13 @@ def opened(session: Session, source: ChosenCopy | Path) -> Iterator[OpenedBackup
             backup_file.unpack_backup(source, home.path)
             name = "the backup's node"
         else:
-            source.note_time()
+            source.print_age()
             name = restoring.open_copy(source, restoring.ask_for_code(source), home)
-        yield OpenedBackup(home, BackupContents.take(home.path), did_of(home), name)
+        yield OpenedBackup(home, BackupContents.extract_from(home.path), did_of(home), name)
 
 
 def check(session: Session, source: ChosenCopy | Path) -> None:
-    """Verify that `source` opens, and that its database is intact."""
+    """Verify that `source` opens, and raise CommandFailed if its database is corrupt."""
     with opened(session, source) as backup:
         if backup.home.database_path.exists():
             path = str(backup.home.database_path)

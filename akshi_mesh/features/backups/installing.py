@@ -39,22 +39,26 @@ class RestoreOptions:
     """The owner's choices for a restore.
 
     Attributes:
-        keeps_chats: Whether the owner still has the phones of the messenger chats.
+        keeps_chats: Whether messenger chats stay paired, because the owner still has the phone.
         in_place: Whether folders return to their old paths, instead of `restored/` in the home.
         device: The device's petname, for folders that go to `~/akshi-restored/DEVICE`.
         confirm: Called with one printable line for each folder's destination, before anything is
-            written outside the staging folder. It raises to abort the restore.
+            written outside the staging folder. It raises to abort the restore. Without it, the
+            lines of an in-place restore become notes in the result.
     """
 
     keeps_chats: bool = False
     in_place: bool = False
-    device: str = ""
+    device: str = "node"
     confirm: Callable[[Sequence[str]], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class RestoredFolder:
-    """A folder that agents may write. Its files are at `path`, and agents use `granted_path`."""
+    """A folder that agents may write. Its files are at `path`, and agents use `granted_path`.
+
+    The two differ if the files were restored into the home, from where the owner has to move them.
+    """
 
     path: str
     granted_path: str
@@ -67,7 +71,7 @@ class Restored:
     Attributes:
         tasks_held: The number of unfinished tasks that are paused until the owner resumes them.
         without_database: The agents whose databases are missing from the backup.
-        notes: What else the restore has held, skipped or unpaired, and what to do about it.
+        notes: Messages about anything else that the restore has paused, skipped or unpaired.
     """
 
     did: str
@@ -87,7 +91,11 @@ def refuse_node(home: Home) -> None:
 
 @contextmanager
 def staging(home: Home) -> Iterator[Home]:
-    """Lock the empty `home`, and yield a temporary folder in it, to unpack a backup into."""
+    """Lock the empty `home`, and yield a temporary folder in it, to unpack a backup into.
+
+    Raises:
+        Refused: `home` already contains a node.
+    """
     made = home.make_lockable()
     with home.lock():
         refuse_node(home)
@@ -107,10 +115,10 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
     """Move the backup that was unpacked into `staged` to `home`. Call this inside `staging`.
 
     Raises:
-        Refused: The original node is running on this machine.
+        Refused: The original node is running on this machine, or a folder cannot be restored.
         UsageError: The backup is invalid.
     """
-    contents = BackupContents.take(staged.path)
+    contents = BackupContents.extract_from(staged.path)
     _refuse_running_original(staged, contents)
     in_home = staged.path / placing.IN_HOME
     if (staged.path / home.staged_path.name).exists() or (contents.folders and in_home.is_file()):
@@ -121,7 +129,8 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
         for saved, folder in zip(contents.folders, folders, strict=True)
     }
     notes += _repoint_grants(home, staged, contents, moves)
-    tasks_held = _prepare_database(staged, contents, options, moves, notes)
+    tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
+    notes += database_notes
     _move_files(staged.path, home.path)
     return Restored(
         did=str(did_of(home)),
@@ -151,17 +160,16 @@ def _restore_folders(
     """Put the saved folders where `options` say. Return them in order, and notes for the owner."""
     confirm = options.confirm or (lambda _lines: None)
     if options.in_place:
-        device = options.device or "node"
-        plan = placing.place(contents.folders, staged.path, home.path, device, confirm)
+        plan = placing.place(contents.folders, staged.path, home.path, options.device, confirm)
         paths = [str(placement.destination) for placement in plan]
         folders = [RestoredFolder(path, path) for path in paths]
-        notes = [str(placement) for placement in plan]
+        notes = [] if options.confirm else [placement.describe() for placement in plan]
     else:
         plan = placing.plan_in_home(contents.folders, staged.path, home.path)
-        confirm([str(placement) for placement in plan])
+        confirm([placement.describe() for placement in plan])
         for placement in plan:
             make_private_directory(staged.path / placing.IN_HOME)
-            placing.fill(
+            placing.copy_files(
                 placement.source, staged.path / placement.destination.relative_to(home.path)
             )
         folders = [
@@ -174,7 +182,7 @@ def _restore_folders(
 
 
 def _granted_path(folder: SavedFolder, contents: BackupContents) -> str:
-    """Return the folder's old path. If it was granted as `~/PATH`, that follows the user."""
+    """Return the folder's old path. A grant of `~/PATH` is expanded for the current user."""
     for text, path in contents.spellings.items():
         if path == folder.path and text.startswith("~/"):
             return placed(text, base=Path("/"))
@@ -197,29 +205,26 @@ def _repoint_grants(
 
 
 def _prepare_database(
-    staged: Home,
-    contents: BackupContents,
-    options: RestoreOptions,
-    moves: Mapping[str, str],
-    notes: list[str],
-) -> int:
-    """Run the restore hooks, which add to `notes`. Pause the unfinished tasks, and count them."""
+    staged: Home, contents: BackupContents, options: RestoreOptions, moves: Mapping[str, str]
+) -> tuple[int, list[str]]:
+    """Run the restore hooks and pause unfinished tasks. Return their number, and any notes."""
     if not staged.database_path.exists():
-        return 0
+        return 0, []
     hooks = home_hooks()
     path = str(staged.database_path)
     with closing(Database.open(path, schemas=(*TASKS, *SCHEMA), durability="power")) as database:
         made = f"as it was at {output.when(contents.made_ms)}"
         log = AuditLog(database, draw=secrets.token_bytes, wall_ms=wall_ms)
         log.note(AuditEvent.NODE, subject=str(did_of(staged)), code="restored", detail=made)
-        notes += hooks.restore_chats(database, staged, options.keeps_chats)
+        notes = hooks.restore_chats(database, staged, options.keeps_chats)
         for on_restore in hooks.on_restore:
             notes += on_restore(database) or ()
         with database.transaction():
             for on_folder_moved, (old, new) in product(hooks.on_folder_moved, moves.items()):
-                with suppress(UnicodeEncodeError):  # the database cannot have such a path
+                with suppress(UnicodeEncodeError):  # only UTF-8 paths can be in the database
                     on_folder_moved(database, old, new)
-        return RunningTasks(database).hold_unfinished(f"the node was restored, {made}")
+        tasks_held = RunningTasks(database).hold_unfinished(f"the node was restored, {made}")
+    return tasks_held, notes
 
 
 def _move_files(staged: Path, home: Path) -> None:

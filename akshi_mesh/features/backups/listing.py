@@ -1,4 +1,4 @@
-"""List and delete copies. This reads the files, so it also works on a stopped node."""
+"""List, delete and check copies. This reads the files, so it also works on a stopped node."""
 
 import shlex
 import shutil
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -17,7 +17,7 @@ from akshi_mesh.context.hooks import StoredGroup, home_hooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
 from akshi_mesh.features.backups.health import TURN_ON, CopyHealth
-from akshi_mesh.features.backups.progress import FOLDER, CopyProgress
+from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
@@ -27,15 +27,19 @@ from identity.keys import Did
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
 
+SELF: Final = "self"  # the name of this node in a `CopyInfo`
+
 
 @dataclass(frozen=True, slots=True)
 class CopyInfo:
-    """A copy of the device with this `did`.
+    """One row of `backup --list`. The fields are the keys of its `--json` output.
 
     Attributes:
-        holder: `self`, another device's name, or the owner's folder.
-        at_ms: When this machine stored it, or else when it was made.
-        path: Its folder, if that is on this machine.
+        device: The name of the device that was copied, or `SELF`. `did` is its DID.
+        holder: `SELF`, another device's name, or the path of the owner's folder.
+        at_ms: When the copy arrived. For a copy on another device, only the time at which it was
+            made is known.
+        size_bytes, path: The copy's size and folder, or None if it is on another device.
         is_frozen: Whether it never expires, because its device is no longer in the group.
     """
 
@@ -49,6 +53,7 @@ class CopyInfo:
 
 
 def list_copies(session: Session) -> None:
+    """Print this node's copies and those that it holds, newest first."""
     session.require_home()
     copies = sorted(_all_copies(session.home), key=lambda copy: -copy.at_ms)
     is_on = CopySettings.path_in(session.home).exists()
@@ -61,15 +66,15 @@ def _all_copies(home: Home) -> Iterator[CopyInfo]:
     for device in store.devices_in(store.held_folder(home)):
         folder = store.folder_of(store.held_folder(home), device)
         is_frozen = device not in group.members
-        yield from _stored(folder, group.name_of(device), device, "self", is_frozen=is_frozen)
+        yield from _stored(folder, group.name_of(device), device, SELF, is_frozen=is_frozen)
     if settings := CopySettings.load(home):
         me = did_of(home)
         for holder in CopyProgress.load(home, settings).holders:
-            if holder.made_ms and holder.key != FOLDER:
-                yield CopyInfo("self", str(me), group.name_of(holder.key), holder.made_ms)
+            if holder.made_ms and holder.key != FOLDER_KEY:
+                yield CopyInfo(SELF, str(me), group.name_of(holder.key), holder.made_ms)
         if settings.folder:
             folder = store.folder_of(Path(settings.folder), me.public_key)
-            yield from _stored(folder, "self", me.public_key, settings.folder)
+            yield from _stored(folder, SELF, me.public_key, settings.folder)
 
 
 def _stored(
@@ -84,8 +89,8 @@ def _stored(
 def _row(copy: CopyInfo) -> Sequence[str]:
     return (
         output.when(copy.at_ms),
-        "this node" if copy.device == "self" else copy.device,
-        "held here" if copy.holder == "self" else f"on {copy.holder}",
+        "this node" if copy.device == SELF else copy.device,
+        "held here" if copy.holder == SELF else f"on {copy.holder}",
         "" if copy.size_bytes is None else output.size(copy.size_bytes),
         "frozen" if copy.is_frozen else "",
     )
@@ -95,6 +100,9 @@ def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
     """Return the devices with the name or DID `who` that `home` has copies of, members first.
 
     There can be several, because a new device may take the name of a removed one.
+
+    Raises:
+        UsageError: There is no such device.
     """
     root = store.held_folder(home)
     held = [key for key in store.devices_in(root) if store.copies_in(store.folder_of(root, key))]
@@ -110,6 +118,7 @@ def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
 
 
 def delete_copies(session: Session, who: str, *, yes: bool) -> None:
+    """Delete the copies held for the device with the name or DID `who`, after confirmation."""
     session.require_home()
     group = home_hooks().stored_group(session.home)
     device, *others = held_devices(session.home, group, who)
@@ -128,7 +137,7 @@ def delete_copies(session: Session, who: str, *, yes: bool) -> None:
 
 
 def note_held_copy(session: Session, did: str) -> None:
-    """Before a device is retired, say if a copy here could bring it back instead."""
+    """Before a device is removed, point out a copy here that could restore it instead."""
     device = Did.parse(did).public_key
     if copies := store.copies_in(store.folder_of(store.held_folder(session.home), device)):
         name = shlex.quote(home_hooks().stored_group(session.home).name_of(device))

@@ -1,4 +1,7 @@
-"""Make the next part of this node's copy, with the packer process."""
+"""Make the next part of this node's copy: a full backup, or a differential backup.
+
+A subprocess (`packer.py`) reads and encrypts the files. The node then signs the result.
+"""
 
 import shutil
 import sys
@@ -12,7 +15,7 @@ import trio
 
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.backups import sealed
-from akshi_mesh.features.backups.progress import NEW_PART, MadePart, own_folder
+from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.cbor import Record
@@ -23,7 +26,7 @@ from sync.support import RELEASE
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
-PACK_S: Final = 3_600.0  # a home of ten years takes a minute on an idle machine
+PACK_TIMEOUT_S: Final = 3_600.0  # a ten-year-old home takes a minute on an idle machine
 SPARE_BYTES: Final = 64 << 20  # the node must still be able to write while the packer runs
 # -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
 _PACKER: Final = (sys.executable, "-P", "-m", "akshi_mesh.features.backups.packer")
@@ -34,9 +37,13 @@ class PackOrder(Record):
     """What the packer process has to pack.
 
     Attributes:
+        release: The node's release. The packer refuses to run if it belongs to another one.
+        config: The path of runtime.toml, or empty if the node has none.
         folder: An empty folder for the new part, and for the index of a full part.
-        base: The ID of the full part that the new one is a difference from, or `NO_BASE`.
-        pinned_ms: The time since which the file node.db is complete and cannot change, or 0.
+        base: For a differential backup, the ID of its full part. Otherwise `NO_BASE`.
+        base_index: The folder with that full part's block index (`difference.py`), or empty.
+        pinned_ms: The time since which the file node.db is complete and cannot change. If it is 0,
+            the packer must copy the database first.
     """
 
     release: str
@@ -51,6 +58,8 @@ class PackOrder(Record):
 
 @dataclass(frozen=True, slots=True)
 class PackResult(Record):
+    """The ID and time of the part that the packer wrote, and warnings about missing files."""
+
     id: bytes
     made_ms: int
     left_out: tuple[str, ...]
@@ -59,7 +68,13 @@ class PackResult(Record):
 async def make_part(
     node: "NodeContext", permit: CopyPermit, base: MadePart | None
 ) -> tuple[MadePart, tuple[str, ...]]:
-    """Make a difference from `base`, or else a full part. Also return what it leaves out.
+    """Make a differential backup against `base`, or a full backup if `base` is None.
+
+    A failure leaves a temporary folder behind. The caller removes it with
+    `CopyProgress.delete_other_parts`.
+
+    Returns:
+        The signed part, and warnings about the files that are missing from it.
 
     Raises:
         CommandFailed, OSError: The part could not be made.
@@ -73,7 +88,9 @@ async def make_part(
     folder = Path(mkdtemp(dir=own_folder(home), prefix="new-"))
     with ExitStack() as stack:
         pinned_ms = 0
-        if base:  # a full part is made from a copy of the database, which checks its integrity
+        # A differential backup reads node.db in place, so the file must not change. A full backup
+        # copies the database instead, which also checks its integrity.
+        if base:
             reader = stack.enter_context(closing(node.database.reader()))
             pinned_ms = await trio.to_thread.run_sync(_pin, node.database, reader)
         order = PackOrder(
@@ -87,12 +104,13 @@ async def make_part(
             pinned_ms=pinned_ms,
         )
         result = await _run_packer(order)
-    return await trio.to_thread.run_sync(_finish, node, folder, result), result.left_out
+    part = await trio.to_thread.run_sync(_sign_and_store, node, folder, result)
+    return part, result.left_out
 
 
-def _finish(node: "NodeContext", folder: Path, result: PackResult) -> MadePart:
-    sealed.sign_part(folder / NEW_PART, result.id, node.key)
-    part = MadePart(result.id, (folder / NEW_PART).stat().st_size, result.made_ms)
+def _sign_and_store(node: "NodeContext", folder: Path, result: PackResult) -> MadePart:
+    sealed.sign_part(folder / PART_FILE, result.id, node.key)
+    part = MadePart(result.id, (folder / PART_FILE).stat().st_size, result.made_ms)
     folder.rename(part.path_in(node.home).parent)
     return part
 
@@ -116,7 +134,7 @@ def _pin(database: Database, reader: Database) -> int:
 
 
 async def _run_packer(order: PackOrder) -> PackResult:
-    with trio.move_on_after(PACK_S):
+    with trio.move_on_after(PACK_TIMEOUT_S):
         done = await trio.run_process(
             _PACKER, stdin=order.encode(), capture_stdout=True, capture_stderr=True, check=False
         )
@@ -124,4 +142,4 @@ async def _run_packer(order: PackOrder) -> PackResult:
             return PackResult.decode(done.stdout)
         lines = done.stderr.decode(errors="replace").splitlines()
         raise CommandFailed(lines[-1] if lines else f"the packer exited with {done.returncode}")
-    raise CommandFailed(f"packing took more than {PACK_S / 60:g} minutes")
+    raise CommandFailed(f"packing took more than {PACK_TIMEOUT_S / 60:g} minutes")

@@ -18,17 +18,25 @@ from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.backups import difference, packing, sealed
 from akshi_mesh.features.backups.making import PackOrder, PackResult
 from akshi_mesh.features.backups.pieces import BackupEntry
-from akshi_mesh.features.backups.progress import NEW_PART
+from akshi_mesh.features.backups.progress import PART_FILE
 from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
 from sync.support import RELEASE
 
 NICENESS: Final = 5  # yields to the node, but is not starved on a busy machine
-TIME_STEP_MS: Final = 2_000  # some file systems round the time of a file down by this much
-LEFT_OUT_MAX: Final = 8  # sentences that `status` shows
+MTIME_RESOLUTION_MS: Final = 2_000  # some file systems round an mtime down by this much
+LEFT_OUT_MAX: Final = 8  # warnings that `status` shows
 
 
 def pack(order: PackOrder) -> PackResult:
+    """Write the unsigned part to `order.folder`.
+
+    If node.db is pinned, the databases are read in place. If another database turns out to have
+    changed since then, the part is written again from copies.
+
+    Raises:
+        Refused: The node runs another release than this process.
+    """
     if order.release != RELEASE:  # opening the database would migrate it under the running node
         raise Refused("the program was upgraded since the node started: akshi-node restart")
     result = _pack(order, copies_databases=False) if order.pinned_ms else None
@@ -50,9 +58,9 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> PackResult | None:
         else:
             content = difference.changed_pieces(snapshot.entries, Path(order.base_index))
         part_id = sealed.write_part(
-            folder / NEW_PART, content, order.permit, made_ms=snapshot.made_ms, base=order.base
+            folder / PART_FILE, content, order.permit, made_ms=snapshot.made_ms, base=order.base
         )
-    if _may_have_changed(snapshot.live_databases, order.pinned_ms - TIME_STEP_MS):
+    if _may_have_changed(snapshot.live_databases, order.pinned_ms - MTIME_RESOLUTION_MS):
         return None
     busy = [f"the database of {agent} kept changing" for agent in snapshot.without_database]
     return PackResult(part_id, snapshot.made_ms, (*busy, *snapshot.left_out)[:LEFT_OUT_MAX])
@@ -61,13 +69,14 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> PackResult | None:
 def _may_have_changed(databases: Iterable[BackupEntry], since_ms: int) -> bool:
     """Return whether one of these files may be newer than the pinned state of node.db."""
     for entry in databases:
-        with suppress(FileNotFoundError):  # SQLite deletes a log only after a checkpoint
+        with suppress(FileNotFoundError):  # SQLite deletes a WAL only after a checkpoint
             if entry.path.lstat().st_mtime * 1_000 >= since_ms:
                 return True
     return False
 
 
 def main() -> None:
+    """Run one order. After a failure, the last line on standard error is the reason."""
     os.nice(NICENESS)
     os.umask(0o077)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the scratch files are deleted

@@ -8,9 +8,8 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from io import BytesIO
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import IO, TYPE_CHECKING, Final
@@ -18,7 +17,8 @@ from typing import IO, TYPE_CHECKING, Final
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS, FOLDERS_MAX, BackupContents, SavedFolder
-from akshi_mesh.features.backups.pieces import BackupEntry, entries_of, pieces_of, write_piece
+from akshi_mesh.features.backups.live_databases import copy_database, copy_entries
+from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database
@@ -28,24 +28,22 @@ if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
 
 PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
-COPIES_MAX: Final = 10  # attempts to copy a database that its agent keeps changing
 STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
-LEFT_OUT_MAX: Final = 20  # sentences
-_WAL_HEADER_BYTES: Final = 32  # the header changes whenever SQLite resets the log
+LEFT_OUT_MAX: Final = 20  # warnings about missing files
 _ENCODER_KEY: Final = ("embeddings", "model_path")
 
 
 @dataclass(frozen=True, slots=True)
 class _OptionalEntry(BackupEntry):
-    """A file that an agent controls. If it has become unreadable, the backup goes on without it."""
+    """A file that an agent controls. If it has become unreadable, the backup skips it."""
 
-    note: Callable[[str], None] = field(kw_only=True, compare=False)
+    warn: Callable[[str], None] = field(kw_only=True, compare=False)
 
     def open(self) -> IO[bytes] | None:
         try:
             return BackupEntry.open(self)
         except OSError as failure:
-            self.note(f"the backup could not read {str(self.path)[-200:]!r}: {failure.strerror}")
+            self.warn(f"the backup could not read {str(self.path)[-200:]!r}: {failure.strerror}")
             return None
 
 
@@ -56,10 +54,10 @@ class HomeSnapshot:
     Attributes:
         scratch: A temporary folder, for the copies of files that may change.
         without_database: The agents whose databases kept changing, and are missing.
-        left_out: What the owner would expect in the backup, but is missing, as sentences.
-        notes: What is never backed up, as sentences.
+        left_out: Warnings about files that the owner would expect in the backup.
+        notes: Reminders of the kinds of files that are never backed up.
         live_databases: Without `copies_databases`, the entries of agents' and messengers' databases
-            and their logs, which must not change while they are read.
+            and their WALs, which must not change while they are read.
     """
 
     scratch: Path
@@ -70,23 +68,24 @@ class HomeSnapshot:
     notes: list[str] = field(default_factory=list)
     live_databases: list[BackupEntry] = field(default_factory=list)
 
-    def leave_out(self, sentence: str) -> None:
+    def leave_out(self, warning: str) -> None:
+        """Add `warning` to `left_out`, unless the list is full."""
         if len(self.left_out) < LEFT_OUT_MAX:
-            self.left_out.append(sentence)
+            self.left_out.append(warning)
         elif len(self.left_out) == LEFT_OUT_MAX:
             self.left_out.append("more is missing from the backup than is listed here")
 
     def add_limited(self, folder: Path, name: str, listing: folders.FolderListing) -> None:
         """Add `folder` as `name`, with as many of the files in `listing` as fit."""
-        files, sentences = folders.choose_files(folder, listing)
+        files, warnings = folders.choose_files(folder, listing)
         root = folder.resolve()
         self.entries.append(BackupEntry(name, root, is_folder=True))
         for file in files:
-            stored = "/".join((name, *file.below))
-            entry = _OptionalEntry(stored, root, file.below, file.is_directory, note=self.leave_out)
+            stored = "/".join((name, *file.parts))
+            entry = _OptionalEntry(stored, root, file.parts, file.is_directory, warn=self.leave_out)
             self.entries.append(entry)
-        for sentence in sentences:
-            self.leave_out(sentence)
+        for warning in warnings:
+            self.leave_out(warning)
 
     def add(self, path: Path, name: str) -> None:
         """Add the file or folder at `path` as `name`, if it exists."""
@@ -112,24 +111,37 @@ def take_snapshot(
         spellings = _add_config(home, config, snapshot) if config.source else {}
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
-        portable = home_hooks().portable_secrets(home, snapshot.scratch, snapshot.left_out.append)
-        for path in sorted(home.security.iterdir()):
-            if path != home.token_path and path.name not in portable:
-                snapshot.add(path, f"security/{path.name}")
-        for name in portable:
-            snapshot.add(snapshot.scratch / name, f"security/{name}")
-        others = (home.format_path, home.advisories_path, home.lost_path, home.encoders_path)
-        for path in (*others, home.skills_path):
+        _add_security(home, snapshot)
+        for path in (
+            home.format_path,
+            home.advisories_path,
+            home.lost_path,
+            home.encoders_path,
+            home.skills_path,
+        ):
             snapshot.add(path, path.name)
         if any(home.workspaces_path.glob("[!.]*/*")):
             snapshot.notes.append("workspaces are not backed up; save any patches that you need")
         _add_accounts(home, snapshot, copies_databases=copies_databases)
         saved = _add_folders(home, config, snapshot)
-        busy = tuple(snapshot.without_database)
-        contents = BackupContents(str(home.path), snapshot.made_ms, busy, saved, spellings)
-        described = contents.write(snapshot.scratch)
-        snapshot.add(described, described.name)
+        without_database = tuple(snapshot.without_database)
+        contents = BackupContents(
+            str(home.path), snapshot.made_ms, without_database, saved, spellings
+        )
+        metadata_path = contents.write(snapshot.scratch)
+        snapshot.add(metadata_path, metadata_path.name)
         yield snapshot
+
+
+def _add_security(home: Home, snapshot: HomeSnapshot) -> None:
+    """Add `security/` without the API token, and with secrets that another machine can open."""
+    # A warning about missing secrets is exempt from the limit of `leave_out`.
+    portable = home_hooks().portable_secrets(home, snapshot.scratch, snapshot.left_out.append)
+    for path in sorted(home.security.iterdir()):
+        if path != home.token_path and path.name not in portable:
+            snapshot.add(path, f"security/{path.name}")
+    for name in portable:
+        snapshot.add(snapshot.scratch / name, f"security/{name}")
 
 
 def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[SavedFolder, ...]:
@@ -159,12 +171,12 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
 
 
 def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
-    """Add the directory of each Delta Chat core, which is untrusted and may be running."""
+    """Add the directory of each Delta Chat process, which is untrusted and may be running."""
     for folder in sorted(home.channels_path.glob("*/accounts")):
         name = str(folder.parent.relative_to(home.path))
         listing = folders.list_folder(folder.parent, home.path)
         # The account matters more than its attachments, so the size limit does not apply to it.
-        paths = {file: PurePosixPath(*file.below) for file in listing.files}
+        paths = {file: PurePosixPath(*file.parts) for file in listing.files}
         databases = [file for file, path in paths.items() if path.match("accounts/*/dc.db")]
         listing.files = [
             file
@@ -172,40 +184,23 @@ def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool)
             if path.match("accounts/accounts.toml") or path.match("accounts/*/dc.db-blobs/*")
         ]
         snapshot.add_limited(folder.parent, name, listing)
-        for file in databases[:1]:  # a core has one account
-            both = (paths[file], paths[file].with_name("dc.db-wal"))
-            entries = [BackupEntry(f"{name}/{path}", folder.parent, path.parts) for path in both]
-            if not copies_databases:
-                snapshot.entries += entries
-                snapshot.live_databases += entries
-            elif not _copy_account(entries, snapshot):
-                snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
-
-
-def _copy_account(entries: list[BackupEntry], snapshot: HomeSnapshot) -> bool:
-    """Add a database and its WAL as `copy_database` would, but without following any link."""
-    database, log = entries
-
-    def state() -> tuple[int, bytes]:
-        with log.open() or BytesIO() as file:
-            return database.path.lstat().st_mtime_ns, file.read(_WAL_HEADER_BYTES)
-
-    for _ in range(COPIES_MAX):
-        with suppress(PermissionError, FileNotFoundError):
-            before = state()
-            for entry in entries:
-                for piece in pieces_of(entry):
-                    write_piece(piece, snapshot.scratch / entry.name)
-            if state() == before:
-                for entry in entries:
-                    snapshot.add(snapshot.scratch / entry.name, entry.name)
-                return True
-        for entry in entries:
-            (snapshot.scratch / entry.name).unlink(missing_ok=True)
-    return False
+        if not databases:
+            continue
+        path = paths[databases[0]]  # each process has one account
+        database = BackupEntry(f"{name}/{path}", folder.parent, path.parts)
+        wal = BackupEntry(f"{name}/{path}-wal", folder.parent, path.with_name("dc.db-wal").parts)
+        if not copies_databases:
+            snapshot.entries += [database, wal]
+            snapshot.live_databases += [database, wal]
+        elif copies := copy_entries(database, wal, snapshot.scratch):
+            for copy in copies:
+                snapshot.add(copy, str(copy.relative_to(snapshot.scratch)))
+        else:
+            snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
 
 
 def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
+    """Add the databases of the node and its agents, and the code of unfinished tasks."""
     # Copy the node's database before the agents' databases. A task that finishes in between is
     # then paused after a restore. In the opposite order, it would count as finished although its
     # changes were missing from the agent's database.
@@ -217,22 +212,24 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool
                 database.back_up(copy)
         for path in code:
             snapshot.add(path, f"{home.code_path.name}/{path.name}")
-    of_agents = snapshot.scratch / "agents"  # separate, since an agent may be named "node"
-    of_agents.mkdir()
-    # List the markers first: a marker created later would have no database in the backup.
-    marks = sorted(home.databases_path.glob("*.kept"))
+    agent_copies = snapshot.scratch / "agents"  # separate, since an agent may be named "node"
+    agent_copies.mkdir()
+    # A `.kept` marker records that an agent has a database. List the markers first, because one
+    # that is created later would have no database in the backup.
+    markers = sorted(home.databases_path.glob("*.kept"))
     for path in sorted(home.databases_path.glob("*.db")):
-        files = copy_database(path, of_agents) if copies_databases else [path, Path(f"{path}-wal")]
+        originals = [path, Path(f"{path}-wal")]
+        files = copy_database(path, agent_copies) if copies_databases else originals
         if not files:
             snapshot.without_database.append(path.stem)
         for file in files:
             snapshot.add(file, f"agents/{file.name}")
             if not copies_databases:
                 snapshot.live_databases.append(BackupEntry(f"agents/{file.name}", file))
-    for kept in marks:
+    for marker in markers:
         # A marker without its database would be reported as data loss.
-        if kept.stem not in snapshot.without_database:
-            snapshot.add(kept, f"agents/{kept.name}")
+        if marker.stem not in snapshot.without_database:
+            snapshot.add(marker, f"agents/{marker.name}")
     _catch_up(home, copy)
     snapshot.add(copy if copies_databases else home.database_path, copy.name)
 
@@ -258,9 +255,9 @@ def _code_of_tasks(home: Home, database: Database) -> list[Path]:
     They take 10 MB or more, so a backup only includes them when they may be needed.
     """
     unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
-    is_needed = home.code_path.is_dir() and database.has_table("tasks_received")
-    is_needed = is_needed and database.row(unfinished) is not None
-    return sorted(home.code_path.iterdir()) if is_needed else []
+    if not home.code_path.is_dir() or not database.has_table("tasks_received"):
+        return []
+    return [] if database.row(unfinished) is None else sorted(home.code_path.iterdir())
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
@@ -269,35 +266,12 @@ def _packages(home: Home, config: "Config") -> list[Path]:
     These are the packages that this node deployed to others, and those of its configured agents.
     The JSON metadata in every agent's package directory is included too, even for removed agents.
     """
-    folders = (
+    directories = (
         home.sent_packages_path,
         *(home.packages_path / agent.name for agent in config.agents),
     )
-    found = {path for folder in folders for path in folder.glob("*")}
+    found = {path for directory in directories for path in directory.glob("*")}
     return sorted(found.union(home.packages_path.glob("*/*.json")))
-
-
-def copy_database(path: Path, folder: Path) -> list[Path]:
-    """Copy an agent's database and its WAL while the agent may be writing to them.
-
-    The node never opens these untrusted files with SQLite. A plain copy is consistent unless a
-    checkpoint or a WAL reset happens during it, in which case the copy is retried. Returns the
-    copies, or an empty list if every attempt was disturbed.
-    """
-    log = Path(f"{path}-wal")
-
-    def state() -> tuple[int, bytes]:
-        with log.open("rb") if log.exists() else open(os.devnull, "rb") as file:  # noqa: PTH123
-            return path.stat().st_mtime_ns, file.read(_WAL_HEADER_BYTES)
-
-    for _ in range(COPIES_MAX):
-        with suppress(FileNotFoundError):  # SQLite deletes the WAL when it closes the database
-            before = state()
-            files = [file for file in (path, log) if file.exists()]
-            copies = [Path(shutil.copyfile(file, folder / file.name)) for file in files]
-            if state() == before:
-                return copies
-    return []
 
 
 def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[str, str]:
@@ -327,12 +301,12 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
         if spec.ships_with_node:
             continue  # its source comes with the node
         if not path.exists():
-            snapshot.left_out.append(f"agent {spec.name}: {path} does not exist")
+            snapshot.leave_out(f"agent {spec.name}: {path} does not exist")
             continue
         key = "source" if spec.source else "wasm_path"
-        target_path = home.package_path(spec.path)
-        if not spec.command and target_path.startswith(f"{spec.name}/"):  # see `_packages`
-            edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{target_path}")
+        package_path = home.package_path(spec.path)
+        if not spec.command and package_path.startswith(f"{spec.name}/"):  # `_packages` adds it
+            edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{package_path}")
             continue
         if spec.command:  # native agents cannot run inside a home, so keep the original path
             name = f"{PROGRAMS}/{spec.name}/{path.name}"
@@ -349,7 +323,7 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
         paths = {name: path}
         if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
             paths[str(PurePosixPath(name).with_name(LIBRARIES))] = libraries
-        for target_path, found in paths.items():
-            if target_path not in added:
-                snapshot.add(found, target_path)
-                added.add(target_path)
+        for stored_name, source in paths.items():
+            if stored_name not in added:
+                snapshot.add(source, stored_name)
+                added.add(stored_name)

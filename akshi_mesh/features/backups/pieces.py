@@ -1,7 +1,8 @@
 """Turn files into a stream of pieces, and a stream of pieces into files.
 
-A piece can describe part of a file, so the same format holds a whole backup and the difference
-between two. It has no links, owners or permissions. Spec: docs/spec/copies.md §2.
+A *piece* is one record of the archive format. It can describe part of a file, so the same format
+holds a full backup and a differential one. The format has no links, owners or permissions.
+Spec: docs/spec/copies.md §2.
 """
 
 import os
@@ -13,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path, PurePosixPath
-from typing import IO, Final
+from typing import IO, Final, Self
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups.disk_space import require_space
@@ -30,7 +31,7 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # opening a FIF
 
 class PieceKind(IntEnum):
     DATA = 0  # the bytes at `offset`
-    END = 1  # the file has the size `offset`, and the time `modified_ns`
+    END = 1  # sets the file's size and modification time
     FOLDER = 2
     DELETED = 3
 
@@ -45,30 +46,40 @@ class BackupPiece:
     modified_ns: int = 0
     data: bytes = b""
 
+    @classmethod
+    def end(cls, name: str, file_bytes: int, modified_ns: int) -> Self:
+        """Return a file's END piece. The format stores the file's size as the offset of its end."""
+        return cls(PieceKind.END, name, file_bytes, modified_ns)
+
+    @property
+    def file_bytes(self) -> int:
+        """The file's size, in an END piece."""
+        return self.offset
+
 
 @dataclass(frozen=True, slots=True)
 class BackupEntry:
-    """A file or folder that a backup stores as `name`. It is at the path `below`, inside `root`."""
+    """A file or folder that a backup stores as `name`. Its path is `root` joined with `parts`."""
 
     name: str
     root: Path
-    below: tuple[str, ...] = ()
+    parts: tuple[str, ...] = ()
     is_folder: bool = False
 
     @property
     def path(self) -> Path:
-        return self.root.joinpath(*self.below)
+        return self.root.joinpath(*self.parts)
 
     def open(self) -> IO[bytes] | None:
         """Open the file, or return None if it has been deleted or is no longer a regular file.
 
-        No link is followed below `root`. An agent that writes there could otherwise make the backup
-        read any of the owner's files, and would find that file in its folder after a restore.
+        No link is followed inside `root`. An agent that writes there could otherwise make the
+        backup read any of the owner's files, and find that file in its folder after a restore.
         """
         descriptor = None
         try:
             descriptor = os.open(self.root, _READ_FLAGS)
-            for part in self.below:
+            for part in self.parts:
                 if stat.S_ISLNK(os.stat(part, dir_fd=descriptor, follow_symlinks=False).st_mode):
                     return None
                 inner = os.open(part, _READ_FLAGS | os.O_NOFOLLOW, dir_fd=descriptor)
@@ -83,28 +94,28 @@ class BackupEntry:
                 os.close(descriptor)
 
 
-def entries_of(path: Path, name: str, note: Callable[[str], None]) -> Iterator[BackupEntry]:
+def entries_of(path: Path, name: str, warn: Callable[[str], None]) -> Iterator[BackupEntry]:
     """List the file or folder at `path` as `name`, without links, hidden files and caches."""
     root = path.resolve()
     pending: list[tuple[str, ...]] = [()]
     while pending:
-        below = pending.pop()
-        stored = PurePosixPath(name, *below)
+        parts = pending.pop()
+        stored = PurePosixPath(name, *parts)
         if is_skipped(stored.name):
             continue
         if len(stored.parts) > LEVELS_MAX:
-            note(f"{'/'.join(stored.parts[:3])}: skipped files that are nested too deeply")
+            warn(f"{'/'.join(stored.parts[:3])}: skipped files that are nested too deeply")
             continue
-        found = root.joinpath(*below)
+        current = root.joinpath(*parts)
         try:
-            mode = found.lstat().st_mode
+            mode = current.lstat().st_mode
             if stat.S_ISDIR(mode):
-                children = sorted((child.name for child in found.iterdir()), reverse=True)
-                pending += ((*below, child) for child in children)
+                children = sorted((child.name for child in current.iterdir()), reverse=True)
+                pending += ((*parts, child) for child in children)
         except FileNotFoundError:  # the node keeps running, and may delete files
             continue
         if stat.S_ISDIR(mode) or stat.S_ISREG(mode):
-            yield BackupEntry(str(stored), root, below, stat.S_ISDIR(mode))
+            yield BackupEntry(str(stored), root, parts, stat.S_ISDIR(mode))
 
 
 def pieces_of(entry: BackupEntry) -> Iterator[BackupPiece]:
@@ -113,13 +124,13 @@ def pieces_of(entry: BackupEntry) -> Iterator[BackupPiece]:
         yield BackupPiece(PieceKind.FOLDER, entry.name)
     elif file := entry.open():
         with file:
-            found = os.fstat(file.fileno())
+            status = os.fstat(file.fileno())
             offset = 0
-            # Stop at the first size, so that a file that keeps growing cannot prolong the backup.
-            while data := file.read(min(DATA_BYTES_MAX, found.st_size - offset)):
+            # Stop at the initial size, so that a file that keeps growing cannot prolong the backup.
+            while data := file.read(min(DATA_BYTES_MAX, status.st_size - offset)):
                 yield BackupPiece(PieceKind.DATA, entry.name, offset, data=data)
                 offset += len(data)
-            yield BackupPiece(PieceKind.END, entry.name, offset, found.st_mtime_ns)
+            yield BackupPiece.end(entry.name, offset, status.st_mtime_ns)
 
 
 def write_pieces(file: IO[bytes], pieces: Iterable[BackupPiece]) -> None:
@@ -168,18 +179,18 @@ def _tar_pieces(file: IO[bytes], source: str) -> Iterator[BackupPiece]:
             while data := content.read(DATA_BYTES_MAX):
                 yield BackupPiece(PieceKind.DATA, member.name, offset, data=data)
                 offset += len(data)
-            yield BackupPiece(PieceKind.END, member.name, offset, int(member.mtime) * 10**9)
+            yield BackupPiece.end(member.name, offset, int(member.mtime) * 10**9)
 
 
 def unpack(pieces: Iterable[BackupPiece], folder: Path, source: str) -> None:
     """Apply `pieces` to `folder`, which must contain no links. Nothing is flushed to disk.
 
     Raises:
-        UsageError: A piece names a path outside the folder.
+        UsageError: A piece's path is outside the folder, too deep, or conflicts with another.
         Refused: The files do not fit on the disk.
     """
     make_private_directory(folder)
-    # A hole in a forged file takes no space until the file is copied, so it is counted here.
+    # A forged file may be sparse. Its holes take space once it is copied, so they are counted too.
     hole_bytes = 0
     for piece in pieces:
         name = PurePosixPath(piece.name)
@@ -215,7 +226,7 @@ def write_piece(piece: BackupPiece, path: Path) -> None:
                 file.seek(piece.offset)
                 file.write(piece.data)
             else:
-                file.truncate(piece.offset)
+                file.truncate(piece.file_bytes)
                 os.utime(file.fileno(), ns=(piece.modified_ns, piece.modified_ns))
 
 

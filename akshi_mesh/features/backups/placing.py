@@ -1,7 +1,7 @@
 """Decide where a backup's folders go, and put them there.
 
-A thief may have written the backup, so it never chooses a path at which files could replace the
-owner's, or could be picked up as another program's settings.
+A thief may have written the backup, so its paths are untrusted. A folder is never restored where
+its files could replace the owner's, or could be read as another program's settings.
 """
 
 import filecmp
@@ -16,14 +16,15 @@ from typing import Final
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import SavedFolder
 from akshi_mesh.features.backups.disk_space import require_space
-from akshi_mesh.features.backups.folders import list_folder
+from akshi_mesh.features.backups.folders import FolderListing, list_folder
 from akshi_mesh.presentation.escape import escape_text, is_harmful
 from identity.files import flush_path, make_private_directory
 
-IN_HOME: Final = "restored"
+IN_HOME: Final = "restored"  # in the node's home
 FALLBACK: Final = "akshi-restored"  # in the user's home directory
 _PARTIAL: Final = ".akshi-restoring"  # in a destination, while its files are being copied
 _NAME_BYTES_MAX: Final = 240  # leaves room for a number, within NAME_MAX
+_CANNOT_CREATE: Final = "which cannot be created"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,33 +32,37 @@ class FolderPlacement:
     """Where the files of `folder`, which are unpacked at `source`, will be.
 
     Attributes:
-        why: Why the destination is not the old path, or an empty string.
-        is_there: Whether the destination already has exactly these files.
+        relocation_reason: Why the folder does not return to its old path, or None if it does.
+            It is a relative clause about that path, such as "which is not empty".
+        is_already_restored: Whether the destination already has exactly these files.
     """
 
     folder: SavedFolder
     source: Path
     destination: Path
-    why: str = ""
-    is_there: bool = False
+    relocation_reason: str | None = None
+    is_already_restored: bool = False
 
-    def __str__(self) -> str:
-        if self.is_there:
-            return escape_text(f"{self.destination} already has the backup's files")
-        if not self.why:
-            return escape_text(f"{self.destination} gets its files back")
-        return escape_text(f"{self.destination} gets the files of {self.folder.path}, {self.why}")
+    def describe(self) -> str:
+        """Return a line for the owner, which is safe to print."""
+        if self.is_already_restored:
+            outcome = "already has the backup's files"
+        elif self.relocation_reason is None:
+            outcome = "gets its files back"
+        else:
+            outcome = f"gets the files of {self.folder.path}, {self.relocation_reason}"
+        return escape_text(f"{self.destination} {outcome}")
 
 
-def why_unsafe(path: Path, home: Path) -> str:
-    """Return why no backup may write to the absolute `path`, as a clause, or an empty string."""
+def why_unsafe(path: Path, home: Path) -> str | None:
+    """Return a `relocation_reason` if no backup may write to the absolute `path`."""
     if any(map(is_harmful, str(path))):
         return "which has unprintable characters"
     if any(part.startswith(".") for part in path.parts):
         return "which is hidden"
     if Path(os.path.realpath(path)) != path:
         return "which leads through a link"
-    return "which overlaps the node's home" if _overlaps(path, [home.resolve()]) else ""
+    return "which overlaps the node's home" if _overlaps(path, [home.resolve()]) else None
 
 
 def plan_in_home(folders: Iterable[SavedFolder], staged: Path, home: Path) -> list[FolderPlacement]:
@@ -82,25 +87,28 @@ def place(
     device: str,
     confirm: Callable[[Sequence[str]], None],
 ) -> list[FolderPlacement]:
-    """Copy each folder to its old path if that is safe, or else below `FALLBACK`.
+    """Copy each folder to its old path if that is safe, or else into `FALLBACK`.
 
-    Nothing is written to a path that `confirm` has not been shown.
+    Nothing is written until `confirm` has seen the plan. It is called again if the plan changes.
+
+    Raises:
+        Refused: The files do not fit on a disk, or `FALLBACK` is needed but is in the node's home.
     """
     failed: set[str] = set()  # the old paths that turned out to be impossible to create
-    shown = None
+    confirmed = None
     while True:
         plan = _plan(folders, staged, home, device, failed)
-        if plan != shown:  # the disk may change while the owner reads, so plan again afterwards
-            confirm([str(placement) for placement in plan])
-            shown = plan
+        if plan != confirmed:  # the disk may change while the owner reads, so plan again afterwards
+            confirm([placement.describe() for placement in plan])
+            confirmed = plan
             continue
         failures = {placement.folder.path for placement in plan if not _create(placement)}
         if not failures:
             break
         failed |= failures
     for placement in plan:
-        if not placement.is_there:
-            fill(placement.source, placement.destination)
+        if not placement.is_already_restored:
+            copy_files(placement.source, placement.destination)
     return plan
 
 
@@ -113,11 +121,11 @@ def _plan(
         source = staged / folder.stored
         path = Path(folder.path)
         if not _overlaps(path, [home.resolve()]) and _has_same_files(path, source, home):
-            plan.append(FolderPlacement(folder, source, path, is_there=True))
+            plan.append(FolderPlacement(folder, source, path, is_already_restored=True))
             continue
         why = why_unsafe(path, home) or why_occupied(path)
         if not why and folder.path in failed:
-            why = "which cannot be created"
+            why = _CANNOT_CREATE
         if not why and _overlaps(path, [fallback]):
             why = f"which overlaps {FALLBACK}"
         if why:
@@ -132,21 +140,21 @@ def _plan(
     return plan
 
 
-def why_occupied(path: Path) -> str:
-    """Return an empty string if `path` is absent or empty, and writable. Otherwise say why not."""
+def why_occupied(path: Path) -> str | None:
+    """Return a `relocation_reason`, unless `path` is writable and either absent or empty."""
     try:
         nearest = next(parent for parent in (path, *path.parents) if os.path.lexists(parent))
         if nearest == path and any(child.name != _PARTIAL for child in path.iterdir()):
             return "which is not empty"
         if nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK):
-            return ""
+            return None
     except OSError:
-        pass
-    return "which cannot be created"
+        return _CANNOT_CREATE
+    return _CANNOT_CREATE
 
 
 def _free_path(fallback: Path, device: str, name: str, taken: Sequence[Path]) -> Path:
-    """Return an unused `fallback/DEVICE/name`. The name stays, because labels refer to it."""
+    """Return an unused `fallback/DEVICE/name`. Labels refer to `name`, so it is unchanged."""
     # A folder that stays where it is may be an ancestor of every candidate.
     taken = [path for path in taken if not fallback.is_relative_to(path)]
     for parent in (fallback / numbered for numbered in _numbered(device)):
@@ -177,28 +185,30 @@ def _has_same_files(path: Path, source: Path, home: Path) -> bool:
     """Return whether `path` has the files of `source` and no others, as after a killed restore."""
     if not os.path.isdir(path):  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
         return False
-    present, wanted = (
-        sorted("/".join(file.below) for file in listing.files if not file.is_directory)
-        for listing in (list_folder(path, home), list_folder(source))
-    )
-    if not wanted or present != wanted:
+    wanted = _file_names(list_folder(source))
+    if not wanted or _file_names(list_folder(path, home)) != wanted:
         return False
-    return filecmp.cmpfiles(path, source, wanted, shallow=False)[0] == wanted
+    identical, _different, _unreadable = filecmp.cmpfiles(path, source, wanted, shallow=False)
+    return identical == wanted
+
+
+def _file_names(listing: FolderListing) -> list[str]:
+    return sorted("/".join(file.parts) for file in listing.files if not file.is_directory)
 
 
 def _create(placement: FolderPlacement) -> bool:
-    """Create the destination. Return False if that fails, and it is the folder's old path."""
+    """Create the destination. A failure returns False at the old path, and raises elsewhere."""
     try:
         for made in make_private_directory(placement.destination):
             flush_path(made.parent)
     except OSError:
-        if placement.why:
+        if placement.relocation_reason is not None:
             raise
         return False
     return True
 
 
-def fill(source: Path, destination: Path) -> None:
+def copy_files(source: Path, destination: Path) -> None:
     """Copy the visible files to the empty destination, without their permissions.
 
     The files become visible only once all are on disk, so a killed restore can use the destination
@@ -214,16 +224,16 @@ def fill(source: Path, destination: Path) -> None:
     try:
         listing = list_folder(source)
         for file in listing.files:
-            target = partial.joinpath(*file.below)
+            target = partial.joinpath(*file.parts)
             require_space(destination, file.size_bytes)
             if file.is_directory:
                 target.mkdir(mode=0o700)
             else:
                 target.touch(mode=0o600, exist_ok=False)
-                shutil.copyfile(source.joinpath(*file.below), target)
+                shutil.copyfile(source.joinpath(*file.parts), target)
                 os.utime(target, ns=(file.modified_ns, file.modified_ns))
         for file in listing.files:
-            flush_path(partial.joinpath(*file.below))
+            flush_path(partial.joinpath(*file.parts))
         for child in sorted(partial.iterdir()):
             child.rename(destination / child.name)
     finally:

@@ -17,24 +17,28 @@ from identity.errors import IdentityError
 from identity.files import make_private_directory, replace_file
 
 VERSION: Final = 1
-NEW_PART: Final = "part"
-FOLDER: Final = b""  # stands for the owner's folder, where a holder's key is expected
+PART_FILE: Final = "part"  # the file name of a part on the node that made it
+# The stored format identifies a holder by its device key. The folder of `--to` has this key.
+FOLDER_KEY: Final = b""
 _FILE_NAME: Final = "progress.cbor"
 
 
 def own_folder(home: Home) -> Path:
+    """Return the folder with the node's own parts and the progress file."""
     return home.copies_path / "own"
 
 
 @dataclass(frozen=True, slots=True)
 class MadePart(Record):
+    """A full or differential backup that this node has made and signed."""
+
     id: bytes
     size_bytes: int
     made_ms: int
 
     def path_in(self, home: Home) -> Path:
         """Return the part's file. The index of a full part is in the same folder."""
-        return own_folder(home) / self.id.hex() / NEW_PART
+        return own_folder(home) / self.id.hex() / PART_FILE
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +46,9 @@ class HolderState(Record):
     """What is known about one destination.
 
     Attributes:
+        key: The device's public key, or `FOLDER_KEY`.
         made_ms: The time of the newest copy that it has verified, or 0.
+        is_same_machine: Whether it is another node on this machine, and would be lost with it.
         error: Why the last attempt to send it a copy failed, or empty.
     """
 
@@ -59,10 +65,10 @@ class CopyProgress(Record):
     Attributes:
         settings: The settings under which the copies were made.
         parts: The newest copy: its full part, and perhaps a difference.
-        left_out: What that copy lacks, as sentences.
+        left_out: Warnings about the files that are missing from that copy.
         error: Why no newer copy was made, or empty.
-        behind_ms: Since when there are changes that no other machine has, or 0.
-        told_ms: When the owner was last sent a message about that.
+        behind_since_ms: Since when there are changes that no other machine has, or 0.
+        notified_ms: When the owner was last notified about those changes, or 0.
     """
 
     version: Annotated[int, Between(1, VERSION)]
@@ -71,12 +77,12 @@ class CopyProgress(Record):
     left_out: tuple[str, ...] = ()
     holders: tuple[HolderState, ...] = ()
     error: str = ""
-    behind_ms: int = 0
-    told_ms: int = 0
+    behind_since_ms: int = 0
+    notified_ms: int = 0
 
     @classmethod
     def load(cls, home: Home, settings: CopySettings) -> Self:
-        """Return the stored state, or an empty one if that was made under other settings."""
+        """Return the stored state, or an empty one if it is unreadable or for other settings."""
         with suppress(OSError, IdentityError):
             stored = cls.decode((own_folder(home) / _FILE_NAME).read_bytes())
             if stored.settings == settings:
@@ -96,10 +102,11 @@ class CopyProgress(Record):
 
     @property
     def made_ms(self) -> int:
+        """The time of the newest copy, or 0."""
         return self.parts[-1].made_ms if self.parts else 0
 
     @property
-    def safe_ms(self) -> int:
+    def off_machine_ms(self) -> int:
         """The time of the newest copy that would survive the loss of this machine, or 0."""
         elsewhere = (holder for holder in self.holders if not holder.is_same_machine)
         return max((holder.made_ms for holder in elsewhere), default=0)

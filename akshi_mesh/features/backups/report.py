@@ -1,7 +1,6 @@
 """Tell the owner what a restore has brought back, and what needs their attention."""
 
 import shlex
-import time
 from pathlib import Path
 
 from akshi_mesh.cli import output
@@ -16,24 +15,26 @@ from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation.escape import escape_text
+from akshi_mesh.process.machine_clock import wall_ms
 
 
-def report_restore(session: Session, made: Restored) -> None:
+def report_restore(session: Session, restored: Restored) -> None:
     """Print the result of a restore. `session` must belong to the restored home."""
     session.answer(
-        made, text=(made.did, f"home {made.home}, as it was at {output.when(made.made_ms)}")
+        restored,
+        text=(restored.did, f"home {restored.home}, as it was at {output.when(restored.made_ms)}"),
     )
-    if made.tasks_held:
+    if restored.tasks_held:
         output.note(
-            f"paused {output.plural(made.tasks_held, 'task')} that may have continued after "
+            f"paused {output.plural(restored.tasks_held, 'task')} that may have continued after "
             "the backup"
         )
-    for note in made.notes:
+    for note in restored.notes:
         output.note(note)
-    for folder in made.folders:
+    for folder in restored.folders:
         if folder.path != folder.granted_path:
-            _explain_move(folder, Path(made.home))
-    for agent in made.without_database:
+            _explain_move(folder, Path(restored.home))
+    for agent in restored.without_database:
         output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
     output.note("secrets and budgets were also reset to their state at backup time")
     try:
@@ -51,7 +52,7 @@ def report_restore(session: Session, made: Restored) -> None:
 
 
 def _explain_move(folder: RestoredFolder, home: Path) -> None:
-    """Say how to move a folder out of the home, where agents cannot use it."""
+    """Explain how to move a folder out of the home, where agents cannot use it."""
     target = Path(folder.granted_path)
     where = escape_text(f"agents use {target}, and the backup's files are in {folder.path}")
     if why_unsafe(target, home) or why_occupied(target):
@@ -81,14 +82,14 @@ def _list_restored_permissions(session: Session) -> None:
             output.note(f"a grant to {grant.holder} is active; if you revoked it after the backup:")
             output.hint(f"akshi-node grant remove {grant.id[:12]}")
     for right in session.call(deploy_operations.rights):
-        who = right.who.replace("*", "'*'")
+        who = right.who.replace("*", "'*'")  # keeps the shell from expanding the wildcard
         output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
         output.hint(f"akshi-node deploy deny {who}")
     if not session.call(spend_operations.show).halted:
         output.note("payments are enabled; if you stopped them after the backup:")
         output.hint("akshi-node spend kill")
     for client in session.call(client_operations.list_):
-        if client.until_ms is None or client.until_ms > 1_000 * time.time():
+        if client.until_ms is None or client.until_ms > wall_ms():
             output.note(
                 f"the token of {client.name} is valid; if you removed or replaced it "
                 "after the backup:"

@@ -22,7 +22,7 @@ from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
-from akshi_mesh.features.backups import installing, sealed
+from akshi_mesh.features.backups import installing, sealed, store
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
@@ -39,11 +39,17 @@ from identity.keys import Did, SigningKey
 
 
 def ask_for_code(copy: ChosenCopy) -> SigningKey:
+    """Ask for the recovery code that `copy` is sealed to, and return its key."""
     return read_recovery_key(str(Did(copy.parts[0].recovery)))
 
 
 def open_copy(copy: ChosenCopy, recovery: SigningKey, staged: Home) -> str:
-    """Unpack `copy` into `staged`, check that it is the owner's, and return its device's name."""
+    """Unpack `copy` into `staged`, check that it is the owner's, and return its device's name.
+
+    Raises:
+        UsageError: The copy is corrupt, or `recovery` has not permitted its signer.
+        Refused: The files do not fit on the disk.
+    """
     with output.progress("opening the copy"):
         for part in copy.parts:
             sealed.unpack_part(part, recovery, staged.path)
@@ -52,7 +58,7 @@ def open_copy(copy: ChosenCopy, recovery: SigningKey, staged: Home) -> str:
         inner_key = did_of(staged).public_key
     except (IdentityError, OSError):
         raise sealed.InvalidCopy(copy.path, "its key or its permit is unreadable") from None
-    permit = settings and settings.permit
+    permit = settings.permit if settings else None
     if not permit or (permit.recovery, permit.device) != (recovery.public_key, copy.device):
         raise sealed.InvalidCopy(copy.path, "your recovery code has not permitted its signer")
     if inner_key != copy.device:
@@ -64,34 +70,39 @@ def open_copy(copy: ChosenCopy, recovery: SigningKey, staged: Home) -> str:
 def restore_device(
     session: Session, copy: ChosenCopy, *, is_second_home: bool, yes: bool, keeps_chats: bool
 ) -> None:
-    """Restore `copy` into the session's home, or into a second home beside it."""
+    """Restore `copy` into the session's home, or into a second home beside it.
+
+    Raises:
+        Refused: The home is in use, or the device is still running, was removed or was stolen.
+        UsageError: The copy is invalid, or there is neither a terminal nor `yes`.
+        Unreachable: The node was restored, but did not start.
+    """
     home = _second_home(session.home, copy.device) if is_second_home else session.home
     installing.refuse_node(home)
     _refuse_live_or_removed(session, copy)
-    copy.note_time()
+    copy.print_age()
     if not yes:
         _refuse_stolen(copy)
     recovery = ask_for_code(copy)
     with installing.staging(home) as staged:
         name = open_copy(copy, recovery, staged)
-        keeps_chats = keeps_chats or (not yes and _still_has_phone(session, staged))
-        known = (known_generations(witness, copy.device) for witness in copy.witnesses)
+        if not keeps_chats and not yes:
+            keeps_chats = _still_has_phone(session, staged)
+        known = (known_generations(local, copy.device) for local in copy.local_homes)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))
-        neighbors = _listening_nodes(session, copy.witnesses)
+        neighbors = _listening_nodes(session, copy.local_homes)
         ports = [address.port for address in neighbors.values()]
-        notes = choose_free_ports(staged.config_path, ports)
-        shown: list[str] = []
-        confirm = partial(_confirm_paths, shown, yes=yes)
+        port_notes = choose_free_ports(staged.config_path, ports)
+        confirm = partial(_confirm_paths, yes=yes)
         options = RestoreOptions(
             keeps_chats=keeps_chats, in_place=True, device=name, confirm=confirm
         )
-        made = installing.install(home, staged, options)
+        result = installing.install(home, staged, options)
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
         output.remember_node(home=home.path, config=None)
     _introduce(restored, neighbors)
-    notes += (note for note in made.notes if note not in shown)
-    report_restore(restored, replace(made, notes=tuple(notes)))
+    report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
     if yes or not click.confirm("Start it now?", default=True, err=True):
         output.hint("akshi-node run --detach")
@@ -107,22 +118,23 @@ def _second_home(first: Home, device: bytes) -> Home:
 
 
 def _data_only_hint(copy: ChosenCopy) -> str:
-    folder = copy.path.parent if (copy.path.parent / "incoming").is_dir() else copy.path
+    # Name the device's folder if there is one, so that the owner can choose an earlier copy.
+    folder = copy.path.parent if store.is_device_folder(copy.path.parent) else copy.path
     path = shlex.quote(str(folder))
     return f"recover its facts, reminders and notes: akshi-node restore {path} --data-only"
 
 
 def _refuse_live_or_removed(session: Session, copy: ChosenCopy) -> None:
-    for witness in copy.witnesses:
-        group = home_hooks().stored_group(witness)
+    for local in copy.local_homes:
+        group = home_hooks().stored_group(local)
         name = group.name_of(copy.device)
         if copy.device in group.removed:
             why = f"{name} was removed from your devices, so its key must never run again"
             raise Refused(why, hint=_data_only_hint(copy))
         peers = []
-        if witness.is_held():
-            with suppress(OperatorError):
-                peers = replace(session, home=witness).call(node_operations.status)["peers"]
+        if local.is_held():
+            with suppress(OperatorError):  # a node that does not respond reports no links
+                peers = replace(session, home=local).call(node_operations.status)["peers"]
         did = str(Did(copy.device))
         if any(peer["did"] == did and peer["state"] == "linked" for peer in peers):
             hint = "stop it first; if it has just failed, try again in a minute"
@@ -152,8 +164,7 @@ def _still_has_phone(session: Session, staged: Home) -> bool:
     return is_paired and click.confirm(question, default=None, err=True)
 
 
-def _confirm_paths(shown: list[str], lines: Sequence[str], *, yes: bool) -> None:
-    shown += lines
+def _confirm_paths(lines: Sequence[str], *, yes: bool) -> None:
     for line in lines:
         output.note(line)
     if lines and not yes:
@@ -165,7 +176,7 @@ def _listening_nodes(session: Session, homes: Sequence[Home]) -> dict[Did, Addre
     addresses = {}
     for home in homes:
         neighbor = replace(session, home=home, config_path=None)
-        with suppress(OperatorError, AkshiError):
+        with suppress(OperatorError, AkshiError):  # a broken neighbor must not block the restore
             if home.is_held():
                 address = parse_listen(neighbor.call(node_operations.status)["listen"] or "off")
             else:

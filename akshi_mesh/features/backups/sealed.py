@@ -2,8 +2,9 @@
 
     header ‖ sealed key ‖ encrypted pieces ‖ signature
 
-A copy is a folder with a full part, and perhaps a difference. Anyone can verify a part, but only
-the recovery code opens it. All functions block.
+A copy is a folder with one or two *parts*: a full backup, and perhaps a differential backup, called
+the *difference*. Anyone can verify a part, but only the recovery code opens it. All functions
+block.
 """
 
 import hashlib
@@ -29,12 +30,13 @@ MAGIC: Final = b"akshi copy 1\n"
 ID_BYTES: Final = 32
 NO_BASE: Final = bytes(ID_BYTES)
 PART_NAMES: Final = ("full", "difference")
+# magic, device key, recovery key, made_ms, base
 _HEADER: Final = struct.Struct(f">{len(MAGIC)}s32s32sQ{ID_BYTES}s")
 _SEALED_KEY_BYTES: Final = encryption.KEY_BYTES + 48  # a sealed box adds a public key and a tag
 
 
 class InvalidCopy(UsageError):
-    """A copy was changed, cut, or put together from parts that do not belong to each other."""
+    """A copy was modified or truncated, or its parts do not belong together."""
 
     def __init__(self, path: Path, why: str) -> None:
         super().__init__(f"{path}: invalid copy: {why}", hint="use another copy")
@@ -85,6 +87,7 @@ def write_part(
 
 
 def sign_part(path: Path, part_id: bytes, key: SigningKey) -> None:
+    """Append the device's signature to a part that `write_part` wrote."""
     with path.open("ab") as file:
         file.write(key.sign_as(SignedFormat.COPY, SignedFormat.COPY.value + part_id))
 
@@ -93,7 +96,7 @@ def verify_part(path: Path) -> CopyPart:
     """Read the whole part at `path`, and check its signature. Raises InvalidCopy or OSError."""
     with path.open("rb") as file:
         body = _SignedBody(file)
-        header = body.read(_HEADER.size).ljust(_HEADER.size)
+        header = body.read(_HEADER.size).ljust(_HEADER.size)  # a short file fails a check below
         magic, device, recovery, made_ms, base = _HEADER.unpack(header)
         if magic != MAGIC or made_ms > TIME_MS_MAX:
             raise InvalidCopy(path, "it is not in a format that this release can read")
@@ -101,7 +104,9 @@ def verify_part(path: Path) -> CopyPart:
         try:
             verify(device, SignedFormat.COPY.value + part_id, file.read(SIGNATURE_BYTES))
         except BadSignature:
-            raise InvalidCopy(path, "it was changed or cut after its device signed it") from None
+            raise InvalidCopy(
+                path, "it was modified or truncated after its device signed it"
+            ) from None
         return CopyPart(path, part_id, file.tell(), device, recovery, made_ms, base)
 
 
@@ -126,11 +131,16 @@ def verify_copy(folder: Path) -> list[CopyPart]:
 
 
 def unpack_part(part: CopyPart, recovery: SigningKey, folder: Path) -> None:
-    """Decrypt `part`, and apply it to `folder`. Raises UsageError."""
+    """Decrypt `part`, and apply it to `folder`.
+
+    Raises:
+        UsageError: The part is invalid, or is sealed to another recovery code.
+        Refused: The files do not fit on the disk.
+    """
     name = str(part.path)
     with part.path.open("rb") as file:
         body = _SignedBody(file)
-        body.read(_HEADER.size)
+        body.read(_HEADER.size)  # already parsed, but it counts toward the ID
         try:
             key = SealedBox(sealing_key(recovery)).decrypt(body.read(_SEALED_KEY_BYTES))
         except CryptoError:

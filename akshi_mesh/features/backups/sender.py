@@ -14,7 +14,7 @@ from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
 from akshi_mesh.features.backups.health import CopyHealth
-from akshi_mesh.features.backups.progress import FOLDER, CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.backups.store import PartOffer
@@ -31,9 +31,11 @@ log = structlog.get_logger()
 
 POLL_S: Final = 300.0  # a change is on a holder within 15 minutes, even if one attempt fails
 PAUSE_S: Final = 2.0  # between offers, since a device that keeps reconnecting causes them
-TELL_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
-FULL_MS: Final = 7 * DAY_MS  # differences grow, so a change after this long starts a new full copy
-ERASED_MS: Final = 23 * 3_600_000  # replaces FULL_MS after an erasure, to purge it within a day
+NOTIFY_AFTER_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
+# Differences grow, so a change leads to a new full backup once the last one is this old.
+FULL_AGE_MS_MAX: Final = 7 * DAY_MS
+# The limit after the owner has erased data, so that the data leaves the newest copy within a day.
+ERASED_AGE_MS_MAX: Final = 23 * 3_600_000
 ERROR_CHARS_MAX: Final = 300
 OTHER_GROUP: Final = (
     "this node has joined another device group; enter that group's recovery code: "
@@ -46,7 +48,8 @@ def usable_base(parts: tuple[MadePart, ...], now_ms: int, *, has_erased: bool) -
     if not parts:
         return None
     full, *difference = parts
-    is_old = abs(now_ms - full.made_ms) >= (ERASED_MS if has_erased else FULL_MS)
+    age_ms = abs(now_ms - full.made_ms)  # the clock may have been set back
+    is_old = age_ms >= (ERASED_AGE_MS_MAX if has_erased else FULL_AGE_MS_MAX)
     is_outgrown = any(2 * part.size_bytes > full.size_bytes for part in difference)
     return None if is_old or is_outgrown else full
 
@@ -57,17 +60,17 @@ class CopySender:
     def __init__(self, node: "NodeContext", settings: CopySettings) -> None:
         self.settings = settings
         self.progress = CopyProgress.load(node.home, settings)
-        self.destinations: Collection[bytes] = ()  # the other devices, and perhaps `FOLDER`
+        self.destinations: Collection[bytes] = ()  # the other devices, and perhaps `FOLDER_KEY`
         self._node = node
         # What the newest copy and its full part were made from. The owner may have changed or
         # erased something while the node was stopped, so both count as outdated at first.
-        self._copied: tuple[int, bytes] | None = None
-        self._erasures: int | None = None
-        self._has_packer_failed = False  # perhaps because the index of the full part is damaged
+        self._copied_state: tuple[int, bytes] | None = None  # database writes, fingerprint
+        self._copied_erasures: int | None = None
+        self._has_packer_failed = False  # perhaps because the full part's index is corrupt
         self._confirmed: set[bytes] = set()  # destinations that have the newest copy
         self._making = trio.Lock()
         self._sending = defaultdict[bytes, trio.Lock](trio.Lock)
-        self._linked = Signal()
+        self._should_send = Signal()
         self._scope = trio.CancelScope()
 
     @property
@@ -82,10 +85,10 @@ class CopySender:
                 while True:
                     with contained("copy.failed"):
                         await self._find_destinations()
-                    for key in self._behind():
+                    for key in self._outdated_destinations():
                         nursery.start_soon(self.send, key)
                     await trio.sleep(PAUSE_S)
-                    await self._linked.wait()
+                    await self._should_send.wait()
 
     def stop(self) -> None:
         self._scope.cancel()
@@ -95,24 +98,24 @@ class CopySender:
             await trio.sleep(POLL_S)
             with contained("copy.failed"):
                 await self.make_if_changed()
-                self._tell_of_lasting_failure()
-            if self._behind():
-                self._linked.notify()
+                self._notify_if_long_behind()
+            if self._outdated_destinations():
+                self._should_send.notify()
 
-    def _tell_of_lasting_failure(self) -> None:
+    def _notify_if_long_behind(self) -> None:
         progress = self.progress
-        since_ms = max(progress.behind_ms, progress.told_ms)
-        if progress.behind_ms and wall_ms() - since_ms >= TELL_MS:
-            days = (wall_ms() - progress.behind_ms) // DAY_MS
-            sentence = (
+        since_ms = max(progress.behind_since_ms, progress.notified_ms)
+        if progress.behind_since_ms and wall_ms() - since_ms >= NOTIFY_AFTER_MS:
+            days = (wall_ms() - progress.behind_since_ms) // DAY_MS
+            message = (
                 f"{self.settings.permit.name} has had no new backup for {days} days; "
                 "to see why, run there: akshi-node doctor"
             )
-            self._node.hooks.announce_problem("backup", sentence)
-            self._update(told_ms=wall_ms())
+            self._node.hooks.announce_problem("backup", message)
+            self._update(notified_ms=wall_ms())
 
     def _update(self, **changes: Any) -> None:
-        """Change and store `progress`."""
+        """Change and store `progress`. After `stop`, its file may belong to a new sender."""
         changed = replace(self.progress, **changes)
         if changed != self.progress and not self._scope.cancel_called:
             self.progress = changed
@@ -120,9 +123,10 @@ class CopySender:
                 changed.save(self._node.home)
 
     def link_up(self, peer: bytes) -> None:
+        """Offer the copy again to a device that has reconnected, since it may have lost it."""
         if self._node.hooks.device_role(peer):
             self._confirmed.discard(peer)
-            self._linked.notify()
+            self._should_send.notify()
 
     async def _find_destinations(self) -> bool:
         """Update `destinations`. Return False if the device group has another recovery code."""
@@ -130,7 +134,7 @@ class CopySender:
         group = await trio.to_thread.run_sync(home_hooks().stored_group, node.home)
         is_ours = group.id in (None, self.settings.permit.recovery)
         keys = [key for key in group.members if key != node.me and node.trust.has_entry(key)]
-        keys += [FOLDER] if self.settings.folder else []
+        keys += [FOLDER_KEY] if self.settings.folder else []
         self.destinations = keys if is_ours else ()
         self._update(holders=tuple(state for state in self.progress.holders if state.key in keys))
         return is_ours
@@ -153,35 +157,35 @@ class CopySender:
         why = self._node.cleaned(why)[:ERROR_CHARS_MAX]
         if why != self.progress.error:
             log.warning("copy.failed", why=why)
-        self._update(error=why, behind_ms=self.progress.behind_ms or wall_ms())
+        self._update(error=why, behind_since_ms=self.progress.behind_since_ms or wall_ms())
 
     async def _make_if_changed(self) -> None:
         node = self._node
         files = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
         state = (node.database.written, files)
         erasures = node.erasure.requested_rounds
-        has_erased = erasures != self._erasures
+        has_erased = erasures != self._copied_erasures
         parts = () if self._has_packer_failed else self.progress.parts
         base = usable_base(parts, wall_ms(), has_erased=has_erased)
         is_full_due = base is None and (has_erased or not parts)
-        if state == self._copied and not is_full_due:
+        if state == self._copied_state and not is_full_due:
             return
-        self._update(behind_ms=self.progress.behind_ms or wall_ms())
+        self._update(behind_since_ms=self.progress.behind_since_ms or wall_ms())
         try:
             part, left_out = await making.make_part(node, self.settings.permit, base)
         except OperatorError:
             self._has_packer_failed = True
             raise
         self._has_packer_failed = False
-        self._copied = state
+        self._copied_state = state
         if base is None:
-            self._erasures = erasures
+            self._copied_erasures = erasures
         self._confirmed.clear()
         self._update(parts=(base, part) if base else (part,), left_out=left_out)
 
-    def _behind(self) -> list[bytes]:
+    def _outdated_destinations(self) -> list[bytes]:
         """Return the reachable destinations that may lack the newest copy, and are not busy."""
-        reachable = {FOLDER, *self._node.router.is_linked}
+        reachable = {FOLDER_KEY, *self._node.router.is_linked}
         return [
             key
             for key in self.destinations
@@ -207,37 +211,41 @@ class CopySender:
                 self._clear_lag_if_caught_up()
 
     def _clear_lag_if_caught_up(self) -> None:
-        if self.progress.safe_ms == self.progress.made_ms and not self.progress.error:
-            self._update(behind_ms=0, told_ms=0)
+        if self.progress.off_machine_ms == self.progress.made_ms and not self.progress.error:
+            self._update(behind_since_ms=0, notified_ms=0)
 
     async def _send(
         self, key: bytes, parts: tuple[MadePart, ...], before: HolderState
     ) -> HolderState:
+        """Send `parts` to the holder `key`, and return its new state, even after a failure."""
         node = self._node
+        made_ms = parts[-1].made_ms
         files = [(PartOffer(part.id, part.size_bytes), part.path_in(node.home)) for part in parts]
-        copy = None
+        copy = None  # stays None if the local files cannot be opened
         try:
             with ExitStack() as stack:
                 copy = OutgoingCopy(stack, files)
-                if key != FOLDER:
+                if key != FOLDER_KEY:
                     is_same_machine = await copy.send_to(node, key)
-                    return HolderState(key, parts[-1].made_ms, is_same_machine)
+                    return HolderState(key, made_ms, is_same_machine)
                 folder = Path(self.settings.folder)
                 await trio.to_thread.run_sync(
                     copy.store_in, folder, node.me, abandon_on_cancel=True
                 )
-                return HolderState(key, parts[-1].made_ms)
+                return HolderState(key, made_ms)
         except (OperatorError, AkshiError, OSError, trio.TooSlowError) as failure:
             why = str(failure) or "it stopped responding"
-        if copy is None or copy.is_missing:
-            await self._discard_if_damaged()
-        has_lost_it = copy is not None and copy.is_missing and before.made_ms == parts[-1].made_ms
-        if key != FOLDER and key not in node.router.is_linked:
+        if copy is None or copy.was_requested:
+            await self._discard_if_corrupt()
+        if key != FOLDER_KEY and key not in node.router.is_linked:
             why = ""  # a device may simply be off
-        made_ms = 0 if has_lost_it else before.made_ms
-        return replace(before, made_ms=made_ms, error=why[:ERROR_CHARS_MAX])
+        after = replace(before, error=why[:ERROR_CHARS_MAX])
+        # A holder that requests a copy which it had already confirmed has lost that copy.
+        if copy is not None and copy.was_requested and before.made_ms == made_ms:
+            return replace(after, made_ms=0)
+        return after
 
-    async def _discard_if_damaged(self) -> None:
+    async def _discard_if_corrupt(self) -> None:
         """After a failure, start over with a full copy if the local files are the cause."""
         parts = self.progress.parts
         try:
@@ -248,6 +256,7 @@ class CopySender:
                 self._update(parts=())
 
     def state_of(self, key: bytes) -> HolderState:
+        """Return what is known about the holder `key`, which may be nothing yet."""
         known = (state for state in self.progress.holders if state.key == key)
         return next(known, HolderState(key))
 

@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 TABLES: Final[tuple[str, ...]] = ()
-PRUNE_S: Final = 3_600.0  # the shortest time for which a held copy is kept is a day
+PRUNE_INTERVAL_S: Final = 3_600.0  # the shortest time for which a held copy is kept is a day
 
 
 class BackupsService:
-    """Runs a `CopySender` for the current settings, and the holder."""
+    """Makes this node's copies, holds those of other devices, and exchanges generations."""
 
     def __init__(self, node: "NodeContext") -> None:
         self.holder = transfer.CopyHolder(node)
         self.generations = exchange.attach(node)
         self._node = node
         self._sender: CopySender | None = None
-        self._unreadable = ""  # why the settings could not be read
+        self._settings_error = ""  # why the settings could not be read, or empty
         self._switching = trio.Lock()
         self._nursery: trio.Nursery | None = None
 
@@ -43,23 +43,26 @@ class BackupsService:
     ) -> NoReturn:
         """Make copies and delete expired ones, until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            await self._follow_settings()
+            await self._reload_settings()
             task_status.started()
             while True:
-                await trio.sleep(PRUNE_S)
+                await trio.sleep(PRUNE_INTERVAL_S)
                 with contained("copy.failed"):
                     await self.holder.prune()
 
-    async def _follow_settings(self) -> None:
-        assert self._nursery is not None, "the service runs"
+    async def _reload_settings(self) -> None:
+        """Start, replace or stop the sender, so that it matches the settings file."""
+        assert self._nursery is not None, "the service is running"
         home = self._node.home
         async with self._switching:
-            self._unreadable = ""
+            self._settings_error = ""
             try:
                 settings = CopySettings.load(home)
             except (IdentityError, OSError) as failure:
                 settings = None
-                self._unreadable = f"no copies are made: {CopySettings.path_in(home)}: {failure}"
+                self._settings_error = (
+                    f"no copies are made: {CopySettings.path_in(home)}: {failure}"
+                )
             if self._sender and self._sender.settings != settings:
                 self._sender.stop()
                 self._sender = None
@@ -71,9 +74,16 @@ class BackupsService:
                 self._nursery.start_soon(self._sender.run)
 
     async def copy_now(self) -> CopyResult:
-        await self._follow_settings()
-        if self._unreadable:
-            raise Damaged(self._unreadable, hint=health.TURN_ON)
+        """Reload the settings, make a copy if anything has changed, and send it to each holder.
+
+        A holder's failure is reported in the result.
+
+        Raises:
+            Damaged: The settings are unreadable, or the copy could not be made.
+        """
+        await self._reload_settings()
+        if self._settings_error:
+            raise Damaged(self._settings_error, hint=health.TURN_ON)
         sender = self._sender
         if sender is None:
             return CopyResult(is_on=False)
@@ -104,9 +114,10 @@ class BackupsService:
         return self._sender.health.last_copy() if self._sender else None
 
     def warnings(self) -> Iterator[str]:
+        """Yield the warnings about backups that `status` shows."""
         node = self._node
-        if self._unreadable:
-            yield f"{self._unreadable}: {health.TURN_ON}"
+        if self._settings_error:
+            yield f"{self._settings_error}: {health.TURN_ON}"
         elif self._sender:
             yield from map(str, self._sender.health.problems(wall_ms()))
         else:

@@ -1,5 +1,6 @@
 """The owner's permit for automatic copies, and the file that stores it.
 
+The *permit* is a certificate for one device, which the recovery key signs.
 Spec: docs/spec/copies.md §1.
 """
 
@@ -67,7 +68,7 @@ class CopyPermit(Record):
 
 @dataclass(frozen=True, slots=True)
 class CopySettings(Record):
-    """How a node makes automatic copies. `folder` is a further destination, or empty."""
+    """How a node makes automatic copies. `folder` is the destination of `--to`, or empty."""
 
     version: Annotated[int, 1, Between(1, VERSION)]
     permit: Annotated[CopyPermit, 2]

@@ -1,8 +1,10 @@
 """Store the copies of one device, on a holder or in the owner's folder. All functions block.
 
-DEVICE/20261230T221500.123Z/full            a hard link, where copies share it
-DEVICE/20261230T221500.123Z/difference
-DEVICE/incoming/PART-ID                     becomes a copy only once it is whole and verified
+Each device has a folder, with a subfolder for each copy that is named after its time of arrival:
+
+    DEVICE/20261230T221500.123Z/full        a hard link, if several copies share it
+    DEVICE/20261230T221500.123Z/difference
+    DEVICE/incoming/PART-ID                 becomes a copy once it is complete and verified
 """
 
 import os
@@ -25,6 +27,7 @@ from identity.keys import Did
 
 MARKER: Final = "akshi-copies"  # in the owner's folder; it is missing if the disk is not mounted
 _PREFIX: Final = "did:key:"  # left out of folder names, because exFAT forbids colons
+_INCOMING: Final = "incoming"
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MS: Final = timedelta(milliseconds=1)
 
@@ -36,7 +39,7 @@ class PartOffer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StoredCopy:
-    """A copy's folder, which does not depend on any other."""
+    """The folder of one copy. It is self-contained, so any other copy can be deleted."""
 
     path: Path
     received_ms: int
@@ -60,7 +63,13 @@ def devices_in(root: Path) -> list[bytes]:
 
 
 def folder_of(root: Path, device: bytes) -> Path:
+    """Return the folder in `root` for the copies of `device`."""
     return root / str(Did(device)).removeprefix(_PREFIX)
+
+
+def is_device_folder(path: Path) -> bool:
+    """Return whether `path` is a folder in which a device's copies were received."""
+    return (path / _INCOMING).is_dir()
 
 
 def copies_in(folder: Path) -> list[StoredCopy]:
@@ -107,7 +116,7 @@ class IncomingCopy:
     ) -> None:
         self._device = device
         self._folder = folder_of(root, device)
-        self._incoming = self._folder / "incoming"
+        self._incoming = self._folder / _INCOMING
         self._offers = list(offers)
         self._reserve_bytes = reserve_bytes
         self._held: dict[PartOffer, sealed.CopyPart] = {}  # the intact parts of the newest copy
@@ -117,7 +126,7 @@ class IncomingCopy:
         make_private_directory(self._incoming)
         copies = copies_in(self._folder)
         for path in copies[0].files() if copies else ():
-            with suppress(sealed.InvalidCopy, OSError):  # the device sends a damaged part again
+            with suppress(sealed.InvalidCopy, OSError):  # the device sends a corrupt part again
                 part = sealed.verify_part(path)
                 self._held[PartOffer(part.id, part.size_bytes)] = part
         wanted = {self._path_of(offer): offer for offer in self._offers if offer not in self._held}
@@ -142,7 +151,7 @@ class IncomingCopy:
 
     def finish(self, now_ms: int) -> None:
         """Verify the copy and store it durably. Raises InvalidCopy, Refused or OSError."""
-        if list(self._held) == self._offers:
+        if list(self._held) == self._offers:  # the newest copy is the offered one
             return
         with self._discarded_on_failure():
             parts = [
@@ -150,15 +159,17 @@ class IncomingCopy:
                 for offer in self._offers
             ]
             sealed.check_parts(parts)
-            whole = self._incoming / "whole"
-            whole.mkdir(mode=0o700)
+            complete = self._incoming / "whole"
+            complete.mkdir(mode=0o700)
             for name, offer, part in zip(sealed.PART_NAMES, self._offers, parts, strict=False):
                 if (part.device, part.id) != (self._device, offer.id):
                     raise sealed.InvalidCopy(part.path, "it is not what this device has signed")
-                self._place(part.path, whole / name, is_held=offer in self._held)
-            flush_path(whole)
-            whole.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
-            for folder in (self._folder, *self._folder.parents[:2]):  # any of them may be new
+                self._place(part.path, complete / name, is_held=offer in self._held)
+            flush_path(complete)
+            complete.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
+            # `begin` may have created the device's folder and its parent. A directory that may
+            # not be read cannot be flushed.
+            for folder in (self._folder, *self._folder.parents[:2]):
                 with suppress(PermissionError):
                     flush_path(folder)
         prune(self._folder, now_ms)
@@ -193,7 +204,8 @@ class IncomingCopy:
         kept = copies_to_keep(times, now_ms)
         files = [path for copy in copies if copy.received_ms in kept for path in copy.files()]
         files += (self._held[offer].path for offer in self._offers if offer in self._held)
-        sizes = {found.st_ino: found.st_size for found in map(Path.stat, files)}
+        # Count by inode, because hard links to one file take its space only once.
+        sizes = {status.st_ino: status.st_size for status in map(Path.stat, files)}
         new_bytes = sum(offer.size_bytes for offer in self._offers if offer not in self._held)
         if sum(sizes.values()) + new_bytes > quota_bytes:
             raise Refused(

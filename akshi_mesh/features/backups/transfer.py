@@ -8,7 +8,6 @@ import re
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
@@ -31,9 +30,10 @@ if TYPE_CHECKING:
 
 SERVICE: Final = "copy"
 CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
-SILENCE_S: Final = 300.0  # for one chunk on a slow link, or to verify a large part on a slow disk
+# Long enough for one chunk on a slow link, or to verify a large part on a slow disk.
+IDLE_TIMEOUT_S: Final = 300.0
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
-MACHINE_BYTES: Final = 16
+MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
 _OFFSET: Final = struct.Struct(">Q")
 _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
@@ -43,16 +43,19 @@ ResultT = TypeVar("ResultT")
 
 def machine_id() -> bytes:
     """Return a value that the nodes and containers on one machine share until it restarts."""
-    here = LockHolder.here("node")
-    name = here.host if here.boot == "-" else here.boot
-    return hashlib.blake2b(name.encode(), digest_size=MACHINE_BYTES).digest()
+    name = LockHolder.here("node").boot_or_host
+    return hashlib.blake2b(name.encode(), digest_size=MACHINE_ID_BYTES).digest()
 
 
 class OutgoingCopy:
-    """The open files of a copy, which stay readable if a newer copy replaces them meanwhile."""
+    """The open files of a copy, which stay readable even if a newer copy replaces them.
+
+    Attributes:
+        was_requested: Whether the destination lacked any of the copy's bytes, and asked for them.
+    """
 
     def __init__(self, stack: ExitStack, parts: Sequence[tuple[PartOffer, Path]]) -> None:
-        self.is_missing = False  # whether the destination turned out to lack part of the copy
+        self.was_requested = False
         self._offers = [offer for offer, _ in parts]
         self._files = [stack.enter_context(path.open("rb")) for _, path in parts]
 
@@ -63,36 +66,38 @@ class OutgoingCopy:
             AkshiError: The peer is unreachable or too old, or has not accepted the copy.
             trio.TooSlowError: The peer has stopped responding.
         """
-        require = partial(node.mesh.support.require, peer, Feature.COPIES, name=node.name_of(peer))
         parts = [[offer.id.hex(), offer.size_bytes] for offer in self._offers]
         async with await node.links.streams.open(peer, SERVICE, {"parts": parts}) as stream:
-            require()  # only an open link tells what the peer runs now
-            answer = await _receive_exactly(stream, _OFFSET.size * len(parts))
-            for _, file in self._missing([offset for (offset,) in _OFFSET.iter_unpack(answer)]):
+            # The peer's current features are only known once a link is open.
+            node.mesh.support.require(peer, Feature.COPIES, name=node.name_of(peer))
+            response = await _receive_exactly(stream, _OFFSET.size * len(parts))
+            offsets = [offset for (offset,) in _OFFSET.iter_unpack(response)]
+            for _, file in self._seek_to_missing(offsets):
                 while data := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
-                    with trio.fail_after(SILENCE_S):
+                    with trio.fail_after(IDLE_TIMEOUT_S):
                         await stream.send_all(data)
-            with trio.fail_after(SILENCE_S):
+            with trio.fail_after(IDLE_TIMEOUT_S):
                 await stream.send_eof()
-            return await _receive_exactly(stream, MACHINE_BYTES) == machine_id()
+            return await _receive_exactly(stream, MACHINE_ID_BYTES) == machine_id()
 
     def store_in(self, folder: Path, device: bytes) -> None:
         """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
         if not (folder / store.MARKER).is_file():
             raise Refused(f"its file {store.MARKER} is missing; is the disk mounted?")
         incoming = IncomingCopy(folder, device, self._offers)
-        for offer, file in self._missing(incoming.begin(wall_ms())):
+        for offer, file in self._seek_to_missing(incoming.begin(wall_ms())):
             while data := file.read(CHUNK_BYTES):
                 incoming.append(offer, data)
         incoming.finish(wall_ms())
 
-    def _missing(self, offsets: Sequence[int]) -> list[tuple[PartOffer, IO[bytes]]]:
+    def _seek_to_missing(self, offsets: Sequence[int]) -> list[tuple[PartOffer, IO[bytes]]]:
+        """Seek each file past the bytes that the destination has. Return the incomplete parts."""
         missing: list[tuple[PartOffer, IO[bytes]]] = []
         for offer, file, offset in zip(self._offers, self._files, offsets, strict=True):
             if offset < offer.size_bytes:
                 file.seek(offset)
                 missing.append((offer, file))
-        self.is_missing = bool(missing)
+        self.was_requested = bool(missing)
         return missing
 
 
@@ -113,7 +118,7 @@ class CopyHolder:
             )
 
     async def serve(self, stream: LinkStream) -> None:
-        """Receive one copy."""
+        """Receive one copy. Raises StreamRefused or StreamReset, with a reason for the sender."""
         offers = parse_offers(stream.request.get("parts"))
         if stream.peer in self._busy:
             raise StreamRefused("it is still busy with another copy of this device")
@@ -148,17 +153,17 @@ class CopyHolder:
         quota_bytes = self._node.config.section(BackupsConfig).quota_mb * 1_000_000
         incoming = IncomingCopy(self._root, stream.peer, offers, reserve_bytes=RESERVE_BYTES)
         offsets = await self._in_thread(incoming.begin, wall_ms(), quota_bytes)
-        with trio.fail_after(SILENCE_S):
+        with trio.fail_after(IDLE_TIMEOUT_S):
             await stream.send_all(b"".join(map(_OFFSET.pack, offsets)))
         for offer, offset in zip(offers, offsets, strict=True):
             for start in range(offset, offer.size_bytes, CHUNK_BYTES):
                 data = await _receive_exactly(stream, min(CHUNK_BYTES, offer.size_bytes - start))
                 await self._in_thread(incoming.append, offer, data)
-        with trio.fail_after(SILENCE_S):
+        with trio.fail_after(IDLE_TIMEOUT_S):
             if await stream.receive_some():
                 raise StreamReset("the copy is longer than announced")
         await self._in_thread(incoming.finish, wall_ms())
-        with trio.fail_after(SILENCE_S):
+        with trio.fail_after(IDLE_TIMEOUT_S):
             await stream.send_all(machine_id())
 
     async def _in_thread(self, work: Callable[..., ResultT], *arguments: Any) -> ResultT:
@@ -181,7 +186,7 @@ def parse_offers(parts: object) -> list[PartOffer]:
 
 async def _receive_exactly(stream: LinkStream, size: int) -> bytes:
     data = bytearray()
-    with trio.fail_after(SILENCE_S):
+    with trio.fail_after(IDLE_TIMEOUT_S):
         while len(data) < size:
             received = await stream.receive_some(size - len(data))
             if not received:

@@ -275,20 +275,20 @@ def _note_differences(session: Session, config: "Config") -> None:
             f"{listen} is only reachable from this machine; to accept remote connections, "
             "add --listen :4820"
         )
-    if names := _missing_variables(config):
+    if names := ", ".join(_missing_variables(config)):
         output.note(f"the service does not inherit {names} from this shell")
         output.hint(
             "store each value in the vault (docs/reference/secrets.md), or in a systemd drop-in"
         )
 
 
-def _missing_variables(config: "Config") -> str:
+def _missing_variables(config: "Config") -> list[str]:
     """List the environment variables that `config` needs, and that the service does not get."""
     needed = {source.variable for source in config.secrets if source.variable}
     needed |= {
         name for agent in config.agents for server in agent.mcp_servers for name in server.env
     }
-    return ", ".join(sorted(needed - _variables(config).keys()))
+    return sorted(needed - _variables(config).keys())
 
 
 def unit_path(home: Home) -> Path:

@@ -1,4 +1,4 @@
-"""Offer to start the node at boot, at the end of the first `chat` and of `join`."""
+"""Offer to start the node at boot, at the end of the first `chat`, of `join` and of `restore`."""
 
 import sys
 from typing import Final
@@ -17,9 +17,13 @@ _CONSEQUENCE: Final = "after a reboot, the node stays off and sends no reminders
 
 
 def offer_boot(session: Session) -> str:
-    """Offer the service, or say what to do without it. Return any input but yes or no.
+    """Offer to install the systemd service, or explain what to do without it.
 
     The node works without the service, so a failure is reported and not raised.
+
+    Returns:
+        The line that the user typed if it was neither yes nor no, or else an empty string. `chat`
+        sends that line as the first message.
     """
     if commands.unit_path(session.home).exists():
         return ""
@@ -36,7 +40,7 @@ def offer_boot(session: Session) -> str:
         if answer.is_yes:
             commands.install_unit(session, config)
             return ""
-    except click.Abort:  # the dialog has already done its work
+    except click.Abort:  # Ctrl-C only declines, because the calling command has succeeded
         print(file=sys.stderr)
     except OperatorError as failure:
         output.note(str(failure))

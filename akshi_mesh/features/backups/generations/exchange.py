@@ -35,17 +35,21 @@ class GenerationExchange:
         self._stored = Generations.load(node.home)
         self._changed = Signal()
         self._claims: dict[bytes, bytes] = {}  # the unverified generation in each link's HELLO
-        self._shown: dict[bytes, set[bytes]] = {}  # the IDs sent on each link that can read them
+        self._sent: dict[bytes, set[bytes]] = {}  # the IDs sent to each peer that supports them
         node.mesh.generation = self._stored.own.encode() if self._stored.own else b""
 
     @property
     def _current(self) -> Generations:
+        """The stored generations that apply in the node's current device group.
+
+        Frequent callers check `_stored` first, which avoids the group lookup if there are none.
+        """
         return self._stored.within(self._node.hooks.group_id())
 
     async def run(self) -> None:
         """Review the links after each change, until a newer generation stops this node."""
         while self._stored.superseded_by is None:
-            for peer in self._claims.keys() | self._shown.keys():
+            for peer in self._claims.keys() | self._sent.keys():
                 self._review(peer)
             await self._changed.wait()
         try:
@@ -60,11 +64,18 @@ class GenerationExchange:
             self._changed.notify()
 
     def warnings(self) -> Iterator[str]:
-        if self._stored.has_rival and self._current.has_rival:
+        """Yield a warning for `status` if another machine has a conflicting generation."""
+        if self._stored.has_conflict and self._current.has_conflict:
             yield f"{CONFLICT}; {TAKE_OVER}"
 
     def take_over(self, record: bytes) -> None:
-        """Run as the generation `record` from now on. Raises IdentityError if it is forged."""
+        """Run as the generation `record` from now on.
+
+        Raises:
+            IdentityError: The record is malformed or forged.
+            BadRequest: It is for another key, or does not supersede every known generation.
+            StorageUnavailable: It could not be stored.
+        """
         node = self._node
         current = self._current
         own = Generation.decode(record)
@@ -78,28 +89,32 @@ class GenerationExchange:
         self._save(changed)
         self._stored = changed
         node.mesh.generation = record
-        for peer in list(self._shown):  # a device learns it from the HELLO of the next link
+        for peer in list(self._sent):  # a device learns it from the HELLO of the next link
             if node.hooks.device_role(peer):
                 node.links.close(peer, "this machine has taken over; reconnecting")
 
     # --- before a link is used --------------------------------------------------------------------
 
     def screen_for(self, peer: bytes) -> HelloScreen | None:
+        """Return the check for a new connection, or None if `peer` has no known generation."""
         if not (self._stored.known and self._current.of(peer)):
             return None
-        return HelloScreen(partial(self._node.mesh.hello_for, peer), partial(self._judge, peer))
+        return HelloScreen(
+            partial(self._node.mesh.hello_for, peer), partial(self._screen_hello, peer)
+        )
 
-    def _judge(self, peer: bytes, body: bytes) -> HelloVerdict:
+    def _screen_hello(self, peer: bytes, body: bytes) -> HelloVerdict:
+        """Refuse a superseded machine, and send it the generations that make it stand down."""
         try:
             hello = unpack_hello(body)
-        except Malformed as wrong:
-            return HelloVerdict(str(wrong))
+        except Malformed as failure:
+            return HelloVerdict(str(failure))
         claimed = self._verified(peer, hello.generation)
         if claimed:
             self._learn(claimed)
         current = self._current
-        shown = current.of(peer) if Feature.GENERATIONS.wire_name in hello.features else []
-        messages = [(GENERATION, generation.encode()) for generation in shown]
+        known = current.of(peer) if Feature.GENERATIONS.wire_name in hello.features else []
+        messages = [(GENERATION, generation.encode()) for generation in known]
         if not current.is_superseded(peer, claimed):
             return HelloVerdict("", messages)
         self._node.router.refused(peer, SUPERSEDED)
@@ -107,30 +122,31 @@ class GenerationExchange:
 
     # --- on a link --------------------------------------------------------------------------------
 
-    def take_hello(self, peer: bytes, hello: Hello) -> bool:
+    def handle_hello(self, peer: bytes, hello: Hello) -> bool:
         """Handle a HELLO on the link to `peer`, and return False if that has closed the link."""
         if 0 < len(hello.generation) <= GENERATION_BYTES_MAX:
             self._claims[peer] = hello.generation
         if Feature.GENERATIONS.wire_name in hello.features:
-            self._shown.setdefault(peer, set())
+            self._sent.setdefault(peer, set())
         return self._review(peer)
 
-    def take(self, _peer: bytes, body: bytes) -> None:
+    def handle_generation(self, _peer: bytes, body: bytes) -> None:
         """Handle a GENERATION message. Raises IdentityError if it is malformed or forged."""
-        shown = Generation.decode(body)
+        received = Generation.decode(body)
         if group := self._current.group:
-            shown.verify(group)
-            self._learn(shown)
+            received.verify(group)
+            self._learn(received)
 
     def link_up(self, peer: bytes) -> None:
         """Do nothing until the peer's HELLO has arrived."""
 
     def link_room(self, peer: bytes) -> None:
-        self._spread(peer)
+        """Resume sending, now that the link's queue has space again."""
+        self._send_known(peer)
 
     def link_down(self, peer: bytes) -> None:
         self._claims.pop(peer, None)
-        self._shown.pop(peer, None)
+        self._sent.pop(peer, None)
 
     def _review(self, peer: bytes) -> bool:
         """Learn the generation of a linked peer. Close the link and return False if it is old."""
@@ -138,24 +154,25 @@ class GenerationExchange:
             self._learn(claimed)
         if self._close_if_superseded(peer, claimed):
             return False
-        self._spread(peer)
+        self._send_known(peer)
         return True
 
     def _close_if_superseded(self, peer: bytes, claimed: Generation | None) -> bool:
         is_superseded = bool(self._stored.known) and self._current.is_superseded(peer, claimed)
-        if is_superseded:  # its next connection is screened, and is shown the record
+        if is_superseded:  # its next connection is screened, and receives the newer generation
             self._node.links.close(peer, SUPERSEDED)
         return is_superseded
 
-    def _spread(self, peer: bytes) -> None:
-        shown = self._shown.get(peer)
-        if shown is None or not self._stored.known or not self._node.hooks.device_role(peer):
+    def _send_known(self, peer: bytes) -> None:
+        """Send a device of the group the generations that it has not received on this link."""
+        sent = self._sent.get(peer)
+        if sent is None or not self._stored.known or not self._node.hooks.device_role(peer):
             return
         for generation in self._current.known:
-            if generation.id not in shown:
+            if generation.id not in sent:
                 if not self._node.links.send(peer, GENERATION, generation.encode()):
                     return
-                shown.add(generation.id)
+                sent.add(generation.id)
 
     # --- what this node knows ---------------------------------------------------------------------
 
@@ -168,21 +185,22 @@ class GenerationExchange:
                 return claimed if claimed.device == peer else None
         return None
 
-    def _learn(self, shown: Generation) -> None:
+    def _learn(self, received: Generation) -> None:
+        """Store a verified generation if it is new, and act on it."""
         node = self._node
         before = self._current
-        after = before.with_shown(shown, me=node.me)
+        after = before.with_received(received, me=node.me)
         if after is before:
             return
         self._stored = after
         try:
             self._save(after)
-        except StorageUnavailable as error:  # a device shows the record again after a restart
+        except StorageUnavailable as error:  # a device sends the record again after a restart
             log.error("store.trouble", why=str(error), hint=error.hint)
         self._changed.notify()
-        peer = shown.device
+        peer = received.device
         if peer != node.me:
-            log.info("generation.learned", did=str(Did(peer)), id=shown.id.hex())
+            log.info("generation.learned", did=str(Did(peer)), id=received.id.hex())
             node.links.forget_epochs(peer)
             self._close_if_superseded(peer, self._verified(peer, self._claims.get(peer)))
         elif after.superseded_by:
@@ -205,8 +223,8 @@ def attach(node: NodeContext) -> GenerationExchange:
     """Create the exchange, and register its handlers and its task with `node`."""
     exchange = GenerationExchange(node)
     node.links.screen_for.fill(exchange.screen_for)
-    node.router.on_hello.fill(exchange.take_hello)
-    node.router.on_message[GENERATION] = exchange.take
+    node.router.on_hello.fill(exchange.handle_hello)
+    node.router.on_message[GENERATION] = exchange.handle_generation
     node.observers.append(exchange)
     node.trust.listen(exchange.trust_changed)
     node.warnings.append(exchange.warnings)

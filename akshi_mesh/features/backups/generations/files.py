@@ -43,6 +43,7 @@ class Generations(Record):
 
     @classmethod
     def load(cls, home: Home) -> Self:
+        """Read the file, or return an empty set if there is none. Raises IdentityError."""
         path = home.generations_path
         if not path.exists():
             return cls()
@@ -61,7 +62,7 @@ class Generations(Record):
         write_private(home.generations_path, self.encode())
 
     def within(self, group: bytes | None) -> Self:
-        """Return what applies in `group`. A node without a group keeps what it has."""
+        """Return an empty set if `group` is another group. Without a group, everything applies."""
         return self if group in (None, self.group) else type(self)(group=group or b"")
 
     def of(self, device: bytes) -> list[Generation]:
@@ -79,19 +80,19 @@ class Generations(Record):
         return any(generation.supersedes(claimed) for generation in self.of(device))
 
     @property
-    def has_rival(self) -> bool:
+    def has_conflict(self) -> bool:
         """Whether this node's key has another generation, and neither lists the other."""
         return self.own is not None and len(self.of(self.own.device)) > 1
 
-    def with_shown(self, shown: Generation, *, me: bytes) -> Self:
-        """Add a verified generation from another node. Return `self` if it is not news."""
-        if shown.id in self.ids_of(shown.device):
+    def with_received(self, received: Generation, *, me: bytes) -> Self:
+        """Add a verified generation from another node. Return `self` if it is already known."""
+        if received.id in self.ids_of(received.device):
             return self
-        known = (*(other for other in self.known if not shown.supersedes(other)), shown)
+        known = (*(other for other in self.known if not received.supersedes(other)), received)
         changed = replace(self, known=known[-KNOWN_MAX:])
         own = self.own if self.own and self.own.device == me else None
-        is_replaced = shown.device == me and shown.supersedes(own)
-        return replace(changed, superseded_by=shown) if is_replaced else changed
+        is_replaced = received.device == me and received.supersedes(own)
+        return replace(changed, superseded_by=received) if is_replaced else changed
 
     def with_own(self, own: Generation) -> Self:
         """Put this node into service as `own`, which lists every known generation of its key."""
@@ -105,6 +106,7 @@ def known_generations(home: Home, device: bytes) -> tuple[bytes, ...]:
 
 
 def sign_generation(device: bytes, recovery: SigningKey, earlier: Iterable[bytes]) -> Generation:
+    """Sign a new generation of `device` that supersedes those with the IDs `earlier`."""
     return Generation.sign(
         recovery,
         device=device,

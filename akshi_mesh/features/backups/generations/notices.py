@@ -29,13 +29,14 @@ class StandDownNotice(NamedTuple):
 
 
 def notice_of(newer: Generation) -> StandDownNotice:
+    """Return the notice for a node that the generation `newer` has superseded."""
     when = time.strftime("%Y-%m-%d %H:%M", time.localtime(newer.signed_ms / 1000))
     why = f"this node has stood down, because another machine took over its key on {when}"
     return StandDownNotice(why, TAKE_OVER)
 
 
 def stood_down(home: Home) -> StandDownNotice | None:
-    """Return why the node in `home` must not run, or None if it may."""
+    """Return why the node in `home` must not run, or None if it may. Raises IdentityError."""
     newer = Generations.load(home).superseded_by
     return notice_of(newer) if newer else None
 
@@ -48,7 +49,7 @@ def findings(home: Home) -> list[Finding]:
         return [failed("generation", str(error), error.hint or "")]
     if stored.superseded_by:
         why = notice_of(stored.superseded_by).why
-    elif stored.has_rival and stored.within(home_hooks().stored_group(home).id).has_rival:
+    elif stored.has_conflict and stored.within(home_hooks().stored_group(home).id).has_conflict:
         why = CONFLICT
     else:
         return []

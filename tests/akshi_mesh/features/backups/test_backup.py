@@ -14,7 +14,7 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.features.backups import backup_file, encryption, packing, pieces
+from akshi_mesh.features.backups import backup_file, encryption, live_databases, packing, pieces
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.secrets import known
@@ -153,7 +153,7 @@ def test_constantly_changing_database_does_not_spoil_rest_of_backup(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(packing, "COPIES_MAX", 0)
+    monkeypatch.setattr(live_databases, "ATTEMPTS_MAX", 0)
     assert run("old", "backup", f"{file}2") != 0
     assert " agents stop clerk" in capsys.readouterr().err
     assert run("new", "restore", f"{file}2") == 0
@@ -382,7 +382,9 @@ def test_database_modified_during_backup_is_copied_again(
         return copied
 
     monkeypatch.setattr(shutil, "copyfile", copyfile)
-    assert [copied_path.read_text() for copied_path in packing.copy_database(path, copies)] == [
+    assert [
+        copied_path.read_text() for copied_path in live_databases.copy_database(path, copies)
+    ] == [
         "pages",
         "log 2",
     ]

@@ -15,7 +15,7 @@ def take(folder: Path, folders: object) -> BackupContents:
     for name in (".folders/a", ".folders/b", "security"):
         (folder / name).mkdir(parents=True, exist_ok=True)
     (folder / FILE_NAME).write_text(json.dumps({"home": "/h", "made_ms": 1, "folders": folders}))
-    return BackupContents.take(folder)
+    return BackupContents.extract_from(folder)
 
 
 def test_contents_round_trip(tmp_path: Path) -> None:
@@ -23,7 +23,7 @@ def test_contents_round_trip(tmp_path: Path) -> None:
     (tmp_path / saved.stored).mkdir(parents=True)
     contents = BackupContents("/h", 1, ("clerk",), (saved,))
     contents.write(tmp_path)
-    assert BackupContents.take(tmp_path) == contents
+    assert BackupContents.extract_from(tmp_path) == contents
 
 
 @pytest.mark.parametrize(

@@ -61,5 +61,5 @@ def test_unpack_accepts_a_file_system_that_reports_no_size(tmp_path, monkeypatch
 def test_fill_refuses_a_folder_that_does_not_fit_and_leaves_nothing(tmp_path):
     pieces.unpack(file_pieces("staged/video", 12), tmp_path, "backup")
     with pytest.raises(Refused, match="not enough disk space"):
-        placing.fill(tmp_path / "staged", tmp_path / "notes")
+        placing.copy_files(tmp_path / "staged", tmp_path / "notes")
     assert list((tmp_path / "notes").iterdir()) == []

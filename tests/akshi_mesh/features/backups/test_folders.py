@@ -94,7 +94,7 @@ def write(path, text):
 
 def names(snapshot):
     saved = (entry for entry in snapshot.entries if entry.name.startswith(".folders/"))
-    return sorted("/".join(entry.below) for entry in saved if not entry.is_folder)
+    return sorted("/".join(entry.parts) for entry in saved if not entry.is_folder)
 
 
 @pytest.fixture
@@ -137,6 +137,14 @@ def test_largest_files_are_left_out_and_notes_last(machine, monkeypatch, limit):
     snapshot = machine.back_up()
     assert names(snapshot) == ["lists/todo.md", "long.md", "small.jpg"]
     assert snapshot.left_out[0].endswith("'8.jpg', '7.jpg', '6.jpg' and 6 more")
+
+
+def test_path_that_is_too_long_is_left_out_and_named(machine, monkeypatch):
+    monkeypatch.setattr(folders, "_PATH_BYTES_MAX", len("lists/todo.md"))
+    write(machine.notes / "lists/longer.md", "")
+    snapshot = machine.back_up()
+    assert names(snapshot) == ["lists/todo.md"]
+    assert snapshot.left_out[0].endswith("too long: 'lists/longer.md'")
 
 
 def test_unreadable_files_are_named_and_do_not_fail_the_backup(machine, monkeypatch):

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.backups import difference, folders, packing, pieces
+from akshi_mesh.features.backups import difference, folders, live_databases, packing, pieces
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 
 BLOCK = difference.BLOCK_BYTES
@@ -143,7 +143,7 @@ def test_database_copy_is_retried_if_sqlite_deletes_the_wal(tmp_path, monkeypatc
         return copyfile(source, target)
 
     monkeypatch.setattr(shutil, "copyfile", copy_after_deletion)
-    assert packing.copy_database(database, copies) == [copies / "a.db"]
+    assert live_databases.copy_database(database, copies) == [copies / "a.db"]
 
 
 def test_any_input_yields_bounded_pieces_or_our_error():

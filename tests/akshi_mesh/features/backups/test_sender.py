@@ -17,7 +17,7 @@ from akshi_mesh.features.backups import (
     sender,
     store,
 )
-from akshi_mesh.features.backups.progress import FOLDER, CopyProgress, HolderState, MadePart
+from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.process.home import did_of
@@ -213,7 +213,7 @@ async def test_transient_failure_leaves_no_warning_on_an_idle_node(tmp_path, mon
     async with copying(tmp_path) as (node, _):
         copier = sender.CopySender(node, CopySettings.load(node.home))
         await copier.make_if_changed()
-        await copier.send(FOLDER)
+        await copier.send(FOLDER_KEY)
         with monkeypatch.context() as failing:
             failing.setattr(sender, "_fingerprint", Mock(side_effect=OSError("I/O error")))
             await copier.make_if_changed()
