@@ -23,6 +23,14 @@ def test_writable_note_is_shown_as_it_is(desk, encoding):
     assert NOTE in desk.call("find_files", query="shop")
 
 
+def test_utf8_note_with_a_corrupt_byte_is_not_shown_as_cp1252(desk):
+    content = "- café\n".encode() * 5 + b"- te\xffa\n"
+    assert NoteText.decode(content).encoding == "utf-8"
+    desk.grants["writable"] = ["/notes"]
+    desk.note("Shop.md", content)
+    assert "café" in desk.call("read_file", path="/notes/Shop.md")
+
+
 def test_decomposed_name_is_found_by_its_composed_form(desk):
     desk.note(unicodedata.normalize("NFD", "Käse.md"), "Gouda")
     assert desk.call("read_file", path="/notes/Käse.md") == "Gouda"

@@ -52,19 +52,27 @@ def note_text(path: str) -> str | None:
     if not path.lower().endswith((".md", ".txt")):
         return None
     try:
-        data = akshi.filesystem.read_file(path)
-        text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
-    except UnicodeError:
-        # Guess the encoding as the node does when it edits a note: a long run of non-ASCII bytes
-        # rules out cp1252.
-        if re.search(rb"[\x80-\xff]{4}", data):
-            return None
-        text = data.decode("cp1252", "replace")
+        text = _decode_note(akshi.filesystem.read_file(path))
     except Fault as fault:
         if fault.code not in _FILE_FAULTS:
             raise
         return None
-    return None if "\0" in text else re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff"))
+    if text is None or "\0" in text:
+        return None
+    return re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff"))
+
+
+def _decode_note(data: bytes) -> str | None:
+    """Decode valid Unicode or cp1252. Return None for anything else."""
+    try:
+        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
+    except UnicodeError:
+        # The model's edits quote this text, so it must be cp1252 only if the node thinks so too.
+        # An agent cannot import the node's rule, which is in sandbox/formats/note_text.py.
+        has_utf8 = not data.decode(errors="ignore").isascii()
+        if has_utf8 or re.search(rb"[\x80-\xff]{4}", data):
+            return None
+        return data.decode("cp1252", "replace")
 
 
 def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
