@@ -2,6 +2,7 @@
 
 import base64
 import json
+from unittest.mock import Mock
 
 import pytest
 
@@ -151,6 +152,20 @@ def test_large_photo_returns_as_the_readers_smaller_copy(chat, monkeypatch):
     chat._end([large], "A receipt.")
     chat.ask("The total?")
     assert chat.shown == ["copy"]
+
+
+def test_png_of_exactly_the_large_size_is_not_scaled_down(guest, monkeypatch):
+    from akshi_assistant import earlier_images
+    from akshi_assistant.history import Turn
+
+    akshi, _ = guest
+    monkeypatch.setattr(earlier_images, "call_node", lambda *_: True)
+    monkeypatch.setattr(earlier_images, "smaller_copy", lambda _: None)  # it takes only JPEG
+    monkeypatch.setattr(akshi.files, "image", lambda _: photo("original"))
+    url = f"akshi-blob:raw/bafkrei{'a' * 52}/{earlier_images.LARGE_BYTES}"
+    turn = Mock(Turn, files=[{"url": url, "mediaType": "image/png"}], images=[])
+    earlier_images.load_earlier_images([turn], [])
+    assert turn.images == [photo("original")]
 
 
 def test_outage_is_not_retried_without_the_image(chat):

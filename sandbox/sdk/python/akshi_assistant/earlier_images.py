@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import akshi
 from akshi_assistant.history import Turn
-from akshi_assistant.messages import is_image
+from akshi_assistant.messages import blob_size_bytes, is_image
 from akshi_assistant.node import call_node
 from akshi_assistant.request_images import LARGE_BYTES, smaller_copy
 from akshi_attachments import EARLIER_MAX
@@ -40,11 +40,15 @@ def _content(part: Json) -> str:
 
 
 def _size(part: Json) -> int:
-    """Return an upper bound on an image's loaded size in bytes. A large JPEG is scaled down."""
+    """Return an upper bound on an image's loaded size in bytes."""
     if "raw" in part:
         return len(part["raw"]) * 3 // 4  # base64
-    size_bytes = int(part["url"].rpartition("/")[2])  # a blob's URL ends with its size
-    return min(size_bytes, LARGE_BYTES) if part["mediaType"] == "image/jpeg" else size_bytes
+    return LARGE_BYTES if _needs_scaling(part) else blob_size_bytes(part["url"])
+
+
+def _needs_scaling(blob: Json) -> bool:
+    """Return whether a blob is a large JPEG. The reader cannot scale other formats."""
+    return blob_size_bytes(blob["url"]) > LARGE_BYTES and blob["mediaType"] == "image/jpeg"
 
 
 def _load(part: Json) -> Json | None:
@@ -53,7 +57,7 @@ def _load(part: Json) -> Json | None:
         if "raw" not in part:
             # A task may read only the blobs that it holds.
             call_node("hold-earlier-file", part["url"])
-            if _size(part) == LARGE_BYTES:  # a large JPEG, which `_size` assumed to be scaled down
+            if _needs_scaling(part):
                 return smaller_copy(part)
         return akshi.files.image(part)
     except Fault as fault:

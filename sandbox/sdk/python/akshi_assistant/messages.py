@@ -76,6 +76,11 @@ def is_image(part: Json) -> bool:
     return bool(is_file(part) and part.get("mediaType") in IMAGE_TYPES)
 
 
+def blob_size_bytes(url: str) -> int:
+    """Return the size of the blob at `url`, which has the form `akshi-blob:KIND/CID/SIZE`."""
+    return int(url.rpartition("/")[2])
+
+
 def encoded(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False).encode(errors="replace")
 
