@@ -7,6 +7,8 @@ from decimal import Decimal
 
 import pytest
 
+from sandbox.reader import open_document, outline, text
+from sandbox.reader.sheets import NO_RESULTS
 from tests.sandbox.builtin.file_desk import DESKTOP, desk
 from tests.sandbox.builtin.table_files import sheet, sums, total
 from tests.sandbox.reader.excel_files import xlsx
@@ -232,3 +234,11 @@ def test_period_is_described_with_examples_that_work(desk):
     examples = desk.tools()["total_table"].schema["properties"]["period"]["description"]
     for period in re.split(", (?:or )?", examples):
         assert "rows match" in total(desk, PLAIN, period=period)
+
+
+def test_tolerated_remedies_have_the_wording_of_the_reader(guest):
+    from akshi_assistant.files.tables.sheets import _TOLERATED_REMEDIES
+
+    remedies = [text._AS_UTF8, outline.AS_PDF, open_document._REPEATED.remedy, NO_RESULTS.remedy]
+    for remedy, prefix in zip(remedies, _TOLERATED_REMEDIES, strict=True):
+        assert remedy.startswith(prefix)

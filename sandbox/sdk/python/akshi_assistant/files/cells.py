@@ -13,6 +13,7 @@ from functools import lru_cache
 
 from akshi_assistant.files.names import folded
 
+NO_YEAR = "????"  # replaces the year in a period that names only months
 _CELL_CHARS_MAX = 40  # a longer cell is neither a number nor a date
 _SYMBOL = r"[A-Z]{0,2}[$€£¥₹₽₩₺₪₴฿]|kr\.?|zł|Kč|Fr\.?|Ft|円|元"
 _UNIT = rf"{_SYMBOL}|[A-Z]{{3}}"
@@ -34,7 +35,7 @@ _AMOUNT = re.compile(
 _PLAIN_AMOUNT = re.compile(r"-?[0-9]{1,20}(?:([.,])[0-9]{1,2})?")
 # Banks also mark credits and debits with CR and DR, or in German with H (Haben) and S (Soll).
 _SIGNS = {"": 1, "+": 1, "CR": 1, "H": 1, "-": -1, "()": -1, "DR": -1, "S": -1}
-_SYMBOLS = {"€": "EUR", "£": "GBP"}
+_CODE_OF_SYMBOL = {"€": "EUR", "£": "GBP"}
 _FULL_WIDTH = {code + 0xFEE0: code for code in range(0x21, 0x7F)}
 # Maps typographic minus signs, apostrophes and full-width characters to their plain forms.
 _PLAIN = str.maketrans("\u2212\u2013\u2019\uffe5", "--'¥") | _FULL_WIDTH
@@ -46,14 +47,24 @@ _NUMBERS = {
     for mark, group in ((".", "[,' ]"), (",", "[.' ]"))
 }
 _MONTH_NAMES = (
-    "january januar,february februar,march marz mrz,april,may mai,june juni,july juli,august,"
-    "september,october oktober,november,december dezember"
+    ("january", "januar"),
+    ("february", "februar"),
+    ("march", "marz", "mrz"),
+    ("april",),
+    ("may", "mai"),
+    ("june", "juni"),
+    ("july", "juli"),
+    ("august",),
+    ("september",),
+    ("october", "oktober"),
+    ("november",),
+    ("december", "dezember"),
 )
 # Month numbers by English and German name, and by each prefix of three or more letters.
 _MONTHS = {
     name[:length]: number
-    for number, spellings in enumerate(_MONTH_NAMES.split(","), 1)
-    for name in spellings.split()
+    for number, spellings in enumerate(_MONTH_NAMES, 1)
+    for name in spellings
     for length in range(3, len(name) + 1)
 }
 # What may surround a date: a time of day, a weekday, and an ordinal suffix.
@@ -65,11 +76,13 @@ _TIME = re.compile(
 def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
     """Return a cell's possible values, keyed by decimal mark, and its currency.
 
-    For example, "1,234" is 1234 for the mark ".", and 1.234 for the mark ",".
+    For example, "1,234" is 1234 for the mark ".", and 1.234 for the mark ",". A cell that is not
+    an amount has no values. The currency is "" if the cell names none.
     """
     if plain := _PLAIN_AMOUNT.fullmatch(cell):  # most cells, at a fraction of the cost
         value = Decimal(cell.replace(",", "."))
-        return dict.fromkeys(plain[1] or ".,", value), ""
+        marks = [plain[1]] if plain[1] else list(_NUMBERS)  # an integer fits either mark
+        return dict.fromkeys(marks, value), ""
     found = _AMOUNT.fullmatch(cell.translate(_PLAIN)) if len(cell) <= _CELL_CHARS_MAX else None
     if found is None:
         return {}, ""
@@ -89,10 +102,11 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
 def currency(unit: str) -> str:
     """Return one spelling for a currency's symbol and its code, where the symbol is unambiguous."""
     code = unit.translate(_PLAIN).rstrip(".").upper()
-    return code if code in _CODES else _SYMBOLS.get(unit, unit)
+    return code if code in _CODES else _CODE_OF_SYMBOL.get(unit, unit)
 
 
 def is_currency(cell: str) -> bool:
+    """Return whether a cell is a known currency code or symbol, without an amount."""
     return currency(cell) in _CODES or re.fullmatch(_SYMBOL, cell) is not None
 
 
@@ -103,9 +117,13 @@ def is_value(cell: str) -> bool:
 
 
 def date_readings(cell: str) -> dict[str, date]:
-    """Return a cell's possible dates, keyed by field order: "dmy" or "mdy"."""
+    """Return a cell's possible dates, keyed by field order: "dmy" or "mdy".
+
+    The result is empty if the cell is not a date. If the order is evident, as in "2026-03-04", both
+    keys have the same date.
+    """
     text = _TIME.sub("", folded(cell)) if len(cell) <= _CELL_CHARS_MAX else ""
-    text = re.sub(r"^((?:19|20)\d\d)(\d\d)(\d\d)$", r"\1-\2-\3", text)
+    text = re.sub(r"^((?:19|20)\d\d)(\d\d)(\d\d)$", r"\1-\2-\3", text)  # YYYYMMDD
     fields = re.findall(r"[0-9]+|[a-z]+", text)
     if len(fields) != 3:
         return {}
@@ -119,15 +137,18 @@ def date_readings(cell: str) -> dict[str, date]:
     else:
         day_first = (third, second, first)
         month_first = (third, first, second)
-    readings = {}
-    for order, (year, month, day) in (("dmy", day_first), ("mdy", month_first)):
+    readings = {"dmy": _date_of(*day_first), "mdy": _date_of(*month_first)}
+    return {order: day for order, day in readings.items() if day is not None}
+
+
+def _date_of(year: str, month: str, day: str) -> date | None:
+    """Return the date with these fields, or None if they are not numbers or are out of range."""
+    if len(year) == 2:
+        year = ("19" if year >= "69" else "20") + year  # as in POSIX
+    if len(year) == 4:
         with suppress(ValueError, OverflowError):
-            if len(year) in (2, 4):
-                century = 0 if len(year) == 4 else 1900 if year >= "69" else 2000  # as in POSIX
-                readings[order] = date(
-                    century + int(year), int(_MONTHS.get(month, month)), int(day)
-                )
-    return readings
+            return date(int(year), int(_MONTHS.get(month, month)), int(day))
+    return None
 
 
 def conventions(readings: Iterable[dict[str, Decimal] | dict[str, date]]) -> set[str]:
@@ -138,19 +159,20 @@ def conventions(readings: Iterable[dict[str, Decimal] | dict[str, date]]) -> set
 def period_of(text: str) -> tuple[str, str] | None:
     """Return the first and the last day, month or year of a period, in ISO form.
 
-    A month without a year has the year `????`. Return None if `text` is not understood.
+    `text` is a day, month, quarter or year, or two of these joined by "to", "-" or "..".
+    A month without a year has the year `NO_YEAR`. Return None if `text` is not understood.
     """
     parts = re.split(r" to | - |\.\.", re.sub(r"^(in|from) ", "", folded(text)))
-    ends = [_point(parts[0], quarter_month=1), _point(parts[-1], quarter_month=3)]
+    ends = [_period_end(parts[0], quarter_month=1), _period_end(parts[-1], quarter_month=3)]
     if len(parts) > 2 or not all(ends):
         return None
-    first = ends[0].replace("????", ends[-1][:4])
-    last = ends[-1].replace("????", first[:4])
+    first = ends[0].replace(NO_YEAR, ends[-1][:4])
+    last = ends[-1].replace(NO_YEAR, first[:4])
     # The ends may differ in precision, as in "2026-03 to 2026".
     return (first, last) if first[: len(last)] <= last else None
 
 
-def _point(text: str, quarter_month: int) -> str:
+def _period_end(text: str, quarter_month: int) -> str:
     """Return one end of a period as an ISO day, month or year, or "" if it is not understood.
 
     A quarter is replaced by its month number `quarter_month`, from 1 to 3.
@@ -161,5 +183,5 @@ def _point(text: str, quarter_month: int) -> str:
     fields = re.findall(r"[0-9]+|[^\W\d]+", text)
     years = [field for field in fields if re.fullmatch("[0-9]{4}", field)]
     months = [str(_MONTHS.get(field, field)).zfill(2) for field in fields if field not in years]
-    point = "-".join([*(years or ["????"]), *months])
-    return point if re.fullmatch(r"\d{4}|[\d?]{4}-(0[1-9]|1[0-2])", point) else ""
+    end = "-".join([*(years or [NO_YEAR]), *months])
+    return end if re.fullmatch(r"\d{4}|[\d?]{4}-(0[1-9]|1[0-2])", end) else ""

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from itertools import pairwise
 
-from akshi_assistant.files.cells import period_of
+from akshi_assistant.files.cells import NO_YEAR, period_of
 from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.sheets import column_in
 from akshi_assistant.files.tables.table import Entry, Table
@@ -14,9 +14,15 @@ from akshi_assistant.tools.base import NotCalled
 def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entry], list[Entry]]:
     """Return the entries that match all terms in `match`, and the entries that almost do.
 
+    Terms are separated by "," or "and". Each is TEXT or COLUMN=TEXT, and TEXT may have alternatives
+    joined by "or". An empty `match` matches every entry.
+
     A term matches whole cells if any cell equals it, so that "food" leaves out "pet food". Failing
     that, it matches whole words, so that "rent" leaves out "current". The second list has the
     entries that were left out in this way.
+
+    Raises:
+        NotCalled: COLUMN does not name exactly one column.
     """
     rows = [entry.cells for entry in entries]
     terms = re.split(r"(?i),| and ", match)
@@ -25,25 +31,39 @@ def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entr
     strict = set(range(len(rows)))  # the indexes of the rows that match all terms so far
     loose = set(strict)  # the same, but any substring counts as a match
     for term in filter(str.strip, terms):
-        # A term is TEXT or COLUMN=TEXT, and TEXT may have alternatives joined by "or".
-        name, *value = re.split(r"==?|:", term, maxsplit=1)
-        column = column_in(table.header, name) if value else None
-        if column is None and "=" in term:
-            column = table.column(name, "the name before = in match")
+        column, wanted = _parse_term(table, term)
         texts = [_searchable(row if column is None else [row[column]]) for row in rows]
-        equal: set[int] = set()
+        best: set[int] = set()
         containing: set[int] = set()
-        for option in folded(term if column is None else value[0]).split(" or "):
-            whole = _searchable([option.strip(" \"'")])  # its tabs match only a whole cell
-            found = {at for at, text in enumerate(texts) if whole.strip() in text}
-            containing |= found
-            word = re.compile(rf"(?<![a-z]){re.escape(whole.strip())}s?(?![a-z])")
-            as_cell = {at for at in found if whole in texts[at]}
-            # Use the strictest kind of match that finds any row.
-            equal |= as_cell or {at for at in found if word.search(texts[at])} or found
-        strict &= equal
+        for alternative in folded(wanted).split(" or "):
+            strictest, substrings = _search(texts, alternative)
+            best |= strictest
+            containing |= substrings
+        strict &= best
         loose &= containing
     return [entries[at] for at in sorted(strict)], [entries[at] for at in sorted(loose - strict)]
+
+
+def _parse_term(table: Table, term: str) -> tuple[int | None, str]:
+    """Return the column to search, or None for all columns, and the text to search for."""
+    name, *value = re.split(r"==?|:", term, maxsplit=1)
+    if "=" in term:
+        return table.column(name, "the name before = in match"), value[0]
+    # A colon may also be part of the text, so it is a separator only after a column's name.
+    if value and (column := column_in(table.header, name)) is not None:
+        return column, value[0]
+    return None, term
+
+
+def _search(texts: list[str], wanted: str) -> tuple[set[int], set[int]]:
+    """Return the indexes of the strictest matches in `texts`, and of all substring matches."""
+    cell = _searchable([wanted.strip(" \"'")])  # its tabs match only a whole cell
+    substring = cell.strip()
+    word = re.compile(rf"(?<![a-z]){re.escape(substring)}s?(?![a-z])")
+    found = {at for at, text in enumerate(texts) if substring in text}
+    as_cell = {at for at in found if cell in texts[at]}
+    strictest = as_cell or {at for at in found if word.search(texts[at])} or found
+    return strictest, found
 
 
 def near_misses(
@@ -53,42 +73,59 @@ def near_misses(
 
     A wrong match has the search string in a different column than most matches, for example in a
     summary beside the data. A missed entry follows a match and is empty in that column, which is
-    what a merged cell looks like in CSV.
+    what a merged cell looks like in CSV. Only matches of a whole cell are considered.
     """
-    text = re.split("[=:]", match)[-1].strip(" \"'")
-    columns = {}  # the column in which each matched entry has the search string
-    for entry in matched if text else ():
+    text = re.split("[=:]", match)[-1].strip(" \"'")  # without any column name
+    if not text:
+        return [], []
+    columns = {}  # the first column in which each matched entry has the search string
+    for entry in matched:
         before, found, _ = _searchable(entry.cells).partition(_searchable([text]))
         if found:
-            columns[entry] = before.count("\t")  # the column of the first equal cell
-    counts = Counter(columns.values())
-    usual = max(sorted(counts), key=counts.__getitem__, default=len(table.header))
-    if usual >= len(table.header):
+            columns[entry] = before.count("\t")
+    if not columns:
         return [], []
-    below: dict[Entry, None] = {}  # an ordered set
-    for above, entry in pairwise(entries):
-        if entry.cells[usual] and entry.cells[usual] == above.cells[usual]:
-            below = {}  # this table repeats its values, so an empty cell is not a merged cell
-            break
-        if not entry.cells[usual] and (above in below or columns.get(above) == usual):
-            below[entry] = None
+    counts = Counter(columns.values())
+    usual = max(sorted(counts), key=counts.__getitem__)  # the leftmost column wins a tie
+    if usual >= len(table.header):  # only overlong rows have this column
+        return [], []
     elsewhere = [entry for entry, column in columns.items() if column != usual]
-    return elsewhere, [entry for entry in below if entry not in columns]
+    merged = _merged_with(entries, columns.keys() - elsewhere, usual)
+    return elsewhere, [entry for entry in merged if entry not in columns]
+
+
+def _merged_with(entries: list[Entry], matched: set[Entry], column: int) -> list[Entry]:
+    """Return the runs of entries that follow one of `matched`, and are empty in `column`."""
+    merged: dict[Entry, None] = {}  # an ordered set
+    for previous, entry in pairwise(entries):
+        cell = entry.cells[column]
+        if cell and cell == previous.cells[column]:
+            return []  # this table repeats its values, so an empty cell is not a merged cell
+        if not cell and (previous in matched or previous in merged):
+            merged[entry] = None
+    return list(merged)
 
 
 def within(table: Table, entries: list[Entry], text: str) -> list[Entry]:
-    """Return the entries whose date is in the period `text`. Raises NotCalled."""
+    """Return the entries whose date is in the period `text`.
+
+    Raises:
+        NotCalled: The period is malformed or needs a year, or the table's dates are missing or
+            ambiguous.
+    """
     if (period := period_of(text.strip())) is None:
         raise NotCalled(
             "period must be YYYY, YYYY-MM, YYYY-MM-DD, Q1 YYYY, or two of these joined by 'to'"
         )
     first, last = period
     days = list(map(table.day, entries))
-    if first.startswith("????"):  # the period has no year, so take it from the table
+    if first.startswith(NO_YEAR):
+        # Take the year from the table's dates in those months. These slices are of YYYY-MM-DD.
         years = sorted({day[:4] for day in days if day and first[4:] <= day[4:7] <= last[4:]})
         if len(years) > 1:
             raise NotCalled(f"period needs a year, because the table has {', '.join(years)}")
-        first, last = (end.replace("????", "".join(years)) for end in period)
+        first, last = (end.replace(NO_YEAR, "".join(years)) for end in period)
+    # `last` may be a whole month or year, so compare only as much of each date.
     return [
         entry
         for entry, day in zip(entries, days, strict=True)

@@ -13,10 +13,18 @@ GROUPS_MAX = 50
 _SAMPLE_ROWS = 3  # quoted for each reason why rows are in doubt or not counted
 _MARK_COLUMNS_MAX = 2  # each adds alternative totals to the answer; see `splits.Marks`
 _NAME_CHARS = 80  # a group's name is truncated to this length
+_EMPTY = "(empty)"  # stands for an empty cell in the name of a sum
 
 
 class Question(NamedTuple):
-    """The arguments of `total_table`."""
+    """The arguments of the tool `total_table`. An empty string means that one was not given.
+
+    Attributes:
+        column: The name of the column to add up.
+        match: The text that a row must have. See `matching.with_text`.
+        period: The period in which a row's date must be. See `cells.period_of`.
+        group_by: A column's name, "year" or "month", for which to give separate sums.
+    """
 
     column: str
     match: str = ""
@@ -25,14 +33,14 @@ class Question(NamedTuple):
 
 
 def report(table: Table, question: Question) -> list[str]:
-    """Return the lines of the answer. Raises NotCalled."""
+    """Return the lines of the answer, and set the currencies of the table's entries.
+
+    Raises:
+        NotCalled: The question is invalid for this table, or a cell that it needs is ambiguous.
+    """
     currency_column = splits.apply_currency_column(table)
-    verdicts = summaries.verdicts(table, splits.direction_column(table, table.entries))
-    judged: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
-    for entry in table.entries:
-        if entry in verdicts:
-            judged[verdicts[entry]].append(entry)
-    left_out = {entry for verdict in LEFT_OUT for entry in judged[verdict]}
+    by_verdict = _by_verdict(table)
+    left_out = {entry for verdict in LEFT_OUT for entry in by_verdict[verdict]}
     entries = [entry for entry in table.entries if entry not in left_out]
     selection = _Selection(table, entries, question)
     counted = [entry for entry in selection.matched if entry.value is not None]
@@ -45,29 +53,34 @@ def report(table: Table, question: Question) -> list[str]:
     if currency_column is not None and len({entry.currency for entry in counted}) > 1:
         lines.append(f"The currencies are from the column {table.header[currency_column]}.")
     sums = _Sums(table, entries)
-    lines += sums.totals(counted, question.group_by) if counted else ["There is no total."]
+    if counted:
+        lines += sums.totals(counted, question.group_by)
+    else:
+        lines.append("There is no total.")
 
-    # Name the counted rows that may not belong, and give the total without them.
-    doubts = {verdict.value: judged[verdict] for verdict in Verdict if verdict not in LEFT_OUT}
+    doubts = {verdict.value: by_verdict[verdict] for verdict in Verdict if verdict not in LEFT_OUT}
     doubts["have the text in another column than the rest"] = selection.elsewhere
-    counted_set = set(counted)
-    doubts = {
-        why: [entry for entry in some if entry in counted_set] for why, some in doubts.items()
-    }
-    lines += _listed("In doubt, but counted", doubts)
-    if doubtful := {entry for some in doubts.values() for entry in some}:
-        rest = [entry for entry in counted if entry not in doubtful]
-        lines += sums.of("Without the rows in doubt", rest)
+    lines += _describe_doubts(doubts, counted, sums)
 
     # Name the rows that were left out, and give the total with the uncertain ones among them.
-    reasons = selection.left_out | {verdict.value: judged[verdict] for verdict in LEFT_OUT}
-    lines += _listed("Not counted", reasons)
-    if unsure := judged[Verdict.LIKELY_TOTAL]:
-        unsure += judged[Verdict.FOOTER]
-        wider = _Selection(table, entries + unsure, question).matched
-        if len(wider) > len(selection.matched):
-            lines += sums.of("Only if those are ordinary rows", wider)
+    reasons = selection.left_out | {verdict.value: by_verdict[verdict] for verdict in LEFT_OUT}
+    lines += _describe_reasons("Not counted", reasons)
+    if by_verdict[Verdict.LIKELY_TOTAL]:
+        uncertain = by_verdict[Verdict.LIKELY_TOTAL] + by_verdict[Verdict.FOOTER]
+        with_uncertain = _Selection(table, entries + uncertain, question).matched
+        if len(with_uncertain) > len(selection.matched):
+            lines += sums.of("Only if those are ordinary rows", with_uncertain)
     return lines + _overview(table, counted)
+
+
+def _by_verdict(table: Table) -> dict[Verdict, list[Entry]]:
+    """Group the entries that are or may be summaries by their verdict, in the table's order."""
+    verdicts = summaries.verdicts(table, splits.direction_column(table, table.entries))
+    groups: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
+    for entry in table.entries:
+        if entry in verdicts:
+            groups[verdicts[entry]].append(entry)
+    return groups
 
 
 class _Selection:
@@ -85,7 +98,7 @@ class _Selection:
         aligned = [entry for entry in entries if entry not in table.shifted]
         unreadable = [entry for entry in entries if entry in table.shifted]
         matched, similar = matching.with_text(table, aligned, question.match)
-        self.elsewhere, below = matching.near_misses(table, aligned, matched, question.match)
+        self.elsewhere, merged = matching.near_misses(table, aligned, matched, question.match)
         self.days = []
         if question.period.strip():
             unreadable += [entry for entry in matched if not table.day(entry)]
@@ -100,7 +113,7 @@ class _Selection:
                 entry for entry in valueless if not entry.cells[column]
             ],
             "have the text only as part of a longer one": similar,
-            "follow a match and leave its column empty, so they may belong to it": below,
+            "follow a match and leave its column empty, so they may belong to it": merged,
         }
 
 
@@ -118,71 +131,89 @@ class _Sums:
         lines = self.of(f"Total of {self._table.header[self._table.amount_column]}", counted)
         for column, _ in self._marks:
             if len({entry.cells[column] for entry in counted}) > 1:
-                lines += self._other_reading(counted, column, group_by)
+                lines += self._alternatives(counted, column, group_by)
         if group_by.strip():
             group_of = self._grouping(group_by)
-            lines += _described(counted, lambda entry: group_of(entry) + self._mark(entry))
+            lines += _describe_sums(counted, lambda entry: group_of(entry) + self._mark(entry))
         return lines
 
     def of(self, title: str, entries: list[Entry]) -> list[str]:
         """Describe the sum of `entries`, with a line for each direction and currency."""
-        return _described(entries, lambda entry: title + self._mark(entry))
+        return _describe_sums(entries, lambda entry: title + self._mark(entry))
 
-    def _other_reading(self, counted: list[Entry], column: int, group_by: str) -> list[str]:
+    def _alternatives(self, counted: list[Entry], column: int, group_by: str) -> list[str]:
         """Describe the totals in case we misjudged whether `column` gives the direction."""
         name = self._table.header[column] or "the unnamed column"
         if column == self._direction:
             title = f"Only if {name} does not tell money in from money out, together"
-            return _described(counted, lambda _: title)
+            return _describe_sums(counted, lambda _: title)
         is_grouped = bool(group_by) and column == column_in(self._table.header, group_by)
         if self._direction is not None or is_grouped:
             return []
-        sums = _described(counted, lambda entry: entry.cells[column] or "(empty)")
+        sums = _describe_sums(counted, lambda entry: entry.cells[column] or _EMPTY)
         return [f"If {name} tells money in from money out, use these instead:", *sums]
 
     def _mark(self, entry: Entry) -> str:
+        """Return the suffix that adds an entry's direction to the name of its sum, or ""."""
         if self._direction is None:
             return ""
-        return f" marked {entry.cells[self._direction] or '(empty)'}"
+        return f" marked {entry.cells[self._direction] or _EMPTY}"
 
     def _grouping(self, group_by: str) -> Callable[[Entry], str]:
+        """Return a function that gives the name of an entry's group."""
         # A year or month is a prefix of an ISO date. A column with that name takes precedence.
         length = {"year": 4, "month": 7}.get(group_by.strip().lower())
         if length and column_in(self._table.header, group_by) is None:
             return lambda entry: self._table.day(entry)[:length] or "(no date)"
         column = self._table.column(group_by, "group_by")
-        return lambda entry: entry.cells[column][:_NAME_CHARS] or "(empty)"
+        return lambda entry: entry.cells[column][:_NAME_CHARS] or _EMPTY
 
 
-def _described(entries: list[Entry], name_of: Callable[[Entry], str]) -> list[str]:
+def _describe_sums(entries: list[Entry], name_of: Callable[[Entry], str]) -> list[str]:
     """Return a line with the sum for each name and currency."""
     currencies = {entry.currency for entry in entries} - {""}
     # If the entries name just one currency, it also applies to the entries that name none.
-    only = min(currencies) if len(currencies) == 1 else ""
+    default = currencies.pop() if len(currencies) == 1 else ""
     groups: dict[tuple[str, str], list[Decimal]] = {}
     for entry in entries:
         if entry.value is not None:
-            groups.setdefault((name_of(entry), entry.currency or only), []).append(entry.value)
+            groups.setdefault((name_of(entry), entry.currency or default), []).append(entry.value)
     lines = []
     for (name, currency), values in sorted(groups.items())[:GROUPS_MAX]:
-        whole = sum(values, Decimal(0))
+        total = sum(values, Decimal(0))
         negative = sum((value for value in values if value < 0), Decimal(0))
-        line = f"{name}: {whole:f} {currency}".rstrip() + f" in {len(values)} rows"
-        is_mixed = negative and negative != whole
-        lines.append(
-            f"{line} (positive {whole - negative:f}, negative {negative:f})" if is_mixed else line
-        )
+        line = f"{name}: {total:f} {currency}".rstrip() + f" in {len(values)} rows"
+        if negative and negative != total:
+            line += f" (positive {total - negative:f}, negative {negative:f})"
+        lines.append(line)
     if len(groups) > GROUPS_MAX:
         lines.append(f"{len(groups) - GROUPS_MAX} more groups are not shown.")
     return lines
 
 
-def _listed(title: str, reasons: dict[str, list[Entry]]) -> list[str]:
+def _describe_doubts(
+    doubts: dict[str, list[Entry]], counted: list[Entry], sums: _Sums
+) -> list[str]:
+    """Name the counted rows that may not belong, and give the total without them."""
+    counted_set = set(counted)
+    reasons = {
+        reason: [entry for entry in entries if entry in counted_set]
+        for reason, entries in doubts.items()
+    }
+    lines = _describe_reasons("In doubt, but counted", reasons)
+    if doubtful := {entry for entries in reasons.values() for entry in entries}:
+        certain = [entry for entry in counted if entry not in doubtful]
+        lines += sums.of("Without the rows in doubt", certain)
+    return lines
+
+
+def _describe_reasons(title: str, reasons: dict[str, list[Entry]]) -> list[str]:
+    """Count and quote the entries for each reason, which is a phrase that completes "rows that"."""
     return [
-        f"{title}: {len(some)} rows that {why}:\n"
-        + shown(entry.cells for entry in some[:_SAMPLE_ROWS])
-        for why, some in reasons.items()
-        if some
+        f"{title}: {len(entries)} rows that {reason}:\n"
+        + shown(entry.cells for entry in entries[:_SAMPLE_ROWS])
+        for reason, entries in reasons.items()
+        if entries
     ]
 
 

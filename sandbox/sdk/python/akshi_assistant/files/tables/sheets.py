@@ -1,4 +1,7 @@
-"""Read the rows of a file, and find its tables, their headers and their columns."""
+"""Read the rows of a file, and find its tables, their headers and their columns.
+
+`shown` and `problem` quote those rows in results and refusals for the other modules.
+"""
 
 from collections.abc import Iterable
 from itertools import pairwise
@@ -17,8 +20,15 @@ CHARS_MAX = 4_000_000
 TOP_ROWS = 50  # enough to see the layout of a table
 _CELL_CHARS = 40  # so that a long description does not hide the amount after it
 _ROW_CHARS = 300
-# The reader's warnings have no codes. A warning with one of these hints means no rows are missing.
-_HARMLESS = ("save it as UTF-8", "save it as PDF", "save it as xlsx", "open it in a spreadsheet")
+# The reader's warnings have no codes (docs/spec/reader.md), so only their remedies tell them apart.
+# With these, the total is given along with the warning. Any other warning, such as for a damaged
+# sheet, refuses the file. A test compares these prefixes with the reader's text.
+_TOLERATED_REMEDIES = (
+    "save it as UTF-8",  # the encoding is uncertain
+    "save it as PDF",  # pictures and embedded files were skipped
+    "save it as xlsx",  # formats, comments or very many repetitions of a cell were skipped
+    "open it in a spreadsheet",  # formulas have no stored results
+)
 
 
 class Row(NamedTuple):
@@ -36,26 +46,31 @@ class Row(NamedTuple):
 
 
 def read(file: str | Json) -> tuple[dict[str, list[Row]], list[str]]:
-    """Return the rows of each table by its name, and the reader's warnings."""
+    """Return the rows of each table by its name, and the reader's warnings.
+
+    Raises:
+        NotCalled: The file is over `ROWS_MAX` or `CHARS_MAX`, or could not be read completely.
+        Fault: The node refused to read the file.
+    """
     sheets: dict[str, list[Row]] = {}
-    warnings: dict[str, None] = {}
-    shared: dict[str, list[str]] = {}  # saves memory, since most rows have the same types
+    warnings: dict[str, None] = {}  # an ordered set
+    type_lists: dict[str, list[str]] = {}  # rows with the same types share a list, to save memory
     after: str | None = ""
     chars = 0
     while after is not None:
         batch = akshi._ask_reader(file, {"after": after, "as": "cells"})
         for note in (Note(**fields) for fields in batch["notes"]):
-            if not note.remedy.startswith(_HARMLESS):
+            if not note.remedy.startswith(_TOLERATED_REMEDIES):
                 raise problem("the table could not be read completely", str(note))
             warnings[f"Warning: {note}"] = None
         for section in batch["sections"]:
             text = section.get("text", "")
             types = section.get("types", "")
-            if types not in shared:
-                shared[types] = types.split("\t")
+            if types not in type_lists:
+                type_lists[types] = types.split("\t")
                 chars += len(types)
-            fields = len(shared[types]) if batch["kind"] in ("csv", "text") else 0
-            row = Row(text.split("\t"), shared[types], fields)
+            fields = len(type_lists[types]) if batch["kind"] in ("csv", "text") else 0
+            row = Row(text.split("\t"), type_lists[types], fields)
             sheets.setdefault(section.get("heading", ""), []).append(row)
             chars += len(text)
         if chars > CHARS_MAX or sum(map(len, sheets.values())) > ROWS_MAX:
@@ -63,13 +78,17 @@ def read(file: str | Json) -> tuple[dict[str, list[Row]], list[str]]:
                 f"the table exceeds {ROWS_MAX} rows or {CHARS_MAX} characters; split it"
             )
         after = batch["next"]
+    return _named_tables(sheets), list(warnings)
+
+
+def _named_tables(sheets: dict[str, list[Row]]) -> dict[str, list[Row]]:
     tables = {}
     for sheet, rows in sheets.items():
+        name = f"Sheet {sheet}".rstrip()  # delimited text has no sheet name
         parts = _side_by_side(rows)
         for number, part in enumerate(parts, 1):
-            name = f"Sheet {sheet}".rstrip()
-            tables[f"{name}, table {number} from the left" if parts[1:] else name] = part
-    return tables, list(warnings)
+            tables[f"{name}, table {number} from the left" if len(parts) > 1 else name] = part
+    return tables
 
 
 def _side_by_side(rows: list[Row]) -> list[list[Row]]:
@@ -110,6 +129,7 @@ def header_in(rows: list[Row], column: str) -> int | None:
     """Return the index of the header row that has `column`, or of any header if `column` is empty.
 
     A header has no numbers or dates. Unlike a title, it is not much shorter than the other rows.
+    The fullest such row is chosen. Return None if there is none in the first `TOP_ROWS` rows.
     """
     top = [row.cells for row in rows[:TOP_ROWS]]
     filled = [sum(map(bool, row)) for row in top]
@@ -124,7 +144,10 @@ def header_in(rows: list[Row], column: str) -> int | None:
 
 
 def column_in(header: list[str], typed: str) -> int | None:
-    """Return the only column named `typed`, or else the only column whose name contains it."""
+    """Return the only column named `typed`, or else the only column whose name contains it.
+
+    Letter case, accents and quotes are ignored. Return None if no column or several columns fit.
+    """
     wanted = folded(typed).strip(" \"'`")
     same = [at for at, name in enumerate(header) if folded(name) == wanted]
     found = same or [at for at, name in enumerate(header) if wanted in folded(name)]
@@ -132,7 +155,7 @@ def column_in(header: list[str], typed: str) -> int | None:
 
 
 def shown(rows: Iterable[list[str]]) -> str:
-    """Format rows for the model."""
+    """Format rows for the model, one per line, truncating long cells and rows."""
     lines = (" | ".join(cell[:_CELL_CHARS] for cell in row) for row in rows)
     return "\n".join(line.rstrip(" |")[:_ROW_CHARS] for line in lines)
 

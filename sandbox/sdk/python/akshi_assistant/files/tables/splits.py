@@ -12,16 +12,21 @@ from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.sheets import TOP_ROWS
 from akshi_assistant.files.tables.table import Entry, Table
 
-_KINDS_MAX = 60  # a column with more distinct values holds neither currencies nor marks
+_DISTINCT_MAX = 60  # a column with more distinct values holds neither currencies nor marks
 _MARK_CHARS_MAX = 15  # a longer text is a description
 # A column of currency codes is recognized by its content. Its name, in English or German, matters
 # only for other values, such as "Euro" or "BTC".
 _CURRENCY = re.compile("currency|wahrung")
-# Names the columns for an amount and currency before their conversion.
+# These words mark the columns that hold an amount and its currency before a conversion.
 _FOREIGN = re.compile("original|foreign|local|fremd|ursprung")
 # The known pairs of direction marks, sorted and joined by "/". An unknown pair may be directions
 # too, or just names such as "Ann" and "Bob". Its separate totals are reported as an alternative.
-_DIRECTIONS = re.compile(r"(c|cr|credit|crdt)?/(d|dr|debit|dbit)|/cr|h/s|haben/soll|af/bij|\+/-")
+_DIRECTIONS = re.compile(
+    r"(c|cr|credit|crdt)?/(d|dr|debit|dbit)|/cr"  # English, in which one mark may be empty
+    r"|h/s|haben/soll"  # German
+    r"|af/bij"  # Dutch
+    r"|\+/-"
+)
 
 
 class Marks(NamedTuple):
@@ -51,34 +56,34 @@ def _currency_column(table: Table) -> int | None:
     """Return the column that most likely gives the currency of the amount column, or None."""
     names = list(map(folded, table.header))
     amount = table.amount_column
-    own_words = _stems(names[amount])
-    amount_tokens = re.findall(r"\w+|\W", names[amount])
-    fitting = []
+    amount_stems = _stems(names[amount])
+    amount_tokens = re.findall(r"\w+|\W", names[amount])  # words, and symbols such as €
+    candidates = []
     for column, name in enumerate(names):
         is_foreign = bool(_FOREIGN.search(name))
         if column == amount or is_foreign != bool(_FOREIGN.search(names[amount])):
             continue
         texts = {entry.cells[column] for entry in table.entries} - {""}
         is_named = _CURRENCY.search(name) and not _has_amounts(table, column)
-        has_codes = 0 < len(texts) <= _KINDS_MAX and _are_currencies(texts)
+        has_codes = 0 < len(texts) <= _DISTINCT_MAX and _are_currencies(texts)
         if not (is_named or has_codes):
             continue
         # "Devise d'origine" belongs to the "Montant d'origine" next to it, and not to "Montant".
-        is_taken = any(
-            (_stems(name) & _stems(names[other])) - own_words and _has_amounts(table, other)
+        belongs_to_neighbor = any(
+            (_stems(name) & _stems(names[other])) - amount_stems and _has_amounts(table, other)
             for other in (column - 1, column + 1)
             if 0 <= other < len(names)
         )
         # "Amount in EUR" has been converted from the currency in the column.
         is_converted = not is_named and any(map(cells.is_currency, amount_tokens))
-        if not (is_taken or is_converted):
-            fitting.append(column)
+        if not (belongs_to_neighbor or is_converted):
+            candidates.append(column)
 
     def distance(column: int) -> tuple[int, int, int]:
         """Prefer a name like the amount column's, then a nearby column, then the right side."""
-        return -len(own_words & _stems(names[column])), abs(column - amount), -column
+        return -len(amount_stems & _stems(names[column])), abs(column - amount), -column
 
-    return min(fitting, key=distance, default=None)
+    return min(candidates, key=distance, default=None)
 
 
 def _are_currencies(texts: set[str]) -> bool:
@@ -100,7 +105,7 @@ def _has_amounts(table: Table, column: int) -> bool:
 
 
 def direction_column(table: Table, entries: list[Entry]) -> int | None:
-    """Return the column that most likely says whether each amount came in or went out."""
+    """Return the column that most likely says whether each amount came in or went out, or None."""
     columns = (marks.column for marks in mark_columns(table, entries) if marks.is_direction)
     return next(columns, None)
 
@@ -112,7 +117,7 @@ def mark_columns(table: Table, entries: list[Entry]) -> list[Marks]:
     found = []
     for column in range(len(table.header)):
         texts = {entry.cells[column] for entry in entries}
-        if len(texts) > _KINDS_MAX or column == table.amount_column:
+        if len(texts) > _DISTINCT_MAX or column == table.amount_column:
             continue
         marks = {folded(text).rstrip(".") for text in texts}
         # An empty cell is a mark too if there is only one other, as in a column of "CR".

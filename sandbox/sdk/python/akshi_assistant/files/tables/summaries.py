@@ -10,6 +10,8 @@ that amount. So each such row gets points as evidence:
 
 A row with two points is a total. With fewer, it is a total only if the table then adds up to its
 last row. Otherwise the row is counted, and reported as doubtful.
+
+Start with `verdicts`. `_Evidence` awards the points, and `_Scan` finds the sums.
 """
 
 import re
@@ -21,7 +23,7 @@ from akshi_assistant.files.cells import is_value
 from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.table import Entry, Table
 
-_SURE = 2  # the points that make a row a total
+_TOTAL_POINTS = 2  # the points that make a row a total
 _FOOTER_ROWS_MAX = 8  # rows below the total, such as a budget, its remainder and an average
 # Arithmetic finds totals in any language. These words are for what it cannot find: a total that is
 # out of date, and a balance.
@@ -77,6 +79,7 @@ class _Evidence:
     """The signs, other than amounts, that an entry is not an ordinary row of its table.
 
     Attributes:
+        has_dates: The table has a column of dates.
         incomplete: The entries with an empty cell in a column that most rows fill.
         headings: The entries with a single cell and no amount, which start a section.
         balances: The entries labeled as an opening or closing balance.
@@ -107,6 +110,7 @@ class _Evidence:
                 self._read_label(entry)
 
     def _read_label(self, entry: Entry) -> None:
+        """Add an entry to `balances`, `labeled` and `declared`, according to its text cells."""
         labels = [folded(cell) for cell in entry.cells if cell and not is_value(cell)]
         label = _LABEL.match(labels[0]) if labels else None
         if label and label["balance"]:
@@ -118,12 +122,13 @@ class _Evidence:
                 self.declared.add(entry)
 
     def points(self, entry: Entry) -> int:
+        """Return the points that an entry has whatever its amount, from 0 to 3."""
         return sum((not entry.has_date, entry in self.incomplete, entry in self.labeled))
 
     def points_as_sum(self, entry: Entry, rows: int) -> int:
         """Return the points of an entry whose amount is the sum of `rows` other entries."""
         if entry in self.declared:
-            return _SURE
+            return _TOTAL_POINTS
         is_repetition = rows == 1 and (entry.has_date or entry not in self.labeled)
         return self.points(entry) - 1 if is_repetition else self.points(entry)
 
@@ -153,18 +158,19 @@ class _Scan:
         # Maps `running` to `count` at the start of each section. An entry is the sum of the rows
         # since such a start if subtracting it from `running` gives that start's key.
         starts = {running: count}
-        for at, entry in enumerate(entries, 1):
+        for seen, entry in enumerate(entries, 1):
             if entry in evidence.headings:
                 starts[running] = count
                 continue
             value = entry.value or Decimal(0)
+            # The number of rows that this entry is the sum of, or 0 if it is not a sum.
             rows = count - starts.get(running - value, count) if value else 0
             if rows or entry in evidence.declared:
                 points = evidence.points_as_sum(entry, rows)
-                rest = list(filter(_has_amount, entries[at : at + _FOOTER_ROWS_MAX + 1]))
+                rest = list(filter(_has_amount, entries[seen : seen + _FOOTER_ROWS_MAX + 1]))
                 is_last = (
                     count > 0
-                    and len(entries) - at <= _FOOTER_ROWS_MAX
+                    and len(entries) - seen <= _FOOTER_ROWS_MAX
                     and _is_footer(rest, running, evidence)
                 )
                 is_grand_total = is_last and points > 0 and value == running
@@ -190,18 +196,20 @@ def _totals(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
         suspects = list(backward.totals) if backward.is_complete else []
     found = dict.fromkeys(suspects, Verdict.EQUALS_SUM)
     if not scan.is_complete:
+        # Undated rows after a total near the end may be a footer that the scan did not recognize.
         tail = entries[-_FOOTER_ROWS_MAX - 1 :]
         first = next((at for at, entry in enumerate(tail) if entry in scan.totals), len(tail))
         found |= {entry: Verdict.AFTER_TOTAL for entry in tail[first:] if not entry.has_date}
     found |= dict.fromkeys(scan.footer, Verdict.FOOTER)
     if scan.totals:
+        # A total is certain only if it has more points than every row that is counted.
         excluded = {*scan.totals, *scan.footer, *evidence.headings}
-        usual = max(
+        counted_points_max = max(
             (evidence.points(entry) for entry in entries if entry not in excluded), default=0
         )
         for entry in scan.totals:
-            is_sure = entry.is_formula or evidence.points(entry) > usual
-            found[entry] = Verdict.TOTAL if is_sure else Verdict.LIKELY_TOTAL
+            is_certain = entry.is_formula or evidence.points(entry) > counted_points_max
+            found[entry] = Verdict.TOTAL if is_certain else Verdict.LIKELY_TOTAL
     return found
 
 
@@ -211,10 +219,12 @@ def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
     incomplete = evidence.incomplete.intersection(entries)
     if incomplete <= {*entries[:1], *entries[-2:]}:  # where banks put balances
         found = dict.fromkeys(incomplete, Verdict.INCOMPLETE)
-    if dated := [at for at, entry in enumerate(entries, 1) if entry.has_date]:
+    dated = [number for number, entry in enumerate(entries, 1) if entry.has_date]
+    if dated:
         undated = {entry for entry in entries if not entry.has_date}
-        # Some people date only the first row of each day.
-        gaps = dated[-1] - len(dated)  # undated rows above the last dated row
+        # Some people date only the first row of each day. If many rows above the last date have
+        # none, a missing date is suspicious only together with another missing cell.
+        gaps = dated[-1] - len(dated)
         if gaps > max(2, dated[-1] / 3):
             undated &= incomplete
         found |= dict.fromkeys(undated, Verdict.UNDATED)
@@ -222,12 +232,12 @@ def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
 
 
 def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[Entry]]:
-    """Return the strictest scan in which the table adds up, and the entries in doubt."""
-    cautious = _Scan(entries, evidence, _SURE)
-    if cautious.is_complete or not cautious.suspects:
-        return cautious, []
+    """Return the strictest scan that adds up, or else the strictest, and the entries in doubt."""
+    strict = _Scan(entries, evidence, _TOTAL_POINTS)
+    if strict.is_complete or not strict.suspects:
+        return strict, []
     suspects = [
-        entry for entry, rows in cautious.suspects.items() if rows > 1 or evidence.stands_out(entry)
+        entry for entry, rows in strict.suspects.items() if rows > 1 or evidence.stands_out(entry)
     ]
     for points_min in (1, 0):
         scan = _Scan(entries, evidence, points_min)
@@ -238,7 +248,7 @@ def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[E
             if scan.is_complete and len(ordinary) != 1:
                 return scan, []
             suspects += [entry for entry, rows in scan.totals.items() if rows > 1]
-    return cautious, suspects
+    return strict, suspects
 
 
 def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
@@ -246,18 +256,18 @@ def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
     if any(entry.has_date for entry in rest):
         return False
     values = [entry.value or Decimal(0) for entry in rest]
-    stand_out = all(map(evidence.stands_out, rest))
+    all_stand_out = all(map(evidence.stands_out, rest))
     # A common footer is a budget, followed by what remains of it after the total.
-    if len(values) == 2 or (stand_out and len(values) > 2):
+    if len(values) == 2 or (all_stand_out and len(values) > 2):
         budget, remaining, *_ = values
         if budget > 0 and abs(remaining) == abs(budget - abs(total)):
             return True
-    # A later total shows that the table goes on, for example with a tax.
+    # A later total shows that the table continues, for example with a tax.
     sums = accumulate(values, initial=Decimal(0))
-    goes_on = any(
+    continues = any(
         value and value in (part, total + part) for value, part in zip(values, sums, strict=False)
     )
-    return stand_out and not goes_on
+    return all_stand_out and not continues
 
 
 def _has_amount(entry: Entry) -> bool:

@@ -14,10 +14,11 @@ from akshi_assistant.files.tables.sheets import TOP_ROWS, Row, column_in, proble
 from akshi_assistant.tools.base import NotCalled
 
 _ValueT = TypeVar("_ValueT", Decimal, date)
+_SAMPLE_ROWS = 3  # quoted below the header in a refusal
 
 
 class Entry:
-    """A row with its amount.
+    """A row with its amount. Entries compare by identity, so equal rows stay distinct in a set.
 
     Attributes:
         cells: The text of each cell, padded to at least the table's width.
@@ -41,8 +42,14 @@ class Table:
     """The entries below a header, with the amounts of the column named `column`.
 
     Attributes:
+        header: The name of each column, which may be empty.
+        entries: One entry for each row, except for repetitions of the header.
+        amount_column: The index of the column named `column`.
         shifted: The entries whose cells may be in the wrong columns. They have no amount.
         date_column: The first column that mostly contains dates, or None.
+
+    Raises:
+        NotCalled: `column` does not name exactly one column.
     """
 
     def __init__(self, header: Row, rows: list[Row], column: str) -> None:
@@ -73,22 +80,25 @@ class Table:
     def column(self, typed: str, argument: str) -> int:
         """Return the column named `typed`. Raises NotCalled, citing the tool's `argument`."""
         if (column := column_in(self.header, typed)) is None:
-            raise problem(f"{argument} must name exactly one of these columns", self._beginning())
+            raise problem(f"{argument} must name exactly one of these columns", self._first_rows())
         return column
 
     def check_amounts(self, entries: list[Entry]) -> None:
-        """Raise NotCalled if the amount of one of the entries has two meanings."""
+        """Raise NotCalled if the amount of one of the entries is ambiguous."""
         for entry in entries:
             if entry in self._ambiguous:
                 raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
 
     def day(self, entry: Entry) -> str:
-        """Return the entry's date in ISO form, or "". Raises NotCalled if it has two meanings."""
+        """Return the entry's date in ISO form, or "" if it has none.
+
+        Raises NotCalled if the table has no column of dates, or the entry's date is ambiguous.
+        """
         if self.date_column is None:
-            raise problem("the table has no column of dates", self._beginning())
+            raise problem("the table has no column of dates", self._first_rows())
         cell = entry.cells[self.date_column]
         if cell not in self._days:
-            days = _meanings(self._dates[cell], self._orders)
+            days = _possible_values(self._dates[cell], self._orders)
             if len(days) > 1:
                 raise _ambiguity(cell, self._dates[cell])
             self._days[cell] = str(days[0]) if days else ""
@@ -101,13 +111,13 @@ class Table:
         types = [row.types[column] if column < len(row.types) else "" for row in rows]
         typed = list(zip(self.entries, types, strict=True))
         # The reader formats numeric cells with ".", so only text cells reveal the decimal mark.
-        marks = cells.conventions(
-            amounts[entry.cells[column]][0] for entry, kind in typed if not kind
-        )
+        text_cells = {entry.cells[column] for entry, cell_type in typed if not cell_type}
+        marks = cells.conventions(amounts[text][0] for text in text_cells)
         for entry, cell_type in typed:
             kind, _, format_currency = cell_type.partition(" ")  # such as "sum €", or "" for text
             readings, currency = amounts[entry.cells[column]]
-            values = [] if entry in self.shifted else _meanings(readings, {"."} if kind else marks)
+            cell_marks = {"."} if kind else marks
+            values = [] if entry in self.shifted else _possible_values(readings, cell_marks)
             entry.value = values[0] if values else None
             entry.currency = cells.currency(format_currency) if kind else currency
             entry.is_formula = kind == "sum"
@@ -128,22 +138,22 @@ class Table:
         dates = [cell for cell in filled if cells.date_readings(cell)]
         return bool(filled) and len(dates) >= len(filled) / 2
 
-    def _beginning(self) -> str:
-        return shown([self.header, *(entry.cells for entry in self.entries[:3])])
+    def _first_rows(self) -> str:
+        return shown([self.header, *(entry.cells for entry in self.entries[:_SAMPLE_ROWS])])
 
 
 def _padded(texts: list[str], width: int) -> list[str]:
     return texts if len(texts) >= width else texts + [""] * (width - len(texts))
 
 
-def _meanings(readings: dict[str, _ValueT], required: set[str]) -> list[_ValueT]:
+def _possible_values(readings: dict[str, _ValueT], conventions: set[str]) -> list[_ValueT]:
     """Return a cell's distinct values, or just one if its column uses a single convention."""
     values = list(readings.values())
     if len(values) < 2 or values[0] == values[1]:
         return values[:1]
-    if len(required) != 1:
+    if len(conventions) != 1:
         return values
-    (convention,) = required
+    (convention,) = conventions
     return [readings[convention]]
 
 
