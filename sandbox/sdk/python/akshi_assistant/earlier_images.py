@@ -25,8 +25,9 @@ def load_earlier_images(turns: Sequence[Turn], new_files: Parts) -> None:
         for part in filter(is_image, reversed(turn.files)):
             if any(_content(part) == _content(other) for other in shown):
                 continue  # the prompt already has this image
-            has_room = len(shown) < EARLIER_MAX and sum(map(_size, [*shown, part])) <= BYTES_MAX
-            image = _load(part) if has_room and age < TURNS_MAX else None
+            total_bytes = sum(map(_size_bytes, [*shown, part]))
+            fits = age < TURNS_MAX and len(shown) < EARLIER_MAX and total_bytes <= BYTES_MAX
+            image = _load(part) if fits else None
             if image is None:
                 turn.has_lost_images = True
             else:
@@ -39,7 +40,7 @@ def _content(part: Json) -> str:
     return str(part.get("raw", part.get("url")))
 
 
-def _size(part: Json) -> int:
+def _size_bytes(part: Json) -> int:
     """Return an upper bound on an image's loaded size in bytes."""
     if "raw" in part:
         return len(part["raw"]) * 3 // 4  # base64
@@ -52,7 +53,7 @@ def _needs_scaling(blob: Json) -> bool:
 
 
 def _load(part: Json) -> Json | None:
-    """Return an image in the format for prompts, or None if the node no longer has it."""
+    """Return an image in the format for prompts, or None if it is gone or cannot be scaled down."""
     try:
         if "raw" not in part:
             # A task may read only the blobs that it holds.

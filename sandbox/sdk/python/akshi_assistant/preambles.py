@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from akshi_assistant.history import Turn
 from akshi_assistant.node import Reporter, ask_node
 
+# This paragraph of the system prompt explains the preambles to the model.
 RULES = (
     "The app adds the lines in [brackets] before the user's messages. Use them, but never repeat "
     "them."
 )
+_UNKNOWN_TIME = (0, "")  # before every fact, so the facts go to a later message
 
 
 @dataclass(frozen=True)
@@ -25,7 +27,11 @@ class Fact:
 
 
 class Preambles:
-    """The preambles of one task's prompts."""
+    """The preambles of one task's prompts.
+
+    The constructor asks the node for the times of the messages and, with `has_facts`, for the facts
+    that are not private. Whatever the node cannot supply is left out of the preambles.
+    """
 
     def __init__(self, reporter: Reporter, *, has_facts: bool) -> None:
         # Maps a message's number, or "current", to its time in milliseconds and as text.
@@ -43,10 +49,10 @@ class Preambles:
         facts = list(self._facts)
         preambles = []
         for turn in turns:
-            at_ms, time = self._times.get(str(turn.first_number), (0, ""))
+            at_ms, time = self._times.get(str(turn.first_number), _UNKNOWN_TIME)
             preambles.append(_preamble([fact for fact in facts if fact.at_ms <= at_ms], time))
             facts = [fact for fact in facts if fact.at_ms > at_ms]
-        _, time = self._times.get("current", (0, ""))
+        _, time = self._times.get("current", _UNKNOWN_TIME)
         return [*preambles, _preamble(facts, time)]
 
 

@@ -10,13 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import akshi
-from akshi_assistant.messages import is_image
+from akshi_assistant.messages import blob_size_bytes, is_image
 from akshi_attachments import SEND_AS_PHOTO
 from akshi_values import Document, Fault, Json, is_earlier
 
 LARGE_BYTES = 2 << 20  # the reader's copies are no larger
 _TOO_LARGE = f"it is too large for the model; {SEND_AS_PHOTO}"
 _REJECTED = "the model cannot see it; type what it shows, or switch to a model that accepts images"
+# There is no fault code for an unsupported or oversized image, and each provider words the error
+# differently. These patterns match the messages of providers, the node and this SDK.
 _ABOUT_IMAGES = re.compile(r"image|multi-?modal|\bvision|content must be a string", re.IGNORECASE)
 _ABOUT_SIZE = re.compile(r"too.large|returned 413|into memory|image.* exceed", re.IGNORECASE)
 
@@ -31,7 +33,13 @@ class _Image:
 
 
 class RequestImages:
-    """Loads the images among `parts`. With `may_drop`, an answer without them is acceptable."""
+    """The images among a request's `parts`, which the constructor loads.
+
+    With `may_drop`, an answer without the images is acceptable. Otherwise, none is ever left out.
+
+    Raises:
+        Fault: An image cannot be read, or it does not fit into memory and may not be dropped.
+    """
 
     def __init__(self, parts: Sequence[Json] = (), *, may_drop: bool = False) -> None:
         self._may_drop = may_drop
@@ -76,9 +84,11 @@ class RequestImages:
         """Leave out images after a prompt was rejected for `why`. Return whether there were any.
 
         With `only_if_blamed`, the images stay unless `why` mentions images or their size.
-        Providers have no error code for either, so the wording of `why` is matched.
+        If it mentions their size and some images are large, only those are left out.
         """
-        images = [image for image in self._images if image.shown and self._may_drop]
+        if not self._may_drop:
+            return False
+        images = [image for image in self._images if image.shown]
         is_about_size = bool(_ABOUT_SIZE.search(why))
         if is_about_size and (large := [image for image in images if image.is_large]):
             images = large
@@ -90,8 +100,8 @@ class RequestImages:
         return bool(images)
 
     def _add(self, part: Json) -> None:
-        # An inline image is always small. A blob's URL ends with its size.
-        is_large = "raw" not in part and int(part["url"].rpartition("/")[2]) > LARGE_BYTES
+        # An inline image is always small.
+        is_large = "raw" not in part and blob_size_bytes(part["url"]) > LARGE_BYTES
         may_shrink = is_large and part["mediaType"] == "image/jpeg"
         image = _Image(part, is_large=is_large, may_shrink=may_shrink, problem=_TOO_LARGE)
         self._images.append(image)
@@ -100,7 +110,9 @@ class RequestImages:
         except Fault as fault:
             if not _ABOUT_SIZE.search(fault.why):
                 raise
-            self.shrink()  # the agent's memory is full
+            # The agent's memory is full. This shrinks the images that are already loaded, and loads
+            # a smaller copy of this one if it can.
+            self.shrink()
             if not (image.shown or self._may_drop):
                 raise
 
@@ -110,19 +122,19 @@ def _name_of(part: Json) -> str:
 
 
 def smaller_copy(part: Json) -> Json | None:
-    """Ask the node's reader to scale a photo down. Return None if that fails."""
-    pieces = []
+    """Have the node's reader scale a JPEG blob down to a PNG. Return None if that fails."""
+    chunks = []
     after: str | None = ""
     try:
         while after is not None:
             body = json.dumps({"url": part["url"], "as": "image", "after": after})
             response = akshi._fetch(f"{akshi._READER}/part", method="POST", body=body)
             document = Document.read(json.loads(response.text))
-            if document.notes:
+            if document.notes:  # the reader reports a failure as a note
                 return None
-            pieces += [section.text for section in document.sections]
+            chunks += [section.text for section in document.sections]
             after = document.next
-        return {"raw": "".join(pieces), "mediaType": "image/png"}
+        return {"raw": "".join(chunks), "mediaType": "image/png"}
     except MemoryError:
         return None
     except Fault as fault:  # for example, from a node of release 0.6

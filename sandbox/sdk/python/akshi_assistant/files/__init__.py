@@ -1,8 +1,10 @@
-"""The implementation of the file tools, which `akshi_assistant.tools.files` offers to a model.
+"""The implementation of the file tools.
 
-search.py   searches the granted folders
-remote.py   asks documents agents for files
-names.py    matches file names and queries, for both kinds of search
-tables/     totals a column of a spreadsheet
-cells.py    parses the amounts and dates in a spreadsheet's cells
+Start with `akshi_assistant.tools.files`, which offers the tools to a model, and calls these:
+
+    search.py  searches the granted folders, and reads notes
+    remote.py  asks documents agents for files
+    names.py   matches file names and queries, for both kinds of search
+    tables/    totals a column of a spreadsheet
+    cells.py   parses the amounts and dates in a spreadsheet's cells
 """

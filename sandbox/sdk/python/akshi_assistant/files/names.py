@@ -1,4 +1,4 @@
-"""Match files against the name or query that a model wrote.
+"""Match files against the name or query that a model wrote, and attach the matching file.
 
 Both the assistant's file tools and the built-in documents agent use this module.
 """
@@ -19,13 +19,14 @@ _EXCERPT_CHARS = 120
 _ACCENTS = re.compile("[\u0300-\u036f]")
 # This lists the separators, because `\w` does not match the vowel signs of Indic scripts.
 _WORD = re.compile(r"\d+|[^\s\d!-/:-@\[-`{-~“”„«»、。]+")
-_FILLERS = frozenset({"a", "the", "my", "of", "file"})
+_STOP_WORDS = frozenset({"a", "the", "my", "of", "file"})
 _SUFFIX = re.compile(r"\.[A-Za-z]{2,4}$")
-_CITATION = re.compile(r"^- |, page \d+$")  # as in the sources of the documents agent
+# A model may copy a name from the sources that a documents agent cites, as in "- a.pdf, page 2".
+_CITATION = re.compile(r"^- |, page \d+$")
 
 
 def folded(text: str) -> str:
-    """Return `text` without letter case and accents."""
+    """Case-fold `text` and remove its accents, for comparisons that ignore both."""
     if text.isascii():
         return text.lower()
     plain = _ACCENTS.sub("", unicodedata.normalize("NFKD", text).casefold())
@@ -35,7 +36,7 @@ def folded(text: str) -> str:
 def words_of(query: str) -> list[str]:
     """Split `query` into distinct folded words. Stop words are dropped if other words remain."""
     words = _WORD.findall(folded(query))
-    keywords = [word for word in words if word not in _FILLERS] or words
+    keywords = [word for word in words if word not in _STOP_WORDS] or words
     return list(dict.fromkeys(keywords))[:_WORDS_MAX]
 
 
@@ -57,14 +58,15 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
     paths = list(paths)
     by_rank: dict[int, list[str]] = {}  # keyed by position in `fits`, so lower is better
     for path in paths:
-        whole = folded(path)
-        if words and all(word in whole for word in words):
-            stem = re.sub(r"\.\w+$", "", whole)
-            is_in_name = not words.isdisjoint(_WORD.findall(stem.rpartition("/")[2]))
-            has_words = is_in_name and words.issubset(_WORD.findall(whole))
-            fits = [path == exact, whole.endswith(end), stem.endswith(end), has_words]
-            if any(fits):
-                by_rank.setdefault(fits.index(True), []).append(path)
+        folded_path = folded(path)
+        if not (words and all(word in folded_path for word in words)):
+            continue
+        stem = re.sub(r"\.\w+$", "", folded_path)
+        is_in_name = not words.isdisjoint(_WORD.findall(stem.rpartition("/")[2]))
+        has_words = is_in_name and words.issubset(_WORD.findall(folded_path))
+        fits = [path == exact, folded_path.endswith(end), stem.endswith(end), has_words]
+        if any(fits):
+            by_rank.setdefault(fits.index(True), []).append(path)
     if by_rank:
         return by_rank[min(by_rank)]
     if suffix := _SUFFIX.search(typed):
@@ -78,16 +80,17 @@ def score(words: list[str], path: str, in_text: Iterable[str] = ()) -> int:
 
     `in_text` lists the words that were found in its text. The granted folder's name does not count.
     """
-    below_folder = folded(path.split("/", 2)[-1])
-    in_path = [word for word in words if word in below_folder]
+    relative_path = folded(path.split("/", 2)[-1])
+    in_path = [word for word in words if word in relative_path]
     anywhere = {*in_path, *in_text}
     return sum(map(len, anywhere)) + sum(map(len, in_path))
 
 
 def ranked(scores: Mapping[str, int], words: list[str]) -> list[str]:
     """Return the best paths first, dropping any below half the top score if there are `words`."""
-    least = max([1, *scores.values()]) / 2 if words else 0
-    good = [path for path in scores if scores[path] >= least]
+    # The top score counts as at least 1, so that a path with a score of 0 is always dropped.
+    threshold = max([1, *scores.values()]) / 2 if words else 0
+    good = [path for path in scores if scores[path] >= threshold]
     return sorted(good, key=lambda path: -scores[path])[:FOUND_MAX]
 
 
@@ -102,7 +105,7 @@ def excerpt(words: list[str], text: str) -> str:
 
 
 def part_of(path: str) -> Json:
-    """Return a file as a message part. Raises ValueError if it is empty or too large."""
+    """Return a file as a message part. Raises Fault, or ValueError if it is empty or too large."""
     name = path.rpartition("/")[2]
     media_type = mimetypes.guess_type(name)[0] or "application/octet-stream"
     with akshi.filesystem.open(path, "rb") as file:

@@ -11,7 +11,7 @@ from akshi_values import Fault, Json, Task
 
 WAIT_MS = 300_000  # the node ends the wait after seconds if the other device is offline
 # An agent that does not understand the request's metadata reads this text as a question.
-_TEXTS = {"find": "Find files about: ", "send": "Send me this file: "}
+_FALLBACK_TEXTS = {"find": "Find files about: ", "send": "Send me this file: "}
 _PROBLEM_CHARS_MAX = 500  # the other agent controls this text
 _REFUSED = (
     "gives only excerpts, through ask_agent. For whole files, its device needs release 0.7, and"
@@ -20,7 +20,13 @@ _REFUSED = (
 
 
 class Answer(NamedTuple):
-    """An agent's excerpts by path, notes for the model, and the file that it attached, if any."""
+    """The result of a request.
+
+    Attributes:
+        found: An excerpt, which may be empty, for each matching file by its `ADDRESS:PATH`.
+        notes: Sentences that tell the model why the result may be incomplete.
+        file: The file part that the agent attached, if any.
+    """
 
     found: dict[str, str]
     notes: list[str]
@@ -39,13 +45,15 @@ def split(typed: str, agents: list[str]) -> tuple[str, str]:
 class Request:
     """A request to a documents agent. The constructor sends it, and `answer` waits for it.
 
-    `action` is "find" for a query, or "send" for the name of a file.
+    `action` is "find" if `text` is a query, or "send" if it is the name of a file. If the node
+    refuses to send the request, `answer` reports that. The constructor raises `Fault` only if the
+    task was canceled.
     """
 
     def __init__(self, address: str, action: str, text: str) -> None:
         self._address = address
-        self._refusal = ""
-        part = {"text": _TEXTS[action] + text, "metadata": {"documents": {action: text}}}
+        self._refusal = ""  # why the request was not sent, in which case there is no `_id`
+        part = {"text": _FALLBACK_TEXTS[action] + text, "metadata": {"documents": {action: text}}}
         try:
             self._id = akshi.a2a.send(address, [part], continues=True)
         except Fault as fault:

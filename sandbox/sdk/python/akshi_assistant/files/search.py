@@ -1,6 +1,7 @@
-"""Search the granted folders by name and text, with a bounded effort.
+"""Search the granted folders by name and text, with a bounded effort, and read the notes in them.
 
-A result comes with notes: sentences that tell the model what was not searched.
+A *note* is one of the user's Markdown or text files. A search also returns *warnings*: sentences
+that tell the model what was not searched.
 """
 
 import re
@@ -26,7 +27,7 @@ _LIST_BYTES_MAX = 4_000  # a longer note is more than a list
 
 
 def named(folders: list[str], typed: str) -> tuple[list[str], list[str]]:
-    """Return the paths that best match the name `typed`, and notes. No other file is read."""
+    """Return the paths that best match the name `typed`, and warnings. No other file is read."""
     path = names.absolute(typed)
     inside = [folder for folder in folders if path.startswith(f"{folder}/")]
     try:
@@ -36,13 +37,15 @@ def named(folders: list[str], typed: str) -> tuple[list[str], list[str]]:
     except Fault as fault:
         if fault.code not in _FILE_FAULTS:
             raise
-    files, notes = _walk(inside or folders)
-    return names.best_named(files, typed), notes
+    files, warnings = _walk(inside or folders)
+    return names.best_named(files, typed), warnings
 
 
 def in_other_form(folders: list[str], path: str) -> str | None:
-    """Return the file whose path differs from `path` only in how its accents are encoded."""
-    files, _ = _walk([] if path.isascii() else folders)
+    """Return the file whose path equals `path` after Unicode normalization, or None."""
+    if path.isascii():
+        return None
+    files, _ = _walk(folders)
     wanted = unicodedata.normalize("NFC", path)
     return next((file for file in files if unicodedata.normalize("NFC", file) == wanted), None)
 
@@ -95,28 +98,51 @@ def list_named(folders: list[str], query: str) -> tuple[str, str] | None:
 
 
 def _name_words(path: str) -> set[str]:
+    """Return the words of a list's name, so that "Shopping list.md" is named "shopping"."""
     stem = path.rpartition("/")[2].removesuffix(".md")
     return set(names.words_of(stem)) - {"list"}
 
 
 def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
-    """Search names and text for `query`. Return the best paths with their excerpts, and notes.
+    """Search names and text for `query`. Return the best paths with their excerpts, and warnings.
 
     An excerpt has the best matching lines and counts the others. It is empty if only the name
-    matches.
+    matches. A query without words finds the newest files.
     """
     words = names.words_of(query)
-    files, notes = _walk(folders)
+    files, warnings = _walk(folders)
     newest = sorted(files, key=lambda path: -files[path].modified_ms)
     scores = {path: names.score(words, path) for path in newest}
     readable = [path for path in newest if words and not path.lower().endswith(_MEDIA)]
     # The search may hit its limits, so read the most promising and the cheapest files first.
     readable.sort(key=lambda path: (-scores[path], not path.lower().endswith(_PLAIN_TEXT)))
-    # Each entry is a path and a cursor. The rest of a long file waits for the other files' turns.
-    waiting = deque((path, "") for path in readable)
-    in_text: dict[str, set[str]] = {}  # the query's words that each file contains
-    matching: dict[str, list[tuple[int, str]]] = {}  # each file's result of `_matching_lines`
-    unread = set()
+    matches, text_warnings = _search_text(readable, words)
+    warnings += text_warnings
+    for path, match in matches.items():
+        scores[path] = names.score(words, path, match.words)
+    best = names.ranked(scores, words)
+    if len(best) == names.FOUND_MAX:
+        warnings.append("More files may match.")
+    excerpts = {
+        path: _best_lines(words, matches[path].lines) if path in matches else "" for path in best
+    }
+    return excerpts, warnings
+
+
+class _TextMatch:
+    """The query's words that a file contains, and its result of `_matching_lines`."""
+
+    def __init__(self) -> None:
+        self.words: set[str] = set()
+        self.lines: list[tuple[int, str]] = []
+
+
+def _search_text(paths: list[str], words: list[str]) -> tuple[dict[str, _TextMatch], list[str]]:
+    """Read `paths` in order, within the limits. Return the matches by path, and warnings."""
+    # Each entry is a path and a cursor. The rest of a long file waits behind the other files.
+    waiting = deque((path, "") for path in paths)
+    matches: dict[str, _TextMatch] = {}
+    incomplete = set()
     end_ms = akshi.task.now() + READING_MS
     for _ in range(READS_MAX):
         if not waiting or akshi.task.now() > end_ms:
@@ -127,25 +153,23 @@ def find(folders: list[str], query: str) -> tuple[dict[str, str], list[str]]:
         except Fault as fault:
             if fault.code not in _FILE_FAULTS:
                 raise
-            unread.add(path)
+            incomplete.add(path)
             continue
-        if document.notes and document.kind != "other":
-            unread.add(path)
+        if document.notes and document.kind != "other":  # "other" is a file that is not a document
+            incomplete.add(path)
         if document.next is not None:
             waiting.append((path, document.next))
         text = names.folded(document.text)
         if hits := [word for word in words if word in text]:
-            in_text.setdefault(path, set()).update(hits)
-            scores[path] = names.score(words, path, in_text[path])
-            matching.setdefault(path, []).extend(_matching_lines(hits, document.text))
+            match = matches.setdefault(path, _TextMatch())
+            match.words.update(hits)
+            match.lines += _matching_lines(hits, document.text)
+    warnings = []
     if waiting:
-        notes.append(f"The search reached its limit before the text of {len(waiting)} files.")
-    if unread:
-        notes.append(f"The text of {len(unread)} files could not be read completely.")
-    best = names.ranked(scores, words)
-    if len(best) == names.FOUND_MAX:
-        notes.append("More files may match.")
-    return {path: _best_lines(words, matching.get(path, [])) for path in best}, notes
+        warnings.append(f"The search reached its limit before the text of {len(waiting)} files.")
+    if incomplete:
+        warnings.append(f"The text of {len(incomplete)} files could not be read completely.")
+    return matches, warnings
 
 
 def _matching_lines(words: list[str], text: str) -> list[tuple[int, str]]:
@@ -169,7 +193,7 @@ def _best_lines(words: list[str], matching: list[tuple[int, str]]) -> str:
 
 
 def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:
-    """List the files in `folders` and their subfolders, breadth first, without hidden ones."""
+    """Return the files under `folders`, breadth first and without hidden ones, and warnings."""
     files: dict[str, File] = {}
     waiting = deque((folder, "") for folder in folders)  # each with the cursor of its listing
     skipped = 0
@@ -194,5 +218,6 @@ def _walk(folders: list[str]) -> tuple[dict[str, File], list[str]]:
             else:
                 files[f"{folder}/{entry.name}"] = entry
     skipped += len(waiting)
-    note = f"{skipped} folders were not searched: too many, or unreadable."
-    return files, [note] if skipped else []
+    if skipped:
+        return files, [f"{skipped} folders were not searched: too many, or unreadable."]
+    return files, []

@@ -3,7 +3,6 @@
 The docstrings of the tool functions are sent to the model.
 """
 
-# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 import inspect
 import re
 from collections.abc import Callable
@@ -15,25 +14,25 @@ import akshi
 from akshi_assistant.files import remote, search, tables
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
 from akshi_assistant.files.tables.report import Question
+from akshi_assistant.messages import blob_size_bytes
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_assistant.tools.release_0_6 import (
-    LISTED_MAX,
-    PART_CHARS,
-    document_part,
-    list_files,
-    read_file,
-    text_part,
-)
+from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, text_part
 from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
-from akshi_values import Document, Fault, Json
+from akshi_values import Fault, Json
+
+# isort: split
+# These names are unused here, but agents written for earlier releases may import them.
+from akshi_assistant.tools.release_0_6 import LISTED_MAX, list_files, read_file  # noqa: F401
+from akshi_values import Document  # noqa: F401
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
 ATTACHED_MAX = 32  # half of the parts that a message may have
 ATTACHED_BYTES_MAX = 128 << 20  # the node's limit for one message
+_DRAFT_NAME_CHARS_MAX = 60
 # The start of an HTML tag, but not of an email address such as <ann@example.org>.
 _TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")
 _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|ics|png|jpe?g)$")
@@ -47,7 +46,7 @@ def tools(grants: "Grants") -> list[Tool]:
     if grants.folders:
         offered += [release_0_6.listing_tool(grants), _READ_ANY_FILE(grants)]
     if grants.folders or grants.documents:
-        offered += [tool(grants) for tool in _WITH_GRANTS]
+        offered += [build(grants) for build in _SEARCHING_TOOLS]
     if offered or grants.is_owner:
         offered.append(_SEND_DRAFT)
     return offered
@@ -77,6 +76,7 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     try:
         return _text_of(grants, full_path, part)
     except Fault as fault:
+        # The stored name may encode its accents in another Unicode normalization form.
         is_missing = fault.code == "invalid"
         if is_missing and (stored := search.in_other_form(grants.folders, full_path)):
             return _text_of(grants, stored, part)
@@ -94,8 +94,9 @@ def _find_files(grants: "Grants", query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
     # If the query names a list, stop there. Reading other files or asking an agent would add to the
     # task's data flow label, and ticking off an item of the list would then need approval.
-    if grants.has_documents_rules and (listed := search.list_named(grants.writable, query)):
-        return f"{_listed(list(listed))}\nThis list has that name, so nothing else was searched."
+    if grants.has_documents_rules and (note := search.list_named(grants.writable, query)):
+        path, text = note
+        return f"{_untrusted([path, text])}\nThis list has that name, so nothing else was searched."
     # Ask the agents first. After reading the private folders, asking could need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
     found, notes = search.find(grants.folders, query)
@@ -106,7 +107,7 @@ def _find_files(grants: "Grants", query: str) -> str:
         if answer.found:
             notes.append("A documents agent shows one match per file. Read the file for the rest.")
     lines = [f"{path}\n  {excerpt}".rstrip() for path, excerpt in found.items()]
-    return "\n".join([_listed(lines) if lines else "No file was found.", *notes])
+    return "\n".join([_untrusted(lines) if lines else "No file was found.", *notes])
 
 
 def _send_file(grants: "Grants", path: str) -> str:
@@ -119,7 +120,7 @@ def _send_file(grants: "Grants", path: str) -> str:
         _attach(part_of(file) if isinstance(file, str) else file)
     except ValueError as unsendable:
         raise NotCalled(str(unsendable)) from None
-    return f"The user gets this file with your answer:\n{_listed([found])}"
+    return f"The user gets this file with your answer:\n{_untrusted([found])}"
 
 
 def send_draft(name: str, text: str) -> str:
@@ -129,7 +130,8 @@ def send_draft(name: str, text: str) -> str:
     if _OTHER_FORMAT.search(name.strip()):
         raise NotCalled("a draft can only be a .txt or .md file; use .txt, and tell the user")
     stem = re.sub(r"(?i)\.(md|txt)$", "", re.split(r"[/\\]", name.strip())[-1])
-    stem = re.sub(r'[\x00-\x1f:*?"<>|]', "_", stem)[:60].strip(". ") or "draft"
+    # Replace the characters that Windows does not allow in a file name.
+    stem = re.sub(r'[\x00-\x1f:*?"<>|]', "_", stem)[:_DRAFT_NAME_CHARS_MAX].strip(". ") or "draft"
     is_plain = name.strip().lower().endswith(".txt")
     filename = f"{stem}.txt" if is_plain else f"{stem}.md"
     # Viewers load images automatically, so an image URL could exfiltrate data. Disable HTML tags
@@ -151,11 +153,14 @@ def _total_table(
 ) -> str:
     """Sum a CSV or Excel column exactly, over the rows with `match`. An empty column lists them."""
     found, file = _locate(grants, path)
-    return _listed([found, tables.total(file, Question(column, match, period, group_by))])
+    return _untrusted([found, tables.total(file, Question(column, match, period, group_by))])
 
 
 def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
-    """Return the path of the one file that `typed` names, and its local path or file part."""
+    """Return the path of the one file that `typed` names, and its local path or file part.
+
+    Raises NotCalled if no file or several files match, or if the search was incomplete.
+    """
     address, name = remote.split(typed, grants.documents)
     paths, notes = ([], []) if address else search.named(grants.folders, name)
     if len(paths) == 1 and folded(paths[0]).endswith(folded(absolute(name))):
@@ -171,22 +176,21 @@ def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
     if len(best) == 1 and not notes and (file := files[best[0]]):
         return best[0], file
     if len(best) > 1 or any(files[path] for path in best):
-        notes.append(f"give the whole path of one of these files:\n{_listed(best[:FOUND_MAX])}")
+        notes.append(f"give the whole path of one of these files:\n{_untrusted(best[:FOUND_MAX])}")
     raise NotCalled("\n".join(notes).rstrip(".") or "no file has this name; use find_files")
 
 
 def _attach(file: Json) -> None:
     """Attach a file to the answer, unless the node would then refuse the whole answer."""
     urls = [part.get("url", "") for part in (*akshi._attached, file)]
-    # A blob's URL ends with its size.
-    size = sum(int(url.rpartition("/")[2]) for url in urls if url.startswith("akshi-blob:"))
-    if len(urls) > ATTACHED_MAX or size > ATTACHED_BYTES_MAX:
+    size_bytes = sum(blob_size_bytes(url) for url in urls if url.startswith("akshi-blob:"))
+    if len(urls) > ATTACHED_MAX or size_bytes > ATTACHED_BYTES_MAX:
         raise NotCalled("this answer cannot carry more files; the user must ask again for the rest")
     akshi.task.attach(file)
 
 
-def _listed(lines: list[str]) -> str:
-    """Join lines that come from files, and mark them as untrusted."""
+def _untrusted(lines: list[str]) -> str:
+    """Join lines that come from files, truncate them, and mark them as untrusted."""
     text = "\n".join(lines)
     return marked("files", text[:PART_CHARS]) + ("\n(Cut off.)" if len(text) > PART_CHARS else "")
 
@@ -198,23 +202,28 @@ def _with_grants(
 
     The signature is read once, and the result builds the tool for a task. A call's title is `verb`
     and its first argument. `is_trusted` means that `function` marks untrusted text itself.
+
+    Unlike `tool_of`, the tool treats a null argument as omitted, and accepts an integer for a
+    string. Its name is the function's name without the leading underscore.
     """
     name = function.__name__.lstrip("_")
     parameters = list(inspect.signature(function).parameters.values())[1:]
-    needed = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
-    schema = object_schema({item.name: item.annotation for item in parameters}, needed)
-    texts = {key for key, kind in schema["properties"].items() if kind.get("type") == "string"}
+    required = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
+    schema = object_schema({item.name: item.annotation for item in parameters}, required)
+    strings = {key for key, kind in schema["properties"].items() if kind.get("type") == "string"}
 
     def call(grants: "Grants", arguments: Json) -> str:
         given = {key: value for key, value in arguments.items() if value is not None}
         # Models write a year or an invoice number as a number.
-        given |= {key: str(given[key]) for key in texts & given.keys() if type(given[key]) is int}
+        for key in strings & given.keys():
+            if type(given[key]) is int:  # `isinstance` would also accept a boolean
+                given[key] = str(given[key])
         if problem := problem_in(given, schema, name):
             raise NotCalled(problem)
         return function(grants, **given)
 
     def title(arguments: Json) -> str:
-        return f"{verb} {arguments[needed[0]]}"
+        return f"{verb} {arguments[required[0]]}"
 
     about = str(function.__doc__)
     return lambda grants: Tool(
@@ -224,7 +233,7 @@ def _with_grants(
 
 _READ_ANY_FILE = _with_grants(_read_file, "read", is_trusted=False)
 _SEND_DRAFT = replace(tool_of(send_draft, title=lambda _: "attached a draft"), is_trusted=True)
-_WITH_GRANTS = (
+_SEARCHING_TOOLS = (
     _with_grants(_find_files, "searched files for"),
     _with_grants(_send_file, "attached"),
     _with_grants(_total_table, "totaled"),

@@ -22,16 +22,16 @@ def tools(grants: "Grants") -> list[Tool]:
     if not (grants.profile.has_memory_tools and grants.has_memory):
         return []
     if not grants.has_offers:
-        return list(_TOOLS)
-    remembering, forgetting = _TOOLS
-    return [replace(remembering, intercept=partial(_offer_fact, Offers("remember"))), forgetting]
+        return [_REMEMBER, _FORGET]
+    intercept = partial(_offer_fact, Offers("remember"))
+    return [replace(_REMEMBER, intercept=intercept), _FORGET]
 
 
 def _offer_fact(offers: Offers, arguments: Json, reply: int) -> str:
     """Intercept a call to `remember`. See `Offers.instead_of`."""
     fact = " ".join(arguments["fact"].split())
-    whole = {"fact": fact, "private": arguments.get("private", False)}
-    return offers.instead_of({"fact": fact}, reply, whole)
+    normalized = {"fact": fact, "private": arguments.get("private", False)}
+    return offers.instead_of({"fact": fact}, reply, normalized)
 
 
 def remember(fact: str, private: Annotated[bool, "only if the user says so"] = False) -> str:
@@ -44,14 +44,13 @@ def forget(fact: str) -> str:
     """Delete a remembered fact, even one that you cannot see, given its main words."""
     if call_node("forget", fact):
         return "Forgotten."
+    # No ordinary fact matched. The node does not reveal whether a private fact did.
     return "Done. If one private fact had these words, it is deleted. Earlier chats are unchanged."
 
 
-_TOOLS = (
-    replace(
-        tool_of(remember, title=lambda _: "remembered a fact", is_atomic=True),
-        is_trusted=True,
-        shows_facts=True,
-    ),
-    replace(tool_of(forget, title=lambda _: "forgot a fact", is_atomic=True), is_trusted=True),
+_REMEMBER = replace(
+    tool_of(remember, title=lambda _: "remembered a fact", is_atomic=True),
+    is_trusted=True,
+    shows_facts=True,
 )
+_FORGET = replace(tool_of(forget, title=lambda _: "forgot a fact", is_atomic=True), is_trusted=True)

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 # None would make the tool's schema nullable.
 _NOT_GIVEN = "\0"
 _NO_ITEMS: list[str] = []  # never modified
-# The prefix of the node's refusal if the note is already as requested. That is reported as a
-# result, so that the model does not try to correct its call.
-_IDLE = "nothing to change: "
+# If a note is already as requested, docs/spec/agent-abi.md specifies that the reason of the fault
+# starts with this prefix. There is no separate fault code.
+_UNCHANGED_PREFIX = "nothing to change: "
 
 
 def tools(grants: "Grants") -> list[Tool]:
@@ -56,9 +56,11 @@ def edit_note(
     try:
         _write("edit-note", path=path, old=old, new=new, tick=tick, remove=remove, heading=heading)
     except NotCalled as refusal:
-        if not str(refusal).startswith(_IDLE):
+        reason = str(refusal)
+        if not reason.startswith(_UNCHANGED_PREFIX):
             raise
-        return f"Nothing changed: {str(refusal).removeprefix(_IDLE)}."
+        # Report this as a result, so that the model does not try to correct its call.
+        return f"Nothing changed: {reason.removeprefix(_UNCHANGED_PREFIX)}."
     return "Changed."
 
 
@@ -69,6 +71,7 @@ def keep_file(name: str) -> str:
 
 
 def _write(function: str, **arguments: str | list[str]) -> None:
+    """Call the node. Raises NotCalled with the node's reason if it rejects the arguments."""
     try:
         call_node(function, json.dumps(arguments, ensure_ascii=False))
     except Fault as fault:

@@ -1,6 +1,7 @@
 """The tool that searches earlier conversations and private facts: `recall`.
 
-The docstring of the tool function is sent to the model.
+The docstring of the tool function is sent to the model. The node's result is specified under
+"Searching the memory" in docs/spec/agent-abi.md.
 """
 
 from dataclasses import replace
@@ -24,9 +25,9 @@ def recall(query: str) -> str:
     found = call_node("search-memory", query)
     lines = []
     for passage in found["passages"] or ():
-        said = "\n".join(f"{message['role']}: {message['text']}" for message in passage["messages"])
-        lines += [f"On {passage['date']}:", marked("recall", said)]
-    if found["passages"] is None:
+        messages = [f"{message['role']}: {message['text']}" for message in passage["messages"]]
+        lines += [f"On {passage['date']}:", marked("recall", "\n".join(messages))]
+    if found["passages"] is None:  # the owner did not send the task directly
         lines.append("This task cannot search earlier conversations.")
     elif not found["passages"]:
         lines.append("No earlier conversation matches. Other words may find one.")
@@ -42,6 +43,6 @@ def recall(query: str) -> str:
 
 _RECALL = replace(
     tool_of(recall, title=lambda _: "searched earlier conversations"),
-    is_trusted=True,
+    is_trusted=True,  # `recall` marks the passages as untrusted itself
     is_result_kept=False,  # a copy would outlive the deletion of a fact or of its conversation
 )

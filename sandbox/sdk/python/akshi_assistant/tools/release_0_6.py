@@ -1,7 +1,8 @@
 """The tools and prompts of release 0.6, which an assistant without an edition keeps.
 
-This module is frozen: change it only to correct a wrong result or to close a leak. Today's tools
-import the parts that they still share. To improve such a part, give today's tool its own version.
+This module is frozen: change it only to correct a wrong result or to close a leak. The tools of
+later editions import the parts that they share with it. To improve such a part, give the newer tool
+its own version.
 
 The docstrings of the tool functions are sent to the model.
 """
@@ -26,8 +27,10 @@ if TYPE_CHECKING:
 
 PART_CHARS = 12_000  # about 3,000 tokens, so that several parts fit into a local model's window
 LISTED_MAX = 200  # directory entries per call
-_NOTES_MAX = 5
-SOURCES_HEADING = "\n\nSources:\n"  # ends a research result, followed by one `- URL` per line
+_NOTES_MAX = 5  # the reader's warnings that follow one part of a document
+# A research agent answers in plain text, and may run another release. Its answer ends with this
+# heading and one `- URL` per line, which `_cited_urls` parses.
+SOURCES_HEADING = "\n\nSources:\n"
 HOSTS_SHOWN_MAX = 12  # in the tool's description
 _RESEARCH = (
     "Research a question on the web. Prefer this to read_page. Any website may see the question: "
@@ -37,7 +40,7 @@ _HTML = ("text/html", "application/xhtml+xml")
 # The node answers requests for these hosts itself, and some of them change what it has stored.
 _RESERVED_URL = r"\w+://([^/?]*[.@])?akshi\.internal\.?(:\d*)?([/?]|$)"
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
-_FUNCTIONS = {"remind": "add-reminder", "run": "add-run", "watch": "add-watcher"}
+_NODE_FUNCTION_OF_KIND = {"remind": "add-reminder", "run": "add-run", "watch": "add-watcher"}
 
 
 # --- files ----------------------------------------------------------------------------------------
@@ -87,7 +90,7 @@ def document_part(
     `read` replaces `akshi.files.text`, and `cut` replaces `text_part`.
     """
     whole = Document([], [], "", "")
-    notes: dict[str, None] = {}
+    notes: dict[str, None] = {}  # an ordered set
     after: str | None = ""
     chars = 0
     while after is not None and chars <= part * PART_CHARS:
@@ -101,7 +104,11 @@ def document_part(
 
 
 def text_part(text: str, part: int, part_chars: int = PART_CHARS, *, first_part: int = 1) -> str:
-    """Return part number `part` of `text`, and tell the model if another part follows."""
+    """Return part number `part` of `text`, and tell the model if another part follows.
+
+    `first_part` is the number of the part with which `text` starts. Raises NotCalled if `part` is
+    out of range.
+    """
     start = (part - first_part) * part_chars
     if part < first_part or (part > 1 and start >= len(text)):
         raise NotCalled(f"there is no part {part}; the parts start at 1 and end where one says so")
@@ -115,7 +122,7 @@ def text_part(text: str, part: int, part_chars: int = PART_CHARS, *, first_part:
 
 
 def web_tools(grants: "Grants") -> list[Tool]:
-    """Return `read_page` and `research`, as far as the task may use them."""
+    """Return `read_page` and `research`, if the task may use them."""
     offered = page_tools(grants, _READ_PAGE, PageReader())
     if grants.research:
         offered.append(research_tool(grants, _RESEARCH))
@@ -208,6 +215,7 @@ def _research_title(arguments: Json) -> str:
 
 
 def _research(grants: "Grants", schema: Json, arguments: Json) -> Result:
+    """Send the question, and return a function that waits for the answer and records its URLs."""
     if problem := problem_in(arguments, schema, "research"):
         raise NotCalled(problem)
     task_id = akshi.a2a.send(grants.research, " ".join(arguments["question"].split()))
@@ -219,11 +227,15 @@ def _research(grants: "Grants", schema: Json, arguments: Json) -> Result:
                 return "The research did not start in time."
         if not ended.completed:
             return f"The research failed. Tell the user why: {ended.why}"
-        _, heading, listed = ended.text.rpartition(SOURCES_HEADING)
-        grants.sources.extend(re.findall(r"^- (\S+)$", listed, re.MULTILINE) if heading else ())
+        grants.sources.extend(_cited_urls(ended.text))
         return ended.text
 
     return result
+
+
+def _cited_urls(answer: str) -> list[str]:
+    _, heading, sources = answer.rpartition(SOURCES_HEADING)
+    return re.findall(r"^- (\S+)$", sources, re.MULTILINE) if heading else []
 
 
 # --- schedules ------------------------------------------------------------------------------------
@@ -236,7 +248,7 @@ def schedule(
     when: in 20m | friday 9:00 | 2027-03-01 18:30 | every 2h | cron 0 7 * * *
     """
     body = json.dumps({"text": text, "when": when, "timezone": timezone})
-    return str(call_node(_FUNCTIONS[kind], body))
+    return str(call_node(_NODE_FUNCTION_OF_KIND[kind], body))
 
 
 def list_schedules() -> str:

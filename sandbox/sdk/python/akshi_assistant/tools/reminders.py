@@ -1,7 +1,7 @@
 """The tools for reminders, scheduled tasks and watchers.
 
 The docstrings of the tool functions are sent to the model. They contain no example values, because
-small models copy them.
+small models copy them. The node's functions are specified in docs/spec/schedules.md.
 """
 
 import json
@@ -21,9 +21,11 @@ _When = Annotated[
     "calculate a date.",
 ]
 _NewTime = Annotated[str, "the new time, in the user's words in English"]
-_Word = Annotated[str, "what it is about"]
+_Subject = Annotated[str, "what it is about"]
 _IN_ENGLISH = "Translate the time into English."
-WATCHED_PAGE = "Only when this page changes: "  # starts a line of a watcher's text
+# A watcher's URL is stored in its text, on a line that starts with this prefix.
+# sandbox/builtin/assistant/watched_page.py reads it back. Stored watchers depend on the wording.
+WATCHED_PAGE = "Only when this page changes: "
 
 
 def set_reminder(text: str, when: _When) -> str:
@@ -52,7 +54,9 @@ def watch(
     is_duration = how_often.strip()[:1].isdecimal() and not re.search(r"\*|every|each", how_often)
     when = f"every {how_often}" if is_duration else how_often
     # With a baseline, the first run may post the current state silently, since it is not news.
-    has_baseline = not condition.strip() if news_only is None else news_only
+    has_baseline = news_only
+    if has_baseline is None:
+        has_baseline = not condition.strip()
     return _add("add-watcher", task, when, baseline=has_baseline)
 
 
@@ -61,12 +65,12 @@ def list_reminders() -> str:
     return _call("show-schedules", "")
 
 
-def cancel_reminder(word: _Word) -> str:
+def cancel_reminder(word: _Subject) -> str:
     """Cancel a reminder: delete or stop it. Also for tasks and watchers."""
     return _call("cancel-match", _body(words=word))
 
 
-def move_reminder(word: _Word, when: _NewTime) -> str:
+def move_reminder(word: _Subject, when: _NewTime) -> str:
     """Change the time of an existing reminder or task: move, postpone or snooze it."""
     advice = f"{_IN_ENGLISH} To cancel, use cancel_reminder"
     return _call("move-match", _body(words=word, when=when), advice)
@@ -83,10 +87,12 @@ def stop_watching() -> str:
 
 
 def _add(function: str, text: str, when: str, **options: bool) -> str:
+    """Create a schedule with the node's `function`, and return a brief confirmation."""
     return _call(function, _body(text=text, when=when, result="brief", **options), _IN_ENGLISH)
 
 
 def _body(**fields: object) -> str:
+    """Encode a request, opting in to the rules under "Conversational calls" in the spec."""
     return json.dumps({**fields, "conversational": True})
 
 
@@ -108,8 +114,9 @@ def _call(function: str, body: str, advice: str = "") -> str:
 
 
 def _tool(function: Callable[..., str], title: str) -> Tool:
+    """Build a tool. `title` is a format string that may use the names of its arguments."""
     tool = tool_of(function, title=title.format_map, is_atomic=True)
-    return replace(tool, is_trusted=True)
+    return replace(tool, is_trusted=True)  # `_call` marks the untrusted text itself
 
 
 def _deferred(tool: Tool) -> Tool:

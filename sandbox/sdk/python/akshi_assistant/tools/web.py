@@ -5,7 +5,6 @@ approval. `research` sends one question to a separate agent instead, which needs
 for any number of pages. The docstrings of the tool functions are sent to the model.
 """
 
-# ruff: noqa: F401  # some names are imported only because earlier releases had them here
 import json
 import re
 from collections.abc import Sequence
@@ -13,16 +12,14 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urljoin
 
 import akshi
 from akshi_assistant.tools import release_0_6
-from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, Tool, tool_of
+from akshi_assistant.tools.base import Tool
 from akshi_assistant.tools.offers import Offers
 from akshi_assistant.tools.release_0_6 import (
-    HOSTS_SHOWN_MAX,
     PART_CHARS,
-    SOURCES_HEADING,
     PageReader,
     checked_url,
     document_part,
@@ -30,8 +27,15 @@ from akshi_assistant.tools.release_0_6 import (
     sendable,
     text_part,
 )
-from akshi_schema import object_schema, problem_in
 from akshi_values import Document, Json, Response
+
+# isort: split
+# These names are unused here, but agents written for earlier releases may import them.
+from urllib.parse import urlsplit  # noqa: F401
+
+from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, tool_of  # noqa: F401
+from akshi_assistant.tools.release_0_6 import HOSTS_SHOWN_MAX, SOURCES_HEADING  # noqa: F401
+from akshi_schema import object_schema, problem_in  # noqa: F401
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
@@ -39,7 +43,9 @@ if TYPE_CHECKING:
 ERROR_CHARS_MAX = 600  # an error page's text is cut here; it usually starts with the cause
 REQUESTS_MAX = 4  # per page, for the redirects that the node leaves to the agent
 _CONTENT_CHARS_MIN = 1_000  # with less content than this, the model probably needs the menus
-_END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"  # the reader's headings
+# The reader returns a page as Markdown. docs/spec/reader.md specifies these headings, which follow
+# the page's main content.
+_END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"
 _RESEARCH = (
     "Search the web, only for current information that you cannot know. Any website may see the "
     "question, so leave out private details. Cite the sources."
@@ -65,8 +71,8 @@ def tools(grants: "Grants") -> list[Tool]:
         return "" if reader.has_read(url) else offers.instead_of({"url": url}, reply)
 
     def offer_for_question(arguments: Json, reply: int) -> str:
-        whole = {"question": " ".join(arguments["question"].split())}
-        return offers.instead_of({"agent": grants.research} | whole, reply, whole)
+        normalized = {"question": " ".join(arguments["question"].split())}
+        return offers.instead_of({"agent": grants.research} | normalized, reply, normalized)
 
     pages = [replace(tool, intercept=offer_for_page) for tool in offered]
     return [*pages, replace(research, intercept=offer_for_question)]
@@ -81,7 +87,7 @@ class LinkedPageReader(PageReader):
     def __init__(self, hosts: Sequence[str] = ()) -> None:
         super().__init__()
         self._hosts = hosts
-        self._readers: dict[str, partial[Document]] = {}
+        self._final_urls: dict[str, str] = {}  # each page's URL after redirects
 
     def read_page(self, url: str, part: int = 1) -> str:
         """Read a web page or an online PDF. Use it whenever you have the URL."""
@@ -93,22 +99,24 @@ class LinkedPageReader(PageReader):
             if not 200 <= response.status < 300:
                 return _error_of(response)
             self._files[url] = file_of(response)
-            self._readers[url] = partial(_page_text, response.url)
+            self._final_urls[url] = response.url
             self.urls.append(response.url)
-        return document_part(self._files[url], part, self._readers[url], _page_part)
+        read = partial(_page_text, self._final_urls[url])
+        return document_part(self._files[url], part, read, _page_part)
 
     def has_read(self, url: str) -> bool:
         """Return whether a page is cached, and so needs no request. `url` is from `sendable`."""
         return url in self._files
 
     def _fetch(self, url: str) -> Response:
+        """Fetch a page, following redirects to granted hosts. The result may be a redirect."""
         for _ in range(REQUESTS_MAX):
             response = akshi._fetch(url, as_page=True)
             moved = _moved_to(response)
-            place = moved.partition("?")[0] + "/"
+            target = moved.partition("?")[0] + "/"
             # Stop unless it redirects to a granted host. This only spares a request that would
             # be refused: the gate checks the new URL like any other.
-            if not any(fnmatchcase(place, f"{prefix}/*") for prefix in self._hosts):
+            if not any(fnmatchcase(target, f"{prefix}/*") for prefix in self._hosts):
                 break
             url = checked_url(moved)
         return response
@@ -124,7 +132,7 @@ def _moved_to(response: Response) -> str:
         return ""
     try:
         return sendable(urljoin(response.url, response.headers["location"]))
-    except ValueError:
+    except ValueError:  # the server sent a malformed URL
         return ""
 
 
@@ -146,6 +154,7 @@ def _page_part(text: str, part: int) -> str:
 
 
 def _error_of(response: Response) -> str:
+    """Describe an HTTP error for the model, with the start of the error page."""
     failure = f"Not read: the server answered with HTTP {response.status}."
     text = _page_text(response.url, file_of(response)).text if response.body else ""
     more = "…" if len(text) > ERROR_CHARS_MAX else ""
