@@ -23,7 +23,8 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
         if database.has_table("stored_schedules"):
             database.execute(
                 "UPDATE stored_schedules SET held = 'restore'"
-                " WHERE rule = 'once' AND kind != 'remind' AND coalesce(due_ms, 0) <= ?",
+                " WHERE rule = 'once' AND kind != 'remind' AND coalesce(due_ms, 0) <= ?"
+                " AND held IN ('', 'clock')",
                 (now_ms,),
             )
             skipped += _skip_stored(database, now_ms)
