@@ -1,7 +1,7 @@
 """Store and list confirmations: the node's own reports of what the owner's tasks have changed.
 
 A model can claim an action that it never took, so the node reports each change itself. It also
-reports when a fallback model answers. Confirmations are stored as `WorkStep` records of their task.
+reports when a fallback model answers. `confirmation_steps.py` defines how they are stored.
 
 To confirm a new kind of change, call `node.hooks.confirm` or `Ports.confirmations` in the
 transaction that makes it. The gate stores the call's result in that transaction too, so a replay
@@ -15,33 +15,30 @@ from typing import Final
 
 import structlog
 
+from akshi_mesh.features.task.confirmation_steps import (
+    CHANGE,
+    ChangeRecord,
+    ChangeSubject,
+    FallbackRecord,
+    FullTextChunk,
+    Record,
+    chunks_of,
+    decode,
+    encode,
+)
 from akshi_mesh.features.task.operations import Confirmation, ConfirmedChange
 from akshi_mesh.presentation.exact import exact, exact_change, revealed
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.confirmations import (
-    FACT_DELETED,
-    FACT_MADE_ORDINARY,
-    FACT_NOT_DELETED,
-    FACT_NOT_STORED,
-    FACT_STORED,
-    IS_CALL_APPROVED,
-    ModelTakeover,
-    UndoableChange,
-)
+from sandbox.capabilities.confirmations import IS_CALL_APPROVED, ModelTakeover, UndoableChange
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.formats.plain_text import truncate
 from sandbox.ports import TaskRun
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask
-from sync.tasks.steps import NOTICE, TEXT_BYTES_MAX, UNDOABLE, WorkStep
+from sync.tasks.steps import WorkStep
 
 QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
-# A confirmation reuses the fields of `WorkStep`: `title` holds the node's sentence, `output` quotes
-# the agent, and `exit_code` is APPROVED if the owner has seen the change in an approval request.
-CHANGE: Final = "edit"  # the step kind for a change
-APPROVED: Final = 0
-PIECE_CHARS: Final = TEXT_BYTES_MAX // 4  # fits in a step, even at 4 bytes of UTF-8 per character
 RECENT_READ_MAX: Final = 100  # steps that `recent` reads per device, before filtering them
 log = structlog.get_logger()
 
@@ -54,7 +51,8 @@ class TaskConfirmations:
         is_owner: Returns whether the owner sent a task directly.
         is_own_device: Returns whether a node is another of the owner's devices.
         own_devices: Returns the keys of the owner's other devices.
-        cleaned: Redacts secrets.
+        name_of: Returns the name under which a node is shown.
+        redact: Removes secrets from a text.
         require_flush: Holds back messages to peers until the open transaction is on disk.
         expect_shown: Takes the task ID and the number of a confirmation that a chat should show.
     """
@@ -65,40 +63,41 @@ class TaskConfirmations:
     is_own_device: Callable[[bytes], bool]
     own_devices: Callable[[], Iterable[bytes]]
     name_of: Callable[[bytes], str]
-    cleaned: Callable[[str], str]
+    redact: Callable[[str], str]
     require_flush: Callable[[], None]
     clock: Callable[[], Moment]
     expect_shown: Callable[[bytes, int], None]
 
     def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
-        self._record(task, self._change_step(sentence, quote))
+        """Record a change, in the transaction that makes it, if the task is the owner's.
 
-    def _change_step(self, sentence: str, quote: str) -> WorkStep:
+        Raises:
+            PortRefused: The task has ended, or storage is unavailable.
+        """
+        self._store(task, self._change_record(sentence, quote))
+
+    def _change_record(self, sentence: str, quote: str) -> ChangeRecord:
         # Redact first, because shortening could cut a secret in half.
-        quote = truncate(self.cleaned(quote), QUOTE_CHARS_MAX)
+        change = ChangeRecord(self.redact(sentence), truncate(self.redact(quote), QUOTE_CHARS_MAX))
         # The approval request for deleting a fact shows only the search words, so the owner has
         # not seen the fact itself.
-        is_approved = IS_CALL_APPROVED.get() and FACT_DELETED not in sentence
-        exit_code = APPROVED if is_approved else None
-        return _new_step(CHANGE, self.cleaned(sentence), output=quote, exit_code=exit_code)
+        is_approved = IS_CALL_APPROVED.get() and change.subject is not ChangeSubject.FACT_DELETED
+        return replace(change, is_approved=is_approved)
 
     @refuse_without_storage()
     def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
-        """Store the full text of a change in UNDOABLE steps, followed by its confirmation.
-
-        With this order, a chat cannot show the confirmation before it has the full text.
-        """
-        whole = self.cleaned(change.whole)
-        # An empty text still needs one step, because that step marks the change as undoable.
-        starts = range(0, len(whole) or 1, PIECE_CHARS)
-        steps = [_new_step(UNDOABLE, "", output=whole[at : at + PIECE_CHARS]) for at in starts]
-        steps.append(self._change_step(change.sentence, change.quote))
+        """Like `confirm`, for a change that can be undone. The task may have ended."""
+        # The full text comes first, so that a chat cannot show the confirmation without it.
+        records: list[Record] = [
+            *chunks_of(self.redact(change.whole)),
+            self._change_record(change.sentence, change.quote),
+        ]
         tasks = self.mesh.tasks
         # MalformedTask means that the owner has deleted the task.
         with suppress(MalformedTask), self.mesh.transaction():
-            for step in steps:
+            for record in records:
                 effects = tasks.record_confirmation(
-                    task_id, step, self.clock(), may_have_ended=True
+                    task_id, encode(record), self.clock(), may_have_ended=True
                 )
                 self.mesh.after_commit(effects)
             if change.is_attended:
@@ -111,24 +110,25 @@ class TaskConfirmations:
             f"The model {takeover.preferred} {takeover.why}. "
             f"The fallback model {takeover.fallback} is answering instead."
         )
-        step = _new_step(NOTICE, sentence, output=takeover.outage_id)
         try:
             with refuse_without_storage():
-                earlier = self.mesh.tasks.views.confirmations.of(task.id)
-            if not any(old.kind == NOTICE and old.output == step.output for old in earlier):
-                self._record(task, step)
+                earlier = map(decode, self.mesh.tasks.views.confirmations.of(task.id))
+            reported = {old.outage_id for old in earlier if isinstance(old, FallbackRecord)}
+            if takeover.outage_id not in reported:
+                self._store(task, FallbackRecord(sentence, takeover.outage_id))
         except PortRefused as refused:
             # Do not fail a model call that is already paid for. The next turn reports the outage.
             log.info("task.unconfirmed", task=task.id.hex(), why=refused.why)
 
     @refuse_without_storage()
-    def _record(self, task: TaskRun, step: WorkStep) -> None:
+    def _store(self, task: TaskRun, record: Record) -> None:
         if not self.is_owner(task):
             return
         tasks = self.mesh.tasks
         try:
             with self.mesh.transaction():
-                self.mesh.after_commit(tasks.record_confirmation(task.id, step, self.clock()))
+                effects = tasks.record_confirmation(task.id, encode(record), self.clock())
+                self.mesh.after_commit(effects)
                 if task.is_attended:
                     self.expect_shown(task.id, tasks.views.confirmations.count(task.id))
                 self.require_flush()
@@ -157,19 +157,24 @@ class TaskConfirmations:
         views = self.mesh.tasks.views
         peers = {self.mesh.me, *self.own_devices()}
         rows = [
-            (position, task_id, step)
+            row
             for peer in peers
-            for position, task_id, step in views.confirmations.latest(
-                peer, CHANGE, limit=RECENT_READ_MAX
-            )
-            if not step.title.startswith((FACT_NOT_STORED, FACT_NOT_DELETED))
+            for row in views.confirmations.latest(peer, CHANGE, limit=RECENT_READ_MAX)
         ]
-        changes = []
-        for _, task_id, step in sorted(rows, reverse=True)[:limit]:
+        changes: list[ConfirmedChange] = []
+        for _position, task_id, step in sorted(rows, reverse=True):
+            if len(changes) >= limit:
+                break
+            change = decode(step)
+            if (
+                not isinstance(change, ChangeRecord)
+                or change.subject is ChangeSubject.FACT_UNCHANGED
+            ):
+                continue
+            if change.subject in (ChangeSubject.FACT_STORED, ChangeSubject.FACT_DELETED):
+                change = change.without_quote()
+            shown = _escaped(step.number, change)
             task = views.get(task_id)
-            shown = _as_shown(step)
-            if step.title.startswith((FACT_STORED, FACT_DELETED, FACT_MADE_ORDINARY)):
-                shown = replace(shown, text=shown.text.removesuffix(":"), quote="")
             at_ms = task.ended_ms or task.created_ms
             changes.append(
                 ConfirmedChange(task_id.hex(), task.agent, at_ms, shown.text, shown.quote)
@@ -177,27 +182,26 @@ class TaskConfirmations:
         return changes
 
 
-def _new_step(kind: str, title: str, *, output: str, exit_code: int | None = None) -> WorkStep:
-    """Return a completed step. Its number is assigned when it is stored."""
-    return WorkStep(0, kind, title, status="completed", exit_code=exit_code, output=output)
-
-
 def _confirmations_in(steps: Iterable[WorkStep]) -> Iterator[Confirmation]:
-    """Yield the confirmations, each with the full text from the UNDOABLE steps that precede it."""
-    pieces: list[str] = []
+    """Yield the confirmations in `steps`, escaped for display."""
+    chunks: list[str] = []  # the full text of the next change
     for step in steps:
-        if step.kind == UNDOABLE:
-            pieces.append(step.output)
-            continue
-        lines = tuple(exact_change("".join(pieces))) if any(pieces) else ()
-        yield replace(_as_shown(step), lines=lines, can_undo=bool(pieces))
-        pieces = []
+        match decode(step):
+            case FullTextChunk(text):
+                chunks.append(text)
+                continue
+            case FallbackRecord(sentence, outage_id):
+                shown = Confirmation(step.number, revealed(sentence), condition=outage_id)
+            case ChangeRecord() as change:
+                shown = _escaped(step.number, change)
+        full_text = "".join(chunks)
+        lines = tuple(exact_change(full_text)) if full_text else ()
+        yield replace(shown, lines=lines, can_undo=bool(chunks))
+        chunks = []
 
 
-def _as_shown(step: WorkStep) -> Confirmation:
-    text = revealed(step.title)
-    if step.kind == NOTICE:
-        return Confirmation(step.number, text, condition=step.output)
-    lines = truncate(step.output, QUOTE_CHARS_MAX).split("\n")
+def _escaped(number: int, change: ChangeRecord) -> Confirmation:
+    # Truncate again, because the record may come from another node.
+    lines = truncate(change.quote, QUOTE_CHARS_MAX).split("\n")
     quote = "↵".join(map(exact, lines))
-    return Confirmation(step.number, text, quote, is_approved=step.exit_code == APPROVED)
+    return Confirmation(number, revealed(change.sentence), quote, is_approved=change.is_approved)

@@ -763,7 +763,7 @@ def _confirmations(node: NodeContext) -> TaskConfirmations:
         is_own_device=node.trust.is_own_device,
         own_devices=lambda: filter(node.trust.is_own_device, node.trust.store.own_devices()),
         name_of=node.name_of,
-        cleaned=node.cleaned,
+        redact=node.cleaned,
         require_flush=node.database.require_flush,
         clock=now,
         expect_shown=node.hooks.expect_shown,

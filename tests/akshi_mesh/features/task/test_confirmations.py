@@ -33,7 +33,7 @@ def port_of(node, *, is_owner=True, is_own_device=True, own_devices=()):
         is_own_device=lambda _key: is_own_device,
         own_devices=lambda: own_devices,
         name_of=lambda _key: "bob",
-        cleaned=lambda text: text.replace("open sesame", "[redacted]"),
+        redact=lambda text: text.replace("open sesame", "[redacted]"),
         require_flush=node.db.require_flush,
         clock=lambda: node.clock.now,
         expect_shown=lambda *_: None,
