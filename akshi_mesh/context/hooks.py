@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from akshi_mesh.context.posts import NoticeSink, Posts
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.context.trusted_nodes import TrustedNodes
+    from akshi_mesh.context.undoable_turns import UndoableTurns
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
-    from akshi_mesh.storage.turn_changes import TurnLog
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
     from sandbox.agent_spec import AgentSpec
@@ -325,7 +325,7 @@ class NodeHooks:
         self.undo_note: Hook[[str], Awaitable[tuple[str, str] | None]] = Hook()
         self.older_note_change: Hook[[str], str] = Hook()  # see `NoteService.older_change`
         # The changes of each turn of an agent with `ask_less`, and the two halves of undoing them.
-        self.turn_log: Hook[[], TurnLog] = Hook()
+        self.undoable_turns: Hook[[], UndoableTurns] = Hook()
         self.undo_notes_of: Hook[[bytes, Callable[[], None]], Awaitable[None]] = Hook()
         self.undo_schedule: Hook[[str], None] = Hook()  # see `ScheduleUndo.revert`
         # Whether any API client may send tasks to `did:key:…/AGENT`.

@@ -33,7 +33,8 @@ class Erasure:
     Attributes:
         steps: Each deletes a feature's copies of whatever was deleted since the last round. They
             run in order.
-        requested_rounds: How many requested rounds have ended since the node started.
+        requested_rounds: How many requested rounds have ended since the node started. Backups watch
+            this number to learn that their earlier copies may contain deleted text.
     """
 
     def __init__(self, database: Database) -> None:

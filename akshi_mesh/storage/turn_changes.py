@@ -4,29 +4,28 @@ An agent with `ask_less` may change notes and schedules without approval. Both k
 recorded here, so that a turn (one task) has a single size limit and is undone as a whole.
 
     pending ──▶ made ──▶ undoing ──▶ undone
-                 └──▶ refused ──┘
+                │  ▲
+                ▼  │
+               refused
 
-A change to a note is `pending` until its file is written. A change is `refused` if an attempt to
-undo it has failed. Each row stores the change's confirmation, so that the owner gets it after a
-crash, even if the task never runs again. Writes use the caller's transaction.
+A change to a note is `pending` until its file is written, and is deleted if that fails. A change to
+a schedule starts as `made`. If an undo is impossible, the turn's changes become `refused`, and are
+`made` again when the owner retries.
+
+Each row stores the change's confirmation, so that the owner gets it after a crash, even if the task
+never runs again. Changes are added through `akshi_mesh.context.undoable_turns`.
 """
 
 import json
-from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from typing import Final, Literal, NamedTuple
 
-from akshi_mesh.presentation.exact import exact_change
-from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.confirmations import UndoableChange
-from sandbox.ports import Ports, TaskRun
-from sandbox.rules import undoable
-from sandbox.rules.labels import LabelRules
+from sandbox.ports import TaskRun
 from sandbox.rules.undoable import ShownSize
 from sync.storage.database import Database
 
 TURNS_MAX: Final = 100  # how many of an agent's latest turns can be undone
-CHAT_LINE_CHARS: Final = 100  # Delta Chat counts a line again after this many characters
 TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS turn_changes (
@@ -55,7 +54,7 @@ DELETE FROM turn_changes WHERE task_id IN (
     GROUP BY task_id ORDER BY max(id) DESC LIMIT -1 OFFSET ?
 ) AND NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = task_id AND finished_ms IS NULL)
 """
-State = Literal["made", "refused", "undoing", "undone"]
+State = Literal["pending", "made", "refused", "undoing", "undone"]
 
 
 class TurnChange(NamedTuple):
@@ -66,79 +65,61 @@ class TurnChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TurnLog:
-    """Reads and writes `turn_changes`. `conversation_of` returns a task's conversation key."""
+    """Reads and writes `turn_changes`. Writes use the caller's transaction."""
 
     database: Database
-    ports: Ports
-    agents: Callable[[], Collection[AgentSpec]]
-    conversation_of: Callable[[TaskRun], bytes | None]
-
-    def rules_of(self, task: TaskRun) -> LabelRules | None:
-        return next((spec.labels for spec in self.agents() if spec.name == task.agent), None)
-
-    def is_kept_for(self, task: TaskRun) -> bool:
-        """Return whether the task's agent has `ask_less`, so that its changes are recorded."""
-        rules = self.rules_of(task)
-        return rules is not None and rules.ask_less
-
-    def may_show(self, task: TaskRun, change: UndoableChange, *, is_schedule: bool) -> bool:
-        """Return whether the owner attends the task, and `change` fits the turn's limits."""
-        if not undoable.applies(self.rules_of(task), is_attended=task.is_attended):
-            return False
-        ((lines, chars, schedules),) = self.database.rows(
-            "SELECT total(lines), total(chars), count(schedule) FROM turn_changes"
-            " WHERE task_id = ? AND lines > 0",
-            (task.id,),
-        )
-        size = ShownSize(*_size_of(change), schedules=int(is_schedule))
-        return undoable.fits(ShownSize(int(lines), int(chars), schedules), size)
 
     def add(
         self,
         task: TaskRun,
+        conversation: bytes | None,
         change: UndoableChange,
+        size: ShownSize,
         *,
         note_change: int | None = None,
         schedule: str | None = None,
     ) -> None:
-        """Record a change, and confirm it to the owner. Raises PortRefused.
-
-        With `note_change`, the change stays pending, and is only confirmed by `settle`.
-        """
+        """Insert a change to either a note or a schedule, and delete the agent's oldest turns."""
         self.database.execute(
             "INSERT INTO turn_changes (agent, task_id, conversation, note_change, schedule,"
             " confirmation, lines, chars, state) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
-                *(task.agent, task.id, self.conversation_of(task), note_change, schedule),
+                task.agent,
+                task.id,
+                conversation,
+                note_change,
+                schedule,
                 json.dumps(asdict(change)),
-                *_size_of(change),
+                size.lines,
+                size.chars,
                 "made" if note_change is None else "pending",
             ),
         )
         self.database.execute(_FORGET_OLD, (task.agent, TURNS_MAX))
-        if note_change is None:
-            self._confirm(task.id, change)
 
-    def settle(self, note_change: int, *, is_made: bool) -> bool:
-        """Record whether a note's file was written. Return whether a confirmation was sent."""
-        if not is_made:
-            self.database.execute("DELETE FROM turn_changes WHERE note_change = ?", (note_change,))
-            return False
+    def mark_made(self, note_change: int) -> list[tuple[bytes, UndoableChange]]:
+        """Mark a pending change as made. Return it with its task's ID, if it was recorded."""
         rows = self.database.rows(
             "UPDATE turn_changes SET state = 'made', note_change = NULL WHERE note_change = ?"
             " RETURNING task_id, confirmation",
             (note_change,),
         )
-        for task_id, confirmation in rows:
-            self._confirm(task_id, UndoableChange(**json.loads(confirmation)))
-        return bool(rows)
+        return [(task_id, UndoableChange(**json.loads(encoded))) for task_id, encoded in rows]
 
-    def _confirm(self, task_id: bytes, change: UndoableChange) -> None:
-        assert self.ports.confirmations is not None, "a running node confirms changes"
-        self.ports.confirmations.confirm_undoable(task_id, change)
+    def discard_pending(self, note_change: int) -> None:
+        self.database.execute("DELETE FROM turn_changes WHERE note_change = ?", (note_change,))
+
+    def shown_size(self, task_id: bytes) -> ShownSize:
+        """Return the total size of a task's changes that are shown in full, in any state."""
+        ((lines, chars, schedules),) = self.database.rows(
+            "SELECT total(lines), total(chars), count(schedule) FROM turn_changes"
+            " WHERE task_id = ? AND lines > 0",
+            (task_id,),
+        )
+        return ShownSize(int(lines), int(chars), schedules)
 
     def latest(self, agent: str, conversation: bytes | None) -> bytes | None:
-        """Return the agent's last task with changes to undo, in one conversation or in any."""
+        """Return the agent's last task with changes to undo, in any conversation if None."""
         task_id: bytes | None = self.database.value(
             "SELECT task_id FROM turn_changes WHERE agent = ?1 AND state IN ('made', 'undoing')"
             " AND (?2 IS NULL OR conversation = ?2) ORDER BY id DESC LIMIT 1",
@@ -172,19 +153,9 @@ class TurnLog:
         ]
 
     def advance(self, task_id: bytes, old: State, new: State) -> None:
+        """Move those of a task's changes that are in the state `old` to the state `new`."""
         sql = "UPDATE turn_changes SET state = ? WHERE task_id = ? AND state = ?"
         self.database.execute(sql, (new, task_id, old))
 
     def erase(self, task_id: bytes) -> None:
         self.database.execute("DELETE FROM turn_changes WHERE task_id = ?", (task_id,))
-
-
-def _size_of(change: UndoableChange) -> tuple[int, int]:
-    """Return the lines and UTF-16 units that a change takes in a chat, if it is shown whole."""
-    if not change.whole:
-        return 0, 0
-    lines = [change.sentence, *(f"│ {line}" for line in exact_change(change.whole))]
-    # Measure the text as Delta Chat gets it, with link syntax escaped.
-    text = "\n".join([*lines, ""]).replace("](", "]\\x28").replace("<", "\\x3c")
-    rows = sum(1 + len(line) // CHAT_LINE_CHARS for line in text.splitlines())
-    return rows, len(text.encode("utf-16-le")) // 2

@@ -6,7 +6,6 @@ Styles come from a fixed list, and links become plain text. An agent therefore c
 add a button, or make the messenger fetch anything.
 """
 
-import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
@@ -15,7 +14,8 @@ from typing import Final, NamedTuple
 from markdown_it.token import Token
 
 from akshi_mesh.features.channels.messenger import ChatText, MessengerLimits, TextEntity
-from akshi_mesh.presentation.exact import numeric_escape, revealed
+from akshi_mesh.presentation.chat_text import LINE_CHARS, escape_link_syntax, utf16_units
+from akshi_mesh.presentation.exact import revealed
 from akshi_mesh.presentation.markdown import parse_markdown
 from akshi_mesh.presentation.prose import escape_prose, with_visible_direction
 from sandbox.formats.hints import run_on
@@ -23,11 +23,8 @@ from sandbox.formats.hints import run_on
 AGENT_MARK: Final = "💬 "
 NODE_MARK: Final = "⚙️ "
 ENTITIES_MAX: Final = 100  # Telegram ignores further entities
-LINE_CHARS: Final = 100  # Delta Chat counts a longer line as several
 _STYLES: Final = {"strong": "bold", "em": "italic", "s": "strikethrough"}
 _BOLD: Final = frozenset({"bold"})
-# Delta Chat Desktop shows `[label](url)` without its URL, and `<url>` without its brackets.
-_LINK_SYNTAX: Final = re.compile(r"(?<=\])\(|<(?=[^\s<>:@]*[:@])")
 
 
 class TextSpan(NamedTuple):
@@ -77,7 +74,7 @@ def approval_messages(spans: Iterable[TextSpan], limits: MessengerLimits) -> lis
         text = revealed(text, lines=True)
         if limits.has_styles:  # styles travel beside the text, so clients parse no markup
             return text
-        return _LINK_SYNTAX.sub(lambda found: numeric_escape(found[0]), text)
+        return escape_link_syntax(text)
 
     escaped = [TextSpan(literal(text), styles) for text, styles in spans if text]
     return _split_escaped(escaped, NODE_MARK, limits)
@@ -190,7 +187,7 @@ def _split_escaped(
     messages = []
     start = 0
     while start < len(text):
-        end = _fitting_end(text, start, limits, units=limits.text_units - _units(mark))
+        end = _fitting_end(text, start, limits, units=limits.text_units - utf16_units(mark))
         ranges: list[tuple[str, int, int]] = []
         for at in range(bisect_right(ends, start), len(ends)) if limits.has_styles else ():
             span_start = max(start, ends[at] - len(escaped[at].text))
@@ -237,10 +234,6 @@ def _message(
     for style, first, last in ranges:
         styled = text[max(first, start) : min(last, end)]
         if styled.strip():
-            offset = _units(mark + text[start : max(first, start)])
-            entities.append(TextEntity(style, offset, _units(styled)))
+            offset = utf16_units(mark + text[start : max(first, start)])
+            entities.append(TextEntity(style, offset, utf16_units(styled)))
     return ChatText(mark + with_visible_direction(body), tuple(entities))
-
-
-def _units(text: str) -> int:
-    return len(text.encode("utf-16-le")) // 2

@@ -2,7 +2,6 @@
 
 import sys
 import time
-from contextlib import suppress
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
@@ -13,13 +12,17 @@ from akshi_mesh.features.task.operations import Confirmation
 
 
 class ConfirmationPrinter:
-    """Prints each confirmation once to stderr, if the chat is interactive."""
+    """Prints each confirmation once to stderr, if the chat is interactive.
+
+    Attributes:
+        is_attended: Whether the confirmations reach a terminal, where the owner will see them.
+    """
 
     def __init__(self, session: Session, target: str, *, is_interactive: bool) -> None:
         self._session = session
         self._target = target
-        self._is_on = is_interactive and not session.as_json
-        self.is_attended = self._is_on and sys.stderr.isatty()
+        self._is_enabled = is_interactive and not session.as_json
+        self.is_attended = self._is_enabled and sys.stderr.isatty()
         self._shown: set[str] = set()
         self._since_s: dict[str, float] = {}  # when a task's first waiting confirmation was seen
 
@@ -36,23 +39,27 @@ class ConfirmationPrinter:
         return waited_s >= chat.CONFIRM_S or (will_block and any(item.lines for item in waiting))
 
     def show(self, task_id: str) -> None:
+        """Print a task's new confirmations, and tell the agent's node that they were shown."""
         waiting = self._waiting(task_id)
         self._since_s.pop(task_id, None)
         self._shown.update(_key(task_id, item) for item in waiting)
         for item in waiting:
             # `note` marks every line after the first as quoted.
-            text, *quoted = chat.confirmation_lines([item])
-            output.note("\n".join((text, *(line.removeprefix("│ ") for line in quoted))))
+            sentence, quoted = chat.confirmation_parts(item)
+            output.note("\n".join((sentence, *quoted)))
         if any(item.can_undo for item in waiting):
             output.hint("to undo this turn's changes: /undo")
         if self.is_attended and (number := chat.last_to_report(waiting)):
             self._session.call(chat.mark_shown, self._target, task_id, number)
 
     def _waiting(self, task_id: str) -> list[Confirmation]:
-        with suppress(NotFound):  # the task was deleted, or the node is older than this command
-            listed = self._session.call(tasks.confirmations, task_id) if self._is_on else []
-            return [item for item in listed if _key(task_id, item) not in self._shown]
-        return []
+        if not self._is_enabled:
+            return []
+        try:
+            listed = self._session.call(tasks.confirmations, task_id)
+        except NotFound:  # the task was deleted, or the node is older than this command
+            return []
+        return [item for item in listed if _key(task_id, item) not in self._shown]
 
 
 def _key(task_id: str, confirmation: Confirmation) -> str:

@@ -62,7 +62,7 @@ def _prepare(session: Session) -> "list[AgentListing]":
     if not agents and (is_new or _wants_assistant(listings)):
         _create_assistant(session, is_node_unused=was_stopped and len(listings) == 1)
         own, *_ = _listings(session, wait_s=0)
-        # The web may have added the research agent, which is not the one to chat with.
+        # Enabling web access may have added the research agent, which is not the one to chat with.
         assistants = tuple(agent for agent in own.agents if agent.address == _OWN_ASSISTANT)
         return [replace(own, agents=assistants)]
     states = [(agent.address, agent.health and agent.health.state) for agent in agents]
@@ -84,7 +84,8 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     if session.home.revocation_path.exists():
         init.hint_revocation(session.home)
     _offer_messenger(session)
-    # A line that answers neither question is the first message of a script that expects none.
+    # A script may not expect these two questions, and send its first chat message instead of an
+    # answer. Each hook returns such a line, which is then passed on to the chat.
     if message := command_hooks().offer_ask_less(session):
         output.hint("to start the node at boot: akshi-node service install")
     else:
@@ -108,13 +109,18 @@ def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":
 
 
 def _wants_assistant(listings: "list[AgentListing]") -> bool:
-    """Ask whether to add an assistant. Enter declines if a silent peer may already have one."""
-    silent = [listing.node for listing in listings if listing.why]
-    reason = f"Could not ask {silent[0]} for its agents" if silent else "There is no agent yet"
-    if silent and (seen_ms := next(listing.seen_ms for listing in listings if listing.why)):
-        reason = f"{silent[0]} is off or unreachable since {output.when(seen_ms)}"
+    """Ask whether to add an assistant. Enter declines if an unreachable peer may have one."""
+    unreachable = next((listing for listing in listings if listing.why), None)
+    if unreachable is None:
+        reason = "There is no agent yet"
+    elif unreachable.seen_ms:
+        reason = (
+            f"{unreachable.node} is off or unreachable since {output.when(unreachable.seen_ms)}"
+        )
+    else:
+        reason = f"Could not ask {unreachable.node} for its agents"
     question = escape_text(f"{reason}. Set up an assistant on this device?")
-    return click.confirm(f"{_CHATS_ARE_KEPT}\n{question}", default=not silent, err=True)
+    return click.confirm(f"{_CHATS_ARE_KEPT}\n{question}", default=unreachable is None, err=True)
 
 
 def _complete_assistant(session: Session) -> None:
@@ -123,7 +129,7 @@ def _complete_assistant(session: Session) -> None:
 
     if not session.call(inference.routes):
         command_hooks().offer_first_model(session)
-    command_hooks().offer_budget(session, True)
+    command_hooks().offer_budget(session, True)  # True suggests an amount
 
 
 def _offer_node(session: Session, *, is_new: bool) -> None:

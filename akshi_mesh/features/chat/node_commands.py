@@ -40,21 +40,20 @@ YEAR_SHOWN_MS: Final = 180 * 86_400_000  # a date this far from today is ambiguo
 
 @dataclass(eq=False, repr=False)
 class NodeCommands:
-    """The commands about the local agent `spec`, in a chat on the owner's device `asker`.
+    """The commands about the local agent `spec`, in a chat on the owner's device `requester`.
 
     Unless the chat `is_trusted`, commands change nothing, and show only what the agent could see.
     """
 
     node: NodeContext
     spec: AgentSpec
-    asker: bytes
+    requester: bytes
     is_trusted: bool
-    context_id: str = ""  # the chat's conversation, as `asker` names it
+    context_id: str = ""  # the chat's conversation, as `requester` names it
 
     async def answer(self, name: str, argument: str) -> CommandReply:
+        """Run the command `name`. Raises BadRequest, Denied or NotFound, for the chat to show."""
         match name, argument.split():
-            case "kind", []:  # not for users; see `operations.is_assistant`
-                return CommandReply(self.spec.builtin)
             case "status", []:
                 return await self._status()
             case "cost", []:
@@ -72,7 +71,7 @@ class NodeCommands:
             case "memory", _:
                 return self._list_facts(argument)
             case "undo", [] | ["older"]:
-                return await self._undo(is_confirmed=bool(argument))
+                return await self._undo(includes_older=bool(argument))
             case "undo", [task_id] if re.fullmatch(r"[0-9a-f]{64}", task_id):
                 self._require_trust("undo a change")
                 return await self._undo_turn(bytes.fromhex(task_id))
@@ -86,10 +85,10 @@ class NodeCommands:
         if not self.is_trusted:
             raise Denied(f"this chat is untrusted, so it cannot {action}")
 
-    def _record(self, change: str) -> None:
+    def _audit(self, change: str) -> None:
         """Record which device asked for a change."""
         agent = self.spec.name
-        detail = f"{change}, from {Did(self.asker)}"
+        detail = f"{change}, from {Did(self.requester)}"
         self.node.audit.note(
             AuditEvent.AGENT, subject=agent, agent=agent, code="chat-command", detail=detail
         )
@@ -104,9 +103,11 @@ class NodeCommands:
         problems = [(lack["why"], lack["hint"]) for lack in lacks_of(info)]
         if info["why"]:
             problems.insert(0, (info["why"], info["hint"]))
-        lines += (f"Problem: {self._line(why)}" for why, _ in problems[:LISTED_MAX])
+        lines += (f"Problem: {self._one_line(why)}" for why, _ in problems[:LISTED_MAX])
+        hints = [hint for _, hint in problems]
         lines.append(f"Tasks: {info['tasks_running']} running, {info['tasks_waiting']} waiting")
         pending = await self.node.call(approvals.list_, agent=self.spec.name)
+        # Other nodes' requests can be pending here too, for their agents of the same name.
         if count := sum(request["name"] == "self" for request in pending):
             lines.append(f"Waiting for your approval: {count}")
         if self.spec.builtin == ASSISTANT:
@@ -114,8 +115,8 @@ class NodeCommands:
         lines.append(f"Time: {self._time(wall_ms())} ({self._zone_name()})")
         if warnings := self.node.status()["warnings"]:
             lines.append(f"Warnings on its node: {len(warnings)}")
-            problems.append(("", "akshi-node status"))
-        return CommandReply("\n".join(lines), problems[0][1] if problems else "")
+            hints.append("akshi-node status")
+        return CommandReply("\n".join(lines), hints[0] if hints else "")
 
     async def _cost(self) -> CommandReply:
         self._require_trust("see costs")
@@ -141,7 +142,7 @@ class NodeCommands:
         if (await self.node.call(tasks.get, task_id))["agent"] != self.spec.name:
             raise NotFound(f"task {task_id[:8]} does not belong to {self.spec.name}")
         await self.node.call(tasks.resume, task_id)
-        self._record(f"resumed task {task_id}")
+        self._audit(f"resumed task {task_id}")
         return CommandReply("Resumed.")
 
     # --- the model --------------------------------------------------------------------------------
@@ -164,7 +165,7 @@ class NodeCommands:
             return CommandReply(current)
         usable = self.node.hooks.prompt_models()
         choices = [
-            f"{route.name}: {self._line(route.model)}, {'paid' if route.price_in else 'free'}"
+            f"{route.name}: {self._one_line(route.model)}, {'paid' if route.price_in else 'free'}"
             + (", failing" if route.problem else "")
             for route in await self.node.call(inference.routes)
             if route.name in usable
@@ -172,7 +173,7 @@ class NodeCommands:
         if not choices:
             return CommandReply(current, "akshi-node models add PROVIDER")
         how = "To switch: /model NAME, or /model default"
-        return CommandReply("\n".join([current, "", *_shortened(choices), "", how]))
+        return CommandReply("\n".join([current, "", *_first_screen(choices), "", how]))
 
     async def _switch_model(self, typed: str) -> CommandReply:
         self._require_trust("switch the model")
@@ -192,7 +193,7 @@ class NodeCommands:
             if route.name == model and price and price.micro and self.spec.spend is None:
                 hint = f"akshi-node agents allow {name} --budget 2.00{price.currency}"
                 raise Denied(f"{model} is a paid model, and {name} has no budget", hint=hint)
-        self._record(f"chose the model {model or 'default'}")
+        self._audit(f"chose the model {model or 'default'}")
         await self.node.call(agents.configure, name, model=model)
         self.spec = self.node.agents[name]
         return CommandReply(f"{name} now uses {self._current_model()}, in all conversations.")
@@ -201,18 +202,19 @@ class NodeCommands:
 
     async def _schedules(self) -> dict[str, schedule.ScheduleInfo]:
         """Return the agent's schedules by their short IDs, the next one first."""
-        if not (self.spec.timezone and Capability.INFERENCE in self.spec.capabilities):
+        agent_sees_them = self.spec.timezone and Capability.INFERENCE in self.spec.capabilities
+        if not agent_sees_them:
             self._require_trust("see reminders that the agent cannot see")
         found = await self.node.call(schedule.list_, agent=self.spec.name, limit=SCHEDULES_MAX)
         found.sort(key=lambda info: (info.next_ms is None, info.next_ms))
         return {info.name or info.agent: info for info in found}
 
     def _describe_schedule(self, info: schedule.ScheduleInfo) -> str:
-        due = info.why.partition(":")[0] if info.why.startswith(("held:", "paused:")) else ""
+        due = schedule.suspension_of(info)
         if info.next_ms is not None:
             due = self._time(info.next_ms)
         if info.rule != "once":
-            rule = self._line(describe_rule(info.rule))
+            rule = self._one_line(describe_rule(info.rule))
             due = f"{due}, {rule}" if due else rule
         kind = {"run": ", a task", "watch": ", a watcher"}.get(info.kind, "")
         return f"{due}{kind}: {self._quoted(info.text)}"
@@ -226,7 +228,7 @@ class NodeCommands:
         if not lines:
             return CommandReply("No reminder matches." if word else "There are no reminders.")
         title = f"Reminders ({self._zone_name()})"
-        return self._listing(title, lines, "/reminders", "cancel")
+        return self._listing(title, lines, "/reminders", ["To cancel one: /reminders cancel ID"])
 
     async def _cancel_reminder(self, typed: str) -> CommandReply:
         self._require_trust("cancel a reminder")
@@ -237,7 +239,7 @@ class NodeCommands:
         if info is None:
             raise NotFound(f"no reminder has the ID {typed[:64]!r}; /reminders lists them")
         schedule_id = f"{info.agent}/{info.name}" if info.name else info.agent
-        self._record(f"removed the schedule {schedule_id}")
+        self._audit(f"removed the schedule {schedule_id}")
         await self.node.call(schedule.remove, schedule_id)
         return CommandReply(f"Canceled ({self._zone_name()}): {self._describe_schedule(info)}")
 
@@ -245,7 +247,7 @@ class NodeCommands:
 
     def _facts(self) -> Sequence[tuple[int, str, bool]]:
         """Return the ID and text of each fact, and whether it is private."""
-        return self.node.hooks.recalled_facts(self.spec.name, self.asker)
+        return self.node.hooks.recalled_facts(self.spec.name, self.requester)
 
     def _list_facts(self, word: str) -> CommandReply:
         name = self.spec.name
@@ -261,7 +263,8 @@ class NodeCommands:
         ]
         if not lines:
             return CommandReply("No fact matches." if word else f"{name} remembers nothing yet.")
-        return self._listing(f"{name} remembers, newest first", lines, "/memory", "forget")
+        actions = ["To forget one: /memory forget ID", "To make one private: /memory private ID"]
+        return self._listing(f"{name} remembers, newest first", lines, "/memory", actions)
 
     async def _change_fact(self, verb: str, typed: str) -> CommandReply:
         self._require_trust("forget a fact" if verb == "forget" else "make a fact private")
@@ -273,11 +276,11 @@ class NodeCommands:
             raise NotFound(f"no fact has the ID {typed[:64]!r}; /memory lists them")
         copies = [number for number, text, _ in facts if text == wanted]
         if verb == "private":
-            self._record(f"made fact {typed} private")
+            self._audit(f"made fact {typed} private")
             for number in copies:
                 await self.node.call(memory.mark, number, "private")
             return CommandReply(f"Now private: {self._quoted(wanted)}")
-        self._record(f"removed fact {typed}")
+        self._audit(f"removed fact {typed}")
         for number in copies:
             await self.node.call(memory.remove, number)
         lines = [f"Forgot: {self._quoted(wanted)}"]
@@ -289,20 +292,25 @@ class NodeCommands:
 
     # --- undo -------------------------------------------------------------------------------------
 
-    async def _undo(self, *, is_confirmed: bool) -> CommandReply:
+    async def _undo(self, *, includes_older: bool) -> CommandReply:
+        """Undo the latest turn of an agent with `ask_less`, or else the latest change to a note."""
         self._require_trust("undo a change")
         labels = self.spec.labels
         # Until a turn is recorded, there can only be changes from before `ask_less` was set.
-        if labels and labels.ask_less and self.node.hooks.turn_log().has_any(self.spec.name):
-            return await self._undo_latest_turn(None if is_confirmed else self._conversation())
+        if (
+            labels
+            and labels.ask_less
+            and self.node.hooks.undoable_turns().log.has_any(self.spec.name)
+        ):
+            return await self._undo_latest_turn(None if includes_older else self._conversation())
         try:
             # Ask before undoing an older change: the owner may have meant, say, the last reminder.
-            if not is_confirmed and (older := self.node.hooks.older_note_change(self.spec.name)):
+            if not includes_older and (older := self.node.hooks.older_note_change(self.spec.name)):
                 return CommandReply(
                     f"Only changes to notes can be undone. The last one is {self._quoted(older)}, "
                     "from an earlier message. To take it back, send: /undo older"
                 )
-            self._record("asked to undo a change to a note")
+            self._audit("asked to undo a change to a note")
             outcome = await self.node.hooks.undo_note(self.spec.name)
         except PortRefused as refused:
             raise BadRequest(refused.why) from refused
@@ -318,11 +326,13 @@ class NodeCommands:
         """Return the key of the chat's conversation at this node, if the chat has named it."""
         if not self.context_id:
             return None
-        context = DeviceContext.parse(self.context_id) or DeviceContext(self.asker, self.context_id)
+        context = DeviceContext.parse(self.context_id) or DeviceContext(
+            self.requester, self.context_id
+        )
         return received_key(context.device, self.spec.name, context.name)
 
     async def _undo_latest_turn(self, conversation: bytes | None) -> CommandReply:
-        turns = self.node.hooks.turn_log()
+        turns = self.node.hooks.undoable_turns().log
         if task_id := turns.latest(self.spec.name, conversation):
             return await self._undo_turn(task_id)
         if turns.latest(self.spec.name, None):
@@ -333,38 +343,41 @@ class NodeCommands:
         return CommandReply("There is no change to undo.")
 
     async def _undo_turn(self, task_id: bytes) -> CommandReply:
-        changes = self.node.hooks.turn_log().of_task(self.spec.name, task_id)
+        changes = self.node.hooks.undoable_turns().log.of_task(self.spec.name, task_id)
         quotes = [change.confirmation.quote for change in changes if change.state != "undone"]
         if not quotes:
             return CommandReply("That turn has no change left to undo.")
-        self._record(f"asked to undo the changes of task {task_id.hex()}")
+        self._audit(f"asked to undo the changes of task {task_id.hex()}")
         try:
             why_not = await undo_turn(self.node, self.spec.name, task_id)
         except PortRefused as refused:
             raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
         if why_not:
-            return CommandReply(f"{self._line(why_not)} The next /undo concerns an earlier turn.")
-        listed = _shortened([self._quoted(quote) for quote in quotes])
+            return CommandReply(
+                f"{self._one_line(why_not)} The next /undo concerns an earlier turn."
+            )
+        listed = _first_screen([self._quoted(quote) for quote in quotes])
         return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
 
     # --- wording ----------------------------------------------------------------------------------
 
-    def _listing(self, title: str, lines: Sequence[str], command: str, verb: str) -> CommandReply:
+    def _listing(
+        self, title: str, lines: Sequence[str], command: str, actions: Sequence[str]
+    ) -> CommandReply:
+        """Return one screen of `lines`. Only a trusted chat is told about the `actions`."""
         shown = [f"{title}:", *lines[:LISTED_MAX]]
         if len(lines) > LISTED_MAX:
             shown.append(f"… and {len(lines) - LISTED_MAX} more. To search: {command} WORD")
         if self.is_trusted:
-            shown += ["", f"To {verb} one: {command} {verb} ID"]
-            if command == "/memory":
-                shown.append("To make one private: /memory private ID")
+            shown += ["", *actions]
         return CommandReply("\n".join(shown))
 
-    def _line(self, text: str) -> str:
+    def _one_line(self, text: str) -> str:
         """Put stored text on one line, so that it cannot imitate the lines around it."""
         return truncate(" ".join(self.node.cleaned(text).split()), TEXT_CHARS_MAX)
 
     def _quoted(self, text: str) -> str:
-        return f"“{self._line(text)}”"
+        return f"“{self._one_line(text)}”"
 
     def _time(self, at_ms: int) -> str:
         zone = zone_named(self.spec.timezone or LOCAL)
@@ -380,7 +393,7 @@ class NodeCommands:
         return (port.local_zone_name() if port else "") or f"{datetime.now().astimezone():%Z}"
 
 
-def _shortened(lines: Sequence[str]) -> list[str]:
+def _first_screen(lines: Sequence[str]) -> list[str]:
     more = [f"… and {len(lines) - LISTED_MAX} more"] if len(lines) > LISTED_MAX else []
     return [*lines[:LISTED_MAX], *more]
 

@@ -6,13 +6,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.api.operation import Operations
+from akshi_mesh.presentation.chat_text import quoted_line
 
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.service import ChatService
     from akshi_mesh.features.task.operations import Confirmation
 
 COMMAND_S: Final = 120.0  # switching the model reloads the configuration, which may start agents
-# The arguments and the description of each command.
+# The commands that the agent's node answers, each with its arguments and its description.
 NODE_COMMANDS: Final = {
     "status": ("", "show what the agent is doing"),
     "cost": ("", "show what the agent has spent"),
@@ -21,21 +22,24 @@ NODE_COMMANDS: Final = {
     "memory": ("[forget|private ID]", "list facts, forget one or make it private"),
     "undo": ("[older]", "undo the last change"),
 }
-# The commands of every chat. A chat runs those outside `NODE_COMMANDS` on its own state.
+# The commands of every chat. The chat itself handles those that are not in `NODE_COMMANDS`.
 COMMANDS: Final = {
     "new": ("", "start a new conversation"),
     "stop": ("", "cancel what the agent is doing"),
     **NODE_COMMANDS,
     "help": ("", "list the commands"),
 }
-CONFIRM_S: Final = 60.0  # the longest that a change waits for its turn to end
+CONFIRM_S: Final = 60.0  # the longest that a chat delays a confirmation until its turn ends
 # The task's ID prefix is part of the word, because tapping a command sends only its first word.
 # Telegram may append the bot's name, as in /stop@my_bot. "/etc/hosts" does not match.
 _COMMAND: Final = re.compile(r"(?is)/([a-z]+)(?:_([0-9a-f]{8,32}))?(?:@\w+)?(?:\s(.*))?")
 
 
 class TypedCommand(NamedTuple):
-    """A message of the form /NAME ARGUMENT, or /NAME_TASK with the start of a task's ID."""
+    """A message of the form /NAME ARGUMENT, or /NAME_TASK with the start of a task's ID.
+
+    In the second form, both `argument` and `task` are that ID prefix.
+    """
 
     name: str
     argument: str = ""
@@ -64,23 +68,35 @@ def undo_command(task_id: str) -> str:
 
 def help_rows(commands: Mapping[str, tuple[str, str]]) -> list[tuple[str, str]]:
     """Return the usage and the description of each command."""
-    return [(f"/{name} {usage}".rstrip(), does) for name, (usage, does) in commands.items()]
+    return [
+        (f"/{name} {arguments}".rstrip(), description)
+        for name, (arguments, description) in commands.items()
+    ]
+
+
+def confirmation_parts(change: "Confirmation") -> tuple[str, Sequence[str]]:
+    """Return the node's sentence about a change, and the lines of the agent's text to quote."""
+    if change.lines or not change.quote:
+        return change.text, change.lines
+    if change.is_approved:  # the owner has seen the quote, so its colon becomes a period
+        return f"{change.text.removesuffix(':')}.", ()
+    return change.text, (change.quote,)
 
 
 def confirmation_lines(changes: Iterable["Confirmation"]) -> list[str]:
     """Return the text of confirmations. Exactly the lines with an agent's words start with "│"."""
     lines = []
     for change in changes:
-        if change.is_approved and change.quote and not change.lines:
-            lines.append(f"{change.text.removesuffix(':')}.")
-        else:
-            lines.append(change.text)
-            lines += (f"│ {line}" for line in change.lines or filter(None, [change.quote]))
+        sentence, quoted = confirmation_parts(change)
+        lines += [sentence, *map(quoted_line, quoted)]
     return lines
 
 
 def last_to_report(confirmations: Sequence["Confirmation"]) -> int:
-    """Return the number to pass to `mark_shown` after showing `confirmations`, or 0 for no call."""
+    """Return the number to pass to `mark_shown` after showing `confirmations`, or 0 for no call.
+
+    Only a change that is shown in full needs a report, because its node otherwise posts it again.
+    """
     return confirmations[-1].number if any(item.lines for item in confirmations) else 0
 
 
@@ -125,4 +141,4 @@ async def mark_shown(chat: "ChatService", target: str, task_id: str, number: int
 @operations.reads(timeout_s=COMMAND_S + 10)
 async def is_assistant(chat: "ChatService", target: str) -> bool:
     """Return whether `target` is a built-in assistant, here or on another own device."""
-    return (await chat.command(target, "kind", "", is_trusted=False)).text == "assistant"
+    return await chat.is_assistant(target)

@@ -3,10 +3,11 @@
 import json
 import re
 from collections import deque
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, Self
 
 import trio
 
@@ -21,6 +22,7 @@ from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import AkshiError
 from identity.keys import Did
+from sandbox.builtin import ASSISTANT
 from sandbox.formats.hints import run_on
 from sync.support import Feature
 
@@ -34,7 +36,42 @@ REPLY_BYTES_MAX: Final = 128 << 10  # the longest list, with every character esc
 READ_S: Final = 10.0  # for a command that changes nothing; a chat waits meanwhile
 REPORTS_MAX: Final = 256  # calls of `mark_shown` that are queued, or remembered to skip repeats
 _ID_PREFIX: Final = re.compile(r"[0-9a-f]{8,63}")
-_SHOWN: Final = re.compile(r"([0-9a-f]{64}) ([0-9]{1,10})")
+# Nodes also send each other two commands that chats do not offer. The first takes no argument, and
+# returns the name of a built-in agent. The second carries a call of `mark_shown`.
+_KIND_COMMAND: Final = "kind"
+_SHOWN_COMMAND: Final = "shown"
+_SHOWN_ARGUMENT: Final = re.compile(r"(?P<task_id>[0-9a-f]{64}) (?P<number>[0-9]{1,10})")
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """A command for the node that hosts `agent`. The field names are the keys on the wire."""
+
+    agent: str
+    name: str
+    argument: str
+    is_trusted: bool
+    context_id: str = ""
+
+    def encode(self) -> dict[str, object]:
+        fields = asdict(self)
+        if not self.context_id:
+            del fields["context_id"]
+        return fields
+
+    @classmethod
+    def decode(cls, fields: Mapping[str, object]) -> Self:
+        """Parse a peer's request. Raises StreamRefused."""
+        match {"context_id": "", **fields}:
+            case {
+                "agent": str(agent),
+                "name": str(name),
+                "argument": str(argument),
+                "is_trusted": bool(is_trusted),
+                "context_id": str(context_id),
+            }:
+                return cls(agent, name, argument, is_trusted, context_id)
+        raise StreamRefused("the command is malformed")
 
 
 @dataclass(eq=False, repr=False)
@@ -46,17 +83,19 @@ class ChatService:
     def __post_init__(self) -> None:
         self.unshown = unshown.UnshownChanges(self.node)
         self._reported: deque[tuple[str, str]] = deque(maxlen=REPORTS_MAX)
-        self._report, self._reports = trio.open_memory_channel[tuple[str, str]](REPORTS_MAX)
+        self._report_sender, self._report_receiver = trio.open_memory_channel[tuple[str, str]](
+            REPORTS_MAX
+        )
 
     def mark_shown(self, target: str, task_id: str, number: int) -> None:
         """Queue a report for the agent's node, so that a chat need not wait for that node."""
         argument = f"{task_id} {number}"
         report = (target, argument)
-        if not _SHOWN.fullmatch(argument):
+        if not _SHOWN_ARGUMENT.fullmatch(argument):
             raise BadRequest("expected a task's full id, and the number of a confirmation")
         if report not in self._reported:
             with suppress(trio.WouldBlock):  # if the report is lost, the changes are posted again
-                self._report.send_nowait(report)
+                self._report_sender.send_nowait(report)
                 self._reported.append(report)
 
     async def send_reports(
@@ -65,58 +104,63 @@ class ChatService:
         """Send the reports of `mark_shown`, until cancelled."""
         task_status.started()
         while True:
-            target, argument = await self._reports.receive()
+            target, argument = await self._report_receiver.receive()
             with contained("confirmation.not_reported"):
-                await self.command(target, "shown", argument, is_trusted=True)
+                await self.command(target, _SHOWN_COMMAND, argument, is_trusted=True)
+
+    async def is_assistant(self, target: str) -> bool:
+        reply = await self.command(target, _KIND_COMMAND, "", is_trusted=False)
+        return reply.text == ASSISTANT
 
     async def command(
         self, target: str, name: str, argument: str, *, is_trusted: bool, context_id: str = ""
     ) -> CommandReply:
+        """Answer a command here, or forward it to the device that hosts the agent `target`.
+
+        Raises:
+            NotFound: There is no such agent.
+            BadRequest: The command is invalid, or the other device reported an error.
+            Denied: The chat may not use the command, or the agent's node is not an own device.
+            PeerSilent: The other device did not answer.
+        """
         did, _, agent = (self.node.find_agent(target) or "").partition("/")
         if not did.startswith("did:"):
             raise NotFound(f"{target[:100]!r} is not an agent on one known node")
         if len(argument) > ARGUMENT_CHARS_MAX:
             raise BadRequest(f"a command takes at most {ARGUMENT_CHARS_MAX} characters")
         peer = Did.parse(did).public_key
+        request = _Request(agent, name, argument, is_trusted, context_id)
         if peer == self.node.me:
-            return await self._answer(
-                peer, agent, name, argument, is_trusted=is_trusted, context_id=context_id
-            )
-        request = {"agent": agent, "name": name, "argument": argument, "is_trusted": is_trusted}
-        if context_id:
-            request["context_id"] = context_id
+            return await self._answer(peer, request)
         return await self._ask_device(peer, request)
 
-    async def _answer(
-        self,
-        asker: bytes,
-        agent: str,
-        name: str,
-        argument: str,
-        *,
-        is_trusted: bool,
-        context_id: str,
-    ) -> CommandReply:
-        from akshi_mesh.features.chat.node_commands import NodeCommands
+    async def _answer(self, requester: bytes, request: _Request) -> CommandReply:
+        from akshi_mesh.features.chat.node_commands import NodeCommands  # loaded on first use
 
-        if agent not in self.node.agents:
-            raise NotFound(f"there is no agent {agent[:64]!r}", hint="akshi-node agents list")
-        if name == "shown" and is_trusted and (shown := _SHOWN.fullmatch(argument)):
-            self.unshown.remove(bytes.fromhex(shown[1]), int(shown[2]))
+        if request.agent not in self.node.agents:
+            why = f"there is no agent {request.agent[:64]!r}"
+            raise NotFound(why, hint="akshi-node agents list")
+        spec = self.node.agents[request.agent]
+        argument = request.argument
+        shown = _SHOWN_ARGUMENT.fullmatch(argument)
+        if request.name == _SHOWN_COMMAND and request.is_trusted and shown:
+            self.unshown.remove(bytes.fromhex(shown["task_id"]), int(shown["number"]))
             return CommandReply("")
-        if name == "undo" and is_trusted and _ID_PREFIX.fullmatch(argument):
+        if request.name == _KIND_COMMAND and not argument.strip():
+            return CommandReply(spec.builtin)
+        if request.name == "undo" and request.is_trusted and _ID_PREFIX.fullmatch(argument):
             argument = (await self.node.call(tasks.get, argument))["id"]
-        commands = NodeCommands(self.node, self.node.agents[agent], asker, is_trusted, context_id)
-        reply = await commands.answer(name, argument)
+        commands = NodeCommands(self.node, spec, requester, request.is_trusted, request.context_id)
+        reply = await commands.answer(request.name, argument)
         return CommandReply(self.node.cleaned(reply.text), reply.hint)
 
-    async def _ask_device(self, peer: bytes, request: dict[str, object]) -> CommandReply:
+    async def _ask_device(self, peer: bytes, request: _Request) -> CommandReply:
         node = self.node
         device = node.name_of(peer)
-        # The reply is shown as the node's own words, so a stranger must not write it.
+        # The reply is shown as the node's own words, so only the owner's devices may write it.
         if not (node.trust.is_own_device(peer) or node.hooks.device_role(peer)):
             raise Denied(f"the agent is on {device}, which is not one of your devices")
-        may_change = request["argument"] or request["name"] == "undo"
+        may_change = bool(request.argument) or request.name == "undo"
         try:
             node.mesh.support.require(peer, Feature.CHAT_COMMANDS, name=device)
             with trio.fail_after(COMMAND_S if may_change else READ_S):
@@ -136,10 +180,10 @@ class ChatService:
                 return CommandReply(text, hint)
         raise PeerSilent(f"{device} sent a malformed answer")
 
-    async def _exchange(self, peer: bytes, request: dict[str, object]) -> object:
+    async def _exchange(self, peer: bytes, request: _Request) -> object:
         """Return the decoded response, or None if it is too long or is not JSON."""
         data = bytearray()
-        async with await self.node.links.streams.open(peer, SERVICE, request) as stream:
+        async with await self.node.links.streams.open(peer, SERVICE, request.encode()) as stream:
             await stream.send_eof()
             async for chunk in stream:
                 data += chunk
@@ -157,21 +201,11 @@ class ChatService:
 
     async def serve(self, stream: LinkStream) -> None:
         """Answer one command from another device."""
-        match stream.request:
-            case {
-                "agent": str(agent),
-                "name": str(name),
-                "argument": str(argument),
-                "is_trusted": bool(is_trusted),
-            } if isinstance(context_id := stream.request.get("context_id", ""), str):
-                await stream.receive_some()  # read EOF, so that later errors are not refusals
-            case _:
-                raise StreamRefused("the command is malformed")
+        request = _Request.decode(stream.request)
+        await stream.receive_some()  # read EOF, so that later errors are not refusals
         is_error = False
         try:
-            reply = await self._answer(
-                stream.peer, agent, name, argument, is_trusted=is_trusted, context_id=context_id
-            )
+            reply = await self._answer(stream.peer, request)
         except (OperatorError, AkshiError) as failure:
             is_error = True
             reply = CommandReply(self.node.cleaned(str(failure)), failure.hint or "")

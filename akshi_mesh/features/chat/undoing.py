@@ -18,8 +18,12 @@ if TYPE_CHECKING:
 
 
 async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> str:
-    """Revert a task's changes. Return "", or a sentence on why not. Raises PortRefused."""
-    turns = node.hooks.turn_log()
+    """Revert a task's changes. Return an empty string, or a sentence that says why that failed.
+
+    Raises:
+        PortRefused: The undo could not be finished for now, and may be tried again.
+    """
+    turns = node.hooks.undoable_turns().log
 
     def begin() -> None:
         """Revert the schedules and mark the turn. This runs once the notes have been checked."""
@@ -30,18 +34,19 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> str:
                     node.hooks.undo_schedule(change.schedule)
             turns.advance(task_id, "made", "undoing")
 
-    why_not = ""
+    failure = ""
     try:
         await node.hooks.undo_notes_of(task_id, begin)
     except MalformedInput as impossible:
         is_begun = task_id in turns.interrupted()
         outcome = "Only some changes were undone" if is_begun else "Nothing was undone"
-        why_not = f"{outcome}: {impossible.why}."
+        failure = f"{outcome}: {impossible.why}."
     with node.ports.memory.transaction(durable=True):
+        # The changes are "undoing" if `begin` has committed, and otherwise still "made".
         turns.advance(task_id, "undoing", "undone")
-        if why_not:
+        if failure:
             turns.advance(task_id, "made", "refused")
-    return why_not
+    return failure
 
 
 async def finish_interrupted(
@@ -49,11 +54,12 @@ async def finish_interrupted(
 ) -> None:
     """Revert the remaining notes of the turns whose undo a crash interrupted.
 
-    The owner got no answer, and may ask again. So each turn stays marked, and that /undo
-    reports on it instead of reverting an earlier turn.
+    The owner got no answer, and may send /undo again. Each turn therefore stays "undoing", so that
+    the repeated command reports on this turn instead of reverting an earlier one. That command also
+    retries and reports whatever fails here, which is why errors are ignored.
     """
     task_status.started()
     with suppress(StorageUnavailable):
-        for task_id in node.hooks.turn_log().interrupted():
+        for task_id in node.hooks.undoable_turns().log.interrupted():
             with suppress(MalformedInput, PortRefused):
                 await node.hooks.undo_notes_of(task_id, lambda: None)

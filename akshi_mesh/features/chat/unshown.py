@@ -1,5 +1,8 @@
 """Post the changes that were made in place of an approval, if no chat has shown them.
 
+An agent with `ask_less` may skip an approval only because the owner sees the change. A chat reports
+what it has shown with `mark_shown`, and any other change is sent to the conversation as a post.
+
 The agent's node keeps the list, because the device that sent the message may be off by now. A lost
 report from a chat only causes a second copy. Spec: docs/spec/tasks.md, "Confirmations".
 """
@@ -32,17 +35,17 @@ class UnshownChanges:
 
     node: "NodeContext"
     _added: Signal = field(default_factory=Signal)
-    # By task ID and number. After a restart, the chats get the whole time again.
+    # When to post each confirmation, by task ID and number. A restart resets these deadlines.
     _due_s: dict[tuple[bytes, int], float] = field(default_factory=dict)
 
     def add(self, task_id: bytes, number: int) -> None:
-        """List a confirmation, in the transaction that stores it."""
+        """Start waiting for a confirmation to be shown, in the transaction that stores it."""
         sql = "INSERT OR IGNORE INTO unshown_confirmations VALUES (?, ?)"
         self.node.database.execute(sql, (task_id, number))
         self._added.notify()
 
     def remove(self, task_id: bytes, number: int) -> None:
-        """Unlist a task's confirmations up to `number`."""
+        """Stop waiting for a task's confirmations up to `number`."""
         with self.node.database.joined():
             sql = "DELETE FROM unshown_confirmations WHERE task_id = ? AND number <= ?"
             self.node.database.execute(sql, (task_id, number))
@@ -50,10 +53,11 @@ class UnshownChanges:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Post the confirmations that stay listed for `WAIT_S`, until cancelled."""
+        """Post the confirmations that are still unshown after `WAIT_S`, until cancelled."""
         task_status.started()
         while True:
-            rows = self.node.database.rows("SELECT * FROM unshown_confirmations ORDER BY number")
+            sql = "SELECT task_id, number FROM unshown_confirmations ORDER BY number"
+            rows = self.node.database.rows(sql)
             new_due_s = trio.current_time() + WAIT_S
             self._due_s = {row: self._due_s.get(row, new_due_s) for row in rows}
             if not rows:

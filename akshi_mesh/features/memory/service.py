@@ -9,6 +9,7 @@ from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
 from akshi_mesh.features.memory.copies import RecordedCopies
 from akshi_mesh.features.memory.operations import StoredFact
+from akshi_mesh.storage.turn_changes import TurnLog
 from identity.keys import Did
 from sandbox.formats.plain_text import truncate
 from sync.storage.database import Database
@@ -257,7 +258,7 @@ def build(node: "NodeContext") -> MemoryService:
         private_fact=node.hooks.private_fact,
         confirm=node.hooks.confirm,
         on_forgotten=fact_erased,
-        undone_in=lambda key: node.hooks.turn_log().undone_in(key),
+        undone_in=TurnLog(node.database).undone_in,
     )
     service.adder = FactAdder(node, store, owner)
     notice = HiddenFactsNotice(node, store, owner)

@@ -1,6 +1,6 @@
 """Add a schedule from the copy of another device, for `restore --data-only`.
 
-A thief may have written the copy, so every field is validated.
+The copy is a backup of a device that may have been stolen, so every field is validated.
 """
 
 import json
@@ -27,7 +27,7 @@ from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.tasks.device_context import DeviceContext
 
 DUE_MS_MAX: Final = 200_000_000_000_000  # in the year 8307; `datetime` ends with 9999
-_SAME: Final = (
+_IS_DUPLICATE: Final = (
     "agent = ? AND kind = ? AND text = ? AND rule = ? AND timezone = ?"
     " AND (rule != 'once' OR due_ms = ?)"
 )
@@ -43,6 +43,10 @@ class ScheduleAdder:
     def add(
         self, agent: str, device: bytes, copied: CopiedSchedule, *, is_preview: bool
     ) -> AddOutcome:
+        """Add a schedule from the copy of `device` to `agent`, or only check it if `is_preview`.
+
+        The outcome is "foreign" if the schedule's creator is not one of the owner's devices.
+        """
         creator = heir_of(self.node, device, copied.creator)
         if creator is None:
             return "foreign"
@@ -51,9 +55,9 @@ class ScheduleAdder:
             schedule = parse_copied(copied, agent, creator, conversation)
         except MalformedInput:
             return "invalid"
-        same = (agent, copied.kind, copied.text, copied.rule, copied.timezone, schedule.due_ms)
+        fields = (agent, copied.kind, copied.text, copied.rule, copied.timezone, schedule.due_ms)
         for table in ("stored_schedules", "delivered_reminders"):
-            if any(select(self.node.database, _SAME, *same, limit=1, table=table)):
+            if any(select(self.node.database, _IS_DUPLICATE, *fields, limit=1, table=table)):
                 return "present"
         if self.stored.count() >= STORED_MAX:
             return "full"
@@ -84,9 +88,12 @@ def parse_copied(
         scope = None if copied.scope is None else Scope.decode(copied.scope)
     except (Malformed, ValueError, LookupError, ArithmeticError) as malformed:
         raise MalformedInput("its rule or its rights are malformed") from malformed
-    is_job = copied.kind != "remind"
-    due_ms = None if is_job else copied.due_ms
-    # A run reads these URLs without approval, so keep only those that the owner is shown.
+    needs_approval = copied.kind != "remind"
+    if isinstance(rule, Once):
+        due_ms: int | None = rule.at_ms
+    else:
+        due_ms = None if needs_approval else copied.due_ms  # the approval computes a new one
+    # A run reads these URLs without approval, so keep only those in the text that is approved.
     urls = [url for url in (copied.typed_urls or "").split() if url.strip("(),.") in copied.text]
     return StoredSchedule(
         agent=agent,
@@ -101,8 +108,8 @@ def parse_copied(
         is_silent=copied.is_silent,
         label=_parse_label(copied.label),
         scope=scope,
-        due_ms=rule.at_ms if isinstance(rule, Once) else due_ms,
-        held=COPIED if is_job else "",
+        due_ms=due_ms,
+        held=COPIED if needs_approval else "",
         typed_urls=None if copied.typed_urls is None else " ".join(urls),
         has_baseline=copied.has_baseline,
     )

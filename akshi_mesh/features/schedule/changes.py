@@ -7,8 +7,7 @@ only if the words still select that schedule. Spec: "Changing schedules" in docs
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial, reduce
-from operator import or_
+from functools import partial
 from typing import Final, Self
 
 from akshi_mesh.errors import OperatorError
@@ -38,7 +37,15 @@ QUOTED_CHARS_MAX: Final = 200
 
 @dataclass(eq=False, repr=False)
 class ScheduleChanges:
-    """Implements `ScheduleChangePort`. `save_zone` sets an agent's `timezone`, and applies it."""
+    """Implements `ScheduleChangePort`, which documents the public methods.
+
+    The argument `when` is the schedule's new time, or None to cancel the schedule.
+
+    Attributes:
+        save_zone: Takes an agent's name and a time zone, saves the setting and applies it.
+        is_conversational: Parse times with `parse_conversational`, pick one of several identical
+            matches, and report a change that would have no effect.
+    """
 
     schedules: AgentSchedules
     save_zone: Callable[[str, str], Awaitable[None]]
@@ -54,7 +61,7 @@ class ScheduleChanges:
     def overview(self, agent: str) -> ScheduleReport:
         zone = zone_named(self.schedules.zone_of(agent))
         now = f"It is now {describe_moment(self._stored.clock.now_ms(), zone)}."
-        lines = _lines(self._stored.of_agent(agent, limit=LISTED_MAX + 1))
+        lines = _listing(self._stored.of_agent(agent, limit=LISTED_MAX + 1))
         lines += (
             f"Only the user can change this one, {describe_rule(info.rule)}: {_quoted(info.text)}"
             for info in self.schedules.configured(agent)
@@ -64,9 +71,10 @@ class ScheduleChanges:
     @refuse_without_storage()
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         found, label = self._find(agent, words, when)
-        if self._is_decided(found):
+        if self._is_unambiguous(found):
             schedule = found[0]
-            with suppress(MalformedInput):  # a bad time; `change` reports it once the label applies
+            # `change` reports an invalid time, once the task has the label of what was searched.
+            with suppress(MalformedInput):
                 moved = None if when is None else self._moved(schedule, when)
                 if not self._changes_nothing(schedule, moved):
                     is_snooze = self._is_snooze(schedule, moved)
@@ -76,7 +84,7 @@ class ScheduleChanges:
     @refuse_without_storage()
     def can_undo(self, task: TaskRun, words: str, when: str | None) -> bool:
         found, _ = self._find(task.agent, words, when)
-        if not self._is_decided(found):
+        if not self._is_unambiguous(found):
             return False
         if when is None:
             return self.schedules.can_undo_removal(task, found[0])
@@ -87,11 +95,12 @@ class ScheduleChanges:
         moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
         return self.schedules.undo.covers(task, confirmation(moved, "moved"), found[0], moved)
 
-    def _is_decided(self, found: list[StoredSchedule]) -> bool:
+    def _is_unambiguous(self, found: list[StoredSchedule]) -> bool:
         """Return whether the first of the matches is the one to change."""
         return len(found) == 1 or (self.is_conversational and moving.are_duplicates(found))
 
     def _changes_nothing(self, schedule: StoredSchedule, moved: StoredSchedule | None) -> bool:
+        """Return whether `moved` has the time that the schedule already has."""
         if moved is None or not self.is_conversational or schedule.held:
             return False
         moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
@@ -107,7 +116,9 @@ class ScheduleChanges:
             since_ms = now_ms - moving.SNOOZABLE_MS
             delivered = self._stored.delivered.since(agent, since_ms, limit=SEARCHED_MAX)
         searched = [*pending, *delivered]
-        label = reduce(or_, (item.label or Label.unknown(HISTORY) for item in searched), CLEAN)
+        label = CLEAN
+        for schedule in searched:
+            label |= schedule.label or Label.unknown(HISTORY)
         matches = moving.matching(words, searched)
         fired = [item for item in matches if moving.has_fired(item, now_ms - moving.JUST_FIRED_MS)]
         if when and moving.as_delay(when) and len({item.text for item in fired}) == 1:
@@ -125,9 +136,9 @@ class ScheduleChanges:
             stored = self.overview(task.agent).stored
             rest = "These exist:" if stored else "Nothing is scheduled."
             return ScheduleReport(f"Nothing changed: no reminder has that word. {rest}", stored)
-        if not self._is_decided(found):
+        if not self._is_unambiguous(found):
             text = f"Nothing changed: {len(found)} match. A word of the time also selects one."
-            return ScheduleReport(text, "\n".join(_lines(found)))
+            return ScheduleReport(text, "\n".join(_listing(found)))
         schedule, *duplicates = found
         others = ""
         if duplicates:
@@ -146,11 +157,11 @@ class ScheduleChanges:
         except MalformedInput as malformed:
             raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
         self.schedules.remove(task, schedule)
-        return ScheduleReport(f"{others}{NOUNS[schedule.kind]} canceled:", _lines(found)[0])
+        return ScheduleReport(f"{others}{NOUNS[schedule.kind]} canceled:", _listing(found)[0])
 
     def _moved(self, schedule: StoredSchedule, when: str) -> StoredSchedule:
-        """Return the schedule with its new time, checked against the limits."""
-        if schedule.held == COPIED:  # a move would release it
+        """Return the schedule with its new rule, without storing it. Raises MalformedInput."""
+        if schedule.held == COPIED:  # `StoredSchedules.move` ends any hold
             command = f"akshi-node schedule approve {schedule.id}"
             raise MalformedInput(f"the user has to approve it first: {command}")
         now_ms = self._stored.clock.now_ms()
@@ -167,8 +178,8 @@ class ScheduleChanges:
         return moved
 
     def _is_snooze(self, schedule: StoredSchedule, moved: StoredSchedule | None) -> bool:
-        is_copied = moved is not None and not self._is_in_place(schedule, moved)
-        return is_copied and schedule.kind == "remind"
+        adds_copy = moved is not None and not self._is_in_place(schedule, moved)
+        return adds_copy and schedule.kind == "remind"
 
     def _is_in_place(self, schedule: StoredSchedule, moved: StoredSchedule) -> bool:
         """Return whether a move replaces the schedule. Otherwise it snoozes a copy."""
@@ -180,6 +191,7 @@ class ScheduleChanges:
     def _move(
         self, task: TaskRun, schedule: StoredSchedule, moved: StoredSchedule, label: Label | None
     ) -> str:
+        """Store and confirm a move or a snooze, and return the report for the agent."""
         # The new time is data from this task, so a reminder takes on its label (None is unknown).
         # A task or watcher does not, because the owner has approved its new time.
         if schedule.kind == "remind":
@@ -197,7 +209,7 @@ class ScheduleChanges:
             if not isinstance(schedule.rule, Once):
                 repetition = f" It still repeats {describe_rule(str(schedule.rule))}."
         with self._stored.runs.database.transaction():
-            self._stored.delivered.forget("number", schedule.number)
+            self._stored.delivered.forget(schedule)
         self.schedules.count_added(task.agent)
         self.schedules.undo.record(task, confirmation(moved, verb), old, moved, saved)
         return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{repetition}"
@@ -232,7 +244,10 @@ class ScheduleChanges:
 
 
 def _target(schedule: StoredSchedule, *, is_snooze: bool) -> str:
-    """Name a schedule for an approval request. A reminder's name starts with REMINDER."""
+    """Name a schedule for an approval request.
+
+    A reminder's name must start with REMINDER, by which the sandbox tells it from a task.
+    """
     if is_snooze:
         return f"{REMINDER}{schedule.name}, snoozed"
     return f"{NOUNS[schedule.kind].lower()} {schedule.name}: {_quoted(schedule.text)}"
@@ -242,7 +257,7 @@ def _quoted(text: str) -> str:
     return truncate(" ".join(text.split()), QUOTED_CHARS_MAX)
 
 
-def _lines(schedules: list[StoredSchedule]) -> list[str]:
+def _listing(schedules: list[StoredSchedule]) -> list[str]:
     lines = []
     for schedule in schedules[:LISTED_MAX]:
         state = " (paused)" if schedule.held or schedule.due_ms is None else ""

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal, cast
 
 from akshi_mesh.config.model import Config, Name
 from akshi_mesh.config.section import Distinct, Section, WrongValue
-from akshi_mesh.features.schedule.times import Cron, Interval, Times
+from akshi_mesh.features.schedule.times import Cron, Interval, Times, parse_repeating
 from identity.cbor import Length
 from sandbox.errors import MalformedInput
 from sandbox.rules.time_zone import LOCAL, zone_named
@@ -21,6 +21,7 @@ TEXT_CHARACTERS_MAX = 8_000  # at most 32 KB, which fit into a task
 SCHEDULES_MAX = 64  # per agent; each is checked on every poll
 TEXT_DEFAULT = "Do your scheduled task."
 ONE_RULE = 'a schedule needs exactly one rule: every = "15m", cron or on_journal'
+_ON_JOURNAL = "on journal "
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +73,17 @@ class ScheduleConfig:
         return self.every or self.cron
 
     def __str__(self) -> str:
-        rule = str(self.times or f"on journal {self.on_journal}")
+        """Return the trigger and its time zone. This text is stored; see `parse_trigger`."""
+        rule = str(self.times or f"{_ON_JOURNAL}{self.on_journal}")
         return f"{rule} ({self.timezone})" if self.timezone else rule
+
+    @staticmethod
+    def parse_trigger(text: str) -> tuple[Times | None, str | None]:
+        """Return the `times` and the `timezone` of the schedule whose `str` is `text`."""
+        if text.startswith(_ON_JOURNAL):
+            return None, None
+        rule, _, timezone = text.removesuffix(")").partition(" (")
+        return parse_repeating(rule), timezone or None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

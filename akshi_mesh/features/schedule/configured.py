@@ -73,7 +73,6 @@ class ConfiguredSchedules:
     is_assistant: Callable[[str], bool]
     _recent: dict[str, deque[bytes]] = field(default_factory=dict, init=False)  # newest first
     _paused_until_s: dict[str, float] = field(default_factory=dict, init=False)
-    _log_count: int = field(default=0, init=False)  # of the last journal checked
 
     def __post_init__(self) -> None:
         self.database = self.runs.database
@@ -88,6 +87,7 @@ class ConfiguredSchedules:
                     self._forget(schedule_id)
 
     def recent_tasks(self, schedule_id: str) -> deque[bytes]:
+        """Return a schedule's latest tasks, newest first. Only the last one survives a restart."""
         if schedule_id not in self._recent:
             state = self.state(schedule_id)
             stored = [state.task] if state and state.task else []
@@ -95,7 +95,8 @@ class ConfiguredSchedules:
         return self._recent[schedule_id]
 
     def start_now(self, schedule_id: str) -> None:
-        state = self.state(schedule_id) or self._begin(schedule_id)
+        """Start a task without changing the next due time. Raises Denied if one is unfinished."""
+        state = self.state(schedule_id) or self._reset(schedule_id)
         self.runs.require_ended(state.task)
         self._start(schedule_id, self._new_entries(schedule_id))
 
@@ -113,7 +114,7 @@ class ConfiguredSchedules:
         """Start a schedule's task if it is due. Return the seconds until the next poll."""
         state = self.state(schedule_id)
         if state is None or state.rule != str(schedule):
-            state = self._begin(schedule_id)
+            state = self._reset(schedule_id)
         if (times := schedule.times) is None:
             return self._poll_journal(schedule_id, state)
         now_ms = self.clock.read().now_for(state.done_ms)
@@ -122,6 +123,7 @@ class ConfiguredSchedules:
             return math.inf
         if due_ms > now_ms:
             return (due_ms - now_ms) / 1_000
+        # If the task may only seem due because the clock skipped ahead, this run is skipped.
         is_early = self.clock.may_be_early(state.done_ms, due_ms, is_once=False)
         due = occurrence_of(times, now_ms if is_early else due_ms, now_ms, schedule.zone)
         # Other agents may want to handle an unreachable model themselves, so they must opt in.
@@ -138,14 +140,14 @@ class ConfiguredSchedules:
         paused_s = self._paused_until_s.get(schedule_id, now_s) - now_s
         if paused_s > 0:
             return paused_s
-        new = self._new_entries(schedule_id)
-        if not new:
-            self._paused_until_s[schedule_id] = now_s + self._log_count * LOG_PAUSE_S
+        by_log = self._new_entries(schedule_id)
+        if not any(by_log.values()):
+            self._paused_until_s[schedule_id] = now_s + len(by_log) * LOG_PAUSE_S
             return math.inf
         if not self.runs.is_open(state.task):
             waits = self.schedules[schedule_id].wait_for_model
             until_ms = self.clock.now_ms() + MODEL_WAIT_MS if waits else 0
-            self._start(schedule_id, new, wait_until_ms=until_ms)
+            self._start(schedule_id, by_log, wait_until_ms=until_ms)
         self._paused_until_s[schedule_id] = now_s + JOURNAL_PAUSE_S
         return JOURNAL_PAUSE_S
 
@@ -206,13 +208,13 @@ class ConfiguredSchedules:
         )
         sql = "SELECT log, entries FROM schedule_entries WHERE agent = ?"
         seen: dict[bytes, int] = dict(self.database.rows(sql, (schedule_id,)))
-        self._log_count = len(shown)
         # A log may show fewer entries than before, after a fork; those are not counted again.
-        new = {key: entries - seen.get(key, 0) for key, entries in shown.items()}
-        return {key: count for key, count in new.items() if count > 0}
+        return {key: max(0, entries - seen.get(key, 0)) for key, entries in shown.items()}
 
     def _mark_seen(self, schedule_id: str, new: Mapping[bytes, int]) -> None:
         for key, count in new.items():
+            if count == 0:
+                continue
             self.database.execute(
                 "INSERT INTO schedule_entries VALUES (?1, ?2, ?3)"
                 " ON CONFLICT (agent, log) DO UPDATE SET entries = entries + ?3",
@@ -230,7 +232,7 @@ class ConfiguredSchedules:
     def initial_state(self, schedule_id: str) -> ScheduleState:
         return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms(), None, None)
 
-    def _begin(self, schedule_id: str) -> ScheduleState:
+    def _reset(self, schedule_id: str) -> ScheduleState:
         """Store and return the initial state of a new or changed schedule.
 
         The schedule starts now, so past due times and existing journal entries do not trigger a

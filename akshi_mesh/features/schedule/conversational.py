@@ -11,7 +11,12 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from typing import Final
 
 from akshi_mesh.features.schedule.moments import Once, local_time, without_own_zone
-from akshi_mesh.features.schedule.repeats import MORNING_HOURS, NO_END, is_repeating, rewritten
+from akshi_mesh.features.schedule.repeats import (
+    MORNING_HOURS,
+    UnsupportedEnd,
+    is_repeating,
+    normalized_repeat,
+)
 from akshi_mesh.features.schedule.rows import Rule
 from akshi_mesh.features.schedule.time_words import (
     UnclearTime,
@@ -45,23 +50,25 @@ _END: Final = re.compile(
 def parse_conversational(
     when: str, now_ms: int, zone: tzinfo | None, parse: Callable[[str], Rule]
 ) -> Rule:
-    """Parse `when` with `parse`, which knows no ends. Raises MalformedInput."""
+    """Parse `when`, which may be ambiguous or have an end. Raises MalformedInput.
+
+    `parse` is the common parser, and receives an unambiguous text without the end.
+    """
     if "*" in when or when.lower().startswith("cron"):
         return parse(when)
-    text = _settled(without_own_zone(when, now_ms, zone), local_time(now_ms, zone).date())
-    if is_repeating(text) and (end := _END.search(rewritten(text))):
+    text = _disambiguated(without_own_zone(when, now_ms, zone), local_time(now_ms, zone).date())
+    if is_repeating(text) and (end := _END.search(normalized_repeat(text))):
         with explaining(when, _END_FORMS):
             return _with_end(end, now_ms, zone, parse)
     try:
         return parse(text)
-    except UnclearTime as unclear:
-        is_end = unclear.reason == NO_END  # an end of a form that `_END` does not know
-        raise UnclearTime(
-            when, f"is unclear; use {_END_FORMS}" if is_end else unclear.reason
-        ) from None
+    except UnsupportedEnd:  # the end has a form that `_END` does not match
+        raise UnclearTime(when, f"is unclear; use {_END_FORMS}") from None
+    except UnclearTime as unclear:  # quote the user's text instead of the rewritten one
+        raise UnclearTime(when, unclear.reason) from None
 
 
-def _settled(text: str, today: date) -> str:
+def _disambiguated(text: str, today: date) -> str:
     """Choose a reading for `next Monday` and `15.02.`, and put `3:30` on the 12-hour clock."""
 
     def next_weekday(found: re.Match[str]) -> str:
@@ -69,8 +76,13 @@ def _settled(text: str, today: date) -> str:
             return found[0]
         return str(days_named(found[1].lower(), today + timedelta(days=1))[0])
 
+    def spelled_date(found: re.Match[str]) -> str:
+        day, month, year = found.groups("")
+        return f"{day}th {MONTHS[int(month) - 1]} {year}"
+
     text = re.sub(r"(?i)\bnext (\w+)", next_weekday, text)
-    text = _DOTTED_DATE.sub(lambda m: f"{m[1]}th {MONTHS[int(m[2]) - 1]} {m[3] or ''}", text)
+    text = _DOTTED_DATE.sub(spelled_date, text)
+    # `split_clock` reads "3:30" on the 24-hour clock, but treats "30 past 3" as ambiguous.
     return _NIGHT_CLOCK.sub(r" at \2 past \1", text)
 
 
@@ -86,47 +98,65 @@ def _with_end(
     rule = _endless(parse(text))
     # A rule that is due at most once a day ends with a whole day, which suits any time of day.
     is_daily = not rule.repeats_within(_SHORTEST_DAY_MS)
-    day_text, clock = split_clock(end["until"] or "", lambda h: is_daily and h in MORNING_HOURS)
-    if is_daily and day_text and clock and not split_clock(text, MORNING_HOURS.__contains__)[1]:
-        rule = _endless(parse(f"at {clock:%H:%M} {text}"))  # "every day until Friday at 8pm"
-        clock = None
-    if is_daily and (end["unit"] in ("minute", "hour") or (clock and not day_text)):
+    end_day, end_clock = split_clock(
+        end["until"] or "", lambda hour: is_daily and hour in MORNING_HOURS
+    )
+    if is_daily and end_day and end_clock:
+        _, rule_clock = split_clock(text, lambda hour: hour in MORNING_HOURS)
+        if rule_clock is None:  # in "every day until Friday at 8pm", 8pm belongs to the rule
+            rule = _endless(parse(f"at {end_clock:%H:%M} {text}"))
+            end_clock = None
+    if is_daily and (end["unit"] in ("minute", "hour") or (end_clock and not end_day)):
         raise MalformedInput("would end after the first time; leave out how long each one lasts")
+    if not end["until"]:
+        return EndingRule(rule, _end_of_count(end, rule, now_ms, zone, is_daily=is_daily))
 
-    def due(number: int) -> datetime:
-        """Return the local time of the rule's occurrence `number`, where 0 is now."""
-        at_ms = now_ms
-        for _ in range(number):
-            at_ms = rule.after(at_ms, zone or MACHINE_ZONE) or at_ms
-        return local_time(at_ms, zone).replace(tzinfo=None, second=0, microsecond=0)
+    today = local_time(now_ms, zone).date()
+    first = _occurrence(rule, 1, now_ms, zone)
+    ends = [datetime.combine(day, end_clock or _DAY_END) for day in days_named(end_day, today)]
+    # On a Friday, "until Friday" means the next one.
+    later = (at for at in ends if at >= first and (at.date() > today or not end_day))
+    return EndingRule(rule, next(later, ends[0]))
 
-    now = due(0)
-    first = due(1)
-    if end["until"]:
-        ends = [
-            datetime.combine(day, clock or _DAY_END) for day in days_named(day_text, now.date())
-        ]
-        # On a Friday, "until Friday" means the next one.
-        later = (at for at in ends if at >= first and (at.date() > now.date() or not day_text))
-        return EndingRule(rule, next(later, ends[0]))
-    if end["times"] and is_daily:
-        return EndingRule(rule, datetime.combine(due(int(end["times"])), _DAY_END))
+
+def _end_of_count(
+    end: re.Match[str], rule: Rule, now_ms: int, zone: tzinfo | None, *, is_daily: bool
+) -> datetime:
+    """Return the last minute of a rule that lasts "for N times", or for a period from its start."""
     count = int(end["times"] or end["count"] or 1)
+    if end["times"] and is_daily:
+        return datetime.combine(_occurrence(rule, count, now_ms, zone), _DAY_END)
     if end["times"]:
-        stop = due(count + 1)
+        stop = _occurrence(rule, count + 1, now_ms, zone)
     elif end["unit"] in ("minute", "hour"):
         span_ms = count * (60_000 if end["unit"] == "minute" else 3_600_000)
-        stop_ms = (rule.after(now_ms, zone or MACHINE_ZONE) or now_ms) + span_ms
-        stop = local_time(stop_ms, zone).replace(tzinfo=None, second=0, microsecond=0)
+        first_ms = rule.after(now_ms, zone or MACHINE_ZONE) or now_ms
+        stop = _local_minute(first_ms + span_ms, zone)
     else:
+        first = _occurrence(rule, 1, now_ms, zone)
         day = days_named(f"in {count} {end['unit']}", first.date())[0]
-        if end["unit"] in ("month", "year") and (due(2) - first).days >= SHORTEST_MONTH_DAYS:
-            day = day.replace(day=1)  # the first Monday has another date in each month
+        if end["unit"] in ("month", "year"):
+            period = _occurrence(rule, 2, now_ms, zone) - first
+            if period.days >= SHORTEST_MONTH_DAYS:
+                day = day.replace(day=1)  # the first Monday has another date in each month
         stop = datetime.combine(day, time(0) if is_daily else first.time())
-    return EndingRule(rule, stop - timedelta(minutes=1))
+    return stop - timedelta(minutes=1)
+
+
+def _occurrence(rule: Rule, number: int, now_ms: int, zone: tzinfo | None) -> datetime:
+    """Return the local time at which `rule` is due for the `number`th time from now."""
+    at_ms = now_ms
+    for _ in range(number):
+        at_ms = rule.after(at_ms, zone or MACHINE_ZONE) or at_ms
+    return _local_minute(at_ms, zone)
+
+
+def _local_minute(at_ms: int, zone: tzinfo | None) -> datetime:
+    return local_time(at_ms, zone).replace(tzinfo=None, second=0, microsecond=0)
 
 
 def _endless(rule: Rule) -> Interval | Cron | Recurrence:
+    """Return `rule` without the end that a moved schedule had. Raises ValueError for `Once`."""
     if isinstance(rule, Once):
         raise ValueError(rule)
     return rule.rule if isinstance(rule, EndingRule) else rule

@@ -52,13 +52,14 @@ class DeliveredReminders:
         recent = "agent = ? AND last_ms > ? AND number NOT IN (SELECT number FROM stored_schedules)"
         table = "delivered_reminders"
         reminders = select(self.database, recent, agent, since_ms, limit=limit, table=table)
-        # A repeating reminder that has ended can only be snoozed, like any other.
+        # A repeating reminder that has ended is returned as a one-time reminder, so that moving it
+        # snoozes it once.
         return [replace(item, rule=Once(item.due_ms or 0)) for item in reminders]
 
     def follow_clock(self, now_ms: int, unused_name: Callable[[str, str], str]) -> None:
         """Restore the reminders that were delivered early, after the clock jumped to `now_ms`.
 
-        `unused_name(agent, name)` returns a free name, as a newer schedule may have taken the old.
+        `unused_name(agent, name)` returns a free name, in case a newer schedule now has `name`.
         """
         # If the clock was only behind for a while, take back the reminders that were restored then.
         self.database.execute(
@@ -73,10 +74,16 @@ class DeliveredReminders:
             mark_unsent = "UPDATE stored_schedules SET last_ms = NULL WHERE number = ?"
             self.database.execute(mark_unsent, (number,))
 
-    def forget(self, column: str, value: object) -> None:
-        """Delete the reminders that have `value` in `column`, so that they cannot be restored."""
-        sql = f"DELETE FROM delivered_reminders WHERE {column} = ?"  # noqa: S608 - a constant name
-        self.database.execute(sql, (value,))
+    def forget(self, reminder: StoredSchedule) -> None:
+        """Delete a reminder, so that it cannot be restored."""
+        sql = "DELETE FROM delivered_reminders WHERE number = ?"
+        self.database.execute(sql, (reminder.number,))
+
+    def forget_of_agent(self, agent: str) -> None:
+        self.database.execute("DELETE FROM delivered_reminders WHERE agent = ?", (agent,))
+
+    def forget_created_by(self, device: bytes) -> None:
+        self.database.execute("DELETE FROM delivered_reminders WHERE creator = ?", (device,))
 
     def pass_on(self, creator: bytes, new_creator: bytes) -> None:
         """Transfer a retired device's reminders to the node `new_creator`."""

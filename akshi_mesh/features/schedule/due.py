@@ -14,9 +14,9 @@ class Occurrence(NamedTuple):
     """A due time that has come, merged with any later ones that were also missed."""
 
     done_ms: int  # the time from which `next_ms` is computed
-    next_ms: int | None
+    next_ms: int | None  # None if the schedule has ended
     wait_until_ms: int  # until when the run retries a model that is unreachable
-    note: str  # the remark for a message that is late
+    note: str  # the remark for a message that is late, or empty
 
 
 def occurrence_of(times: Times, due_ms: int, now_ms: int, zone: tzinfo | None) -> Occurrence:

@@ -1,11 +1,12 @@
 """Describe the schedules in the database and in runtime.toml, for `schedule list` and `status`."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from typing import Final
 
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
-from akshi_mesh.features.schedule.operations import ScheduleInfo
+from akshi_mesh.features.schedule.moments import Once
+from akshi_mesh.features.schedule.operations import ScheduleInfo, why_suspended
 from akshi_mesh.features.schedule.rows import COPIED, HELD_BECAUSE, PAUSED, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.features.schedule.times import MACHINE_ZONE
@@ -25,19 +26,14 @@ class ScheduleListing:
 
     def of_stored(self, schedule: StoredSchedule) -> ScheduleInfo:
         rule = str(schedule.rule)
-        last = self._last_run(schedule.task, schedule.last_ms)
-        if schedule.held:
-            word = "paused" if schedule.held == PAUSED else "held"
-            last.update(state="", why=f"{word}: {HELD_BECAUSE[schedule.held]}")
-        elif schedule.due_ms is None:
-            why = f"paused: {self.stored.obstacle_to(schedule) or 'about to resume'}"
-            last.update(state="", why=why)
-        return ScheduleInfo(
+        has_zone = schedule.timezone and not isinstance(schedule.rule, Once)
+        info = ScheduleInfo(
             schedule.agent,
-            f"{rule} ({schedule.timezone})" if schedule.timezone and rule != "once" else rule,
+            f"{rule} ({schedule.timezone})" if has_zone else rule,
             schedule.text,
             next_ms=None if schedule.held else schedule.due_ms,
-            **last,
+            last_ms=schedule.last_ms,
+            **self._last_task(schedule.task),
             name=schedule.name,
             notify="never" if schedule.is_silent else "",
             kind=schedule.kind,
@@ -45,6 +41,17 @@ class ScheduleListing:
             creator=self.name_of(schedule.creator) if schedule.is_by_agent else "",
             timezone=schedule.timezone,
         )
+        # The reason why a schedule is not running replaces the outcome of its last task.
+        why = self._why_suspended(schedule)
+        return replace(info, state="", why=why) if why else info
+
+    def _why_suspended(self, schedule: StoredSchedule) -> str:
+        if schedule.held:
+            reason = HELD_BECAUSE[schedule.held]
+            return why_suspended("paused" if schedule.held == PAUSED else "held", reason)
+        if schedule.due_ms is None:
+            return why_suspended("paused", self.stored.obstacle_to(schedule) or "about to resume")
+        return ""
 
     def of_configured(self, schedule_id: str) -> ScheduleInfo:
         schedule = self.configured.schedules[schedule_id]
@@ -56,7 +63,8 @@ class ScheduleListing:
             str(schedule),
             schedule.text,
             next_ms=times.after(state.done_ms, schedule.zone or MACHINE_ZONE) if times else None,
-            **self._last_run(state.task, state.last_ms),
+            last_ms=state.last_ms,
+            **self._last_task(state.task),
             name=name,
             notify=schedule.notify or "",
             kind="watch" if schedule.watch else "run",
@@ -64,11 +72,10 @@ class ScheduleListing:
             timezone=schedule.timezone or "",
         )
 
-    def _last_run(self, task_id: bytes | None, last_ms: int | None) -> dict[str, Any]:
-        """Return the fields of `ScheduleInfo` that describe the last run."""
+    def _last_task(self, task_id: bytes | None) -> dict[str, str]:
+        """Return the fields of `ScheduleInfo` that describe the last task."""
         task = self.stored.runs.task(task_id)
         return {
-            "last_ms": last_ms,
             "task": task_id.hex() if task_id else "",
             "state": task.state.value if task else "",
             "why": (task.reason or self.why_held(task.id)) if task else "",
@@ -76,7 +83,7 @@ class ScheduleListing:
 
 
 def describe_held(database: Database) -> Iterator[str]:
-    """Yield a line for each task that waits for the owner."""
+    """Yield a warning for each held schedule, except for watchers that paused themselves."""
     held = list(select(database, "held NOT IN ('', ?)", PAUSED, limit=HELD_SHOWN_MAX + 1))
     for schedule in held[:HELD_SHOWN_MAX]:
         release = f"to run it: akshi-node schedule run {schedule.id}"

@@ -25,18 +25,23 @@ def matching(words: str, schedules: Sequence[StoredSchedule]) -> list[StoredSche
     If `words` include a number, an exact phrase wins, so that "dose 15" skips "dose 1 of 15".
     """
     terms = [term for term in _words(words) if term not in _FILLER]
-
-    def has_all(text: str, wanted: Sequence[str] = terms) -> bool:
-        # An ASCII term must start a word. Other scripts may have no spaces between words.
-        spaced = _with_number_ends(" ".join(("", *_words(text))))
-        starts = (f" {term}" if term.isascii() else term for term in wanted)
-        return all(_with_number_ends(start) in spaced for start in starts)
-
-    by_text = [item for item in schedules if has_all(item.text)]
+    by_text = [schedule for schedule in schedules if _has_terms(schedule.text, terms)]
     if any(map(str.isdecimal, terms)):
-        phrase = [" ".join(terms)]
-        by_text = [item for item in by_text if has_all(item.text, phrase)] or by_text
-    return by_text or [item for item in schedules if has_all(f"{item.text} {times_of(item)}")]
+        phrase = " ".join(terms)
+        by_phrase = [schedule for schedule in by_text if _has_terms(schedule.text, [phrase])]
+        by_text = by_phrase or by_text
+    return by_text or [
+        schedule
+        for schedule in schedules
+        if _has_terms(f"{schedule.text} {times_of(schedule)}", terms)
+    ]
+
+
+def _has_terms(text: str, terms: Sequence[str]) -> bool:
+    # An ASCII term must start a word. Other scripts may have no spaces between words.
+    spaced = _with_number_ends(" ".join(("", *_words(text))))
+    starts = (f" {term}" if term.isascii() else term for term in terms)
+    return all(_with_number_ends(start) in spaced for start in starts)
 
 
 def _with_number_ends(text: str) -> str:
@@ -66,6 +71,7 @@ def are_duplicates(schedules: Sequence[StoredSchedule]) -> bool:
 
 
 def has_fired(schedule: StoredSchedule, since_ms: int) -> bool:
+    """Return whether the schedule is a reminder that was delivered after `since_ms`."""
     return schedule.kind == "remind" and (schedule.last_ms or 0) > since_ms
 
 

@@ -49,6 +49,17 @@ class ScheduleInfo:
     timezone: str = ""
 
 
+def why_suspended(suspension: Literal["held", "paused"], reason: str) -> str:
+    """Return the `ScheduleInfo.why` of a schedule that is not running. See `suspension_of`."""
+    return f"{suspension}: {reason}"
+
+
+def suspension_of(info: ScheduleInfo) -> str:
+    """Return "held" or "paused" if `why_suspended` wrote `info.why`, or else an empty string."""
+    prefix, colon, _ = info.why.partition(":")
+    return prefix if colon and prefix in ("held", "paused") else ""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopiedSchedule:
     """A schedule as another device stored it in its database."""

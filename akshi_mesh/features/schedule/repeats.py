@@ -25,6 +25,7 @@ from akshi_mesh.features.schedule.moments import (
 )
 from akshi_mesh.features.schedule.time_words import (
     MORNING,
+    UnclearTime,
     days_named,
     explaining,
     index_of,
@@ -67,13 +68,17 @@ _END: Final = re.compile(
     r"|\bfor (the next )?\d+ ?(minute|hour|day|week|month|year)|\d times$"
 )
 _START: Final = re.compile(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? ")
-NO_END: Final = (
+_NO_END: Final = (
     "has an end, but a repeating schedule cannot end automatically; leave out the end, and add "
     "one reminder on the last day that says to cancel it"
 )
 _MONTH_ENDS: Final = {"end": "L", "last day": "L", "last weekday": "LW", "last workday": "LW"}
 _UNITS: Final = {"d": "days", "w": "weeks"}
 _DAY_GROUPS: Final = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7)}
+
+
+class UnsupportedEnd(UnclearTime):
+    """A repeating time has an end, such as "until Friday". See `conversational.py` for those."""
 
 
 class _Days(NamedTuple):
@@ -102,7 +107,8 @@ def parse_rule(
 
 
 def is_repeating(when: str) -> bool:
-    return re.search(r"every|^cron |\*", rewritten(when)) is not None
+    """Return whether `when` looks like a repeating time. It may still fail to parse."""
+    return re.search(r"every|^cron |\*", normalized_repeat(when)) is not None
 
 
 def parse_repeat(
@@ -110,9 +116,9 @@ def parse_repeat(
 ) -> Interval | Cron | Recurrence:
     """Parse a repeating time. See `parse_rule` for `old`. Raises MalformedInput."""
     with explaining(when, _FORMS):
-        text = rewritten(without_own_zone(when, now_ms, zone))
+        text = normalized_repeat(without_own_zone(when, now_ms, zone))
         if _END.search(text):
-            raise MalformedInput(NO_END)
+            raise UnsupportedEnd(when, _NO_END)
         text, *start = _START.split(text)
         interval = _parse_interval(text)
         if interval is not None and not start:
@@ -150,7 +156,7 @@ def parse_repeat(
         return Recurrence(count, days.unit, first)
 
 
-def rewritten(when: str) -> str:
+def normalized_repeat(when: str) -> str:
     """Return `when` as `normalized` does, with the word `every` for any repetition."""
     text = normalized(when)
     for pattern, replacement in _REWRITES:

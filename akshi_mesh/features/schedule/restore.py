@@ -1,17 +1,14 @@
 """Hold or skip the tasks that fell due after a backup, which the original node may have run.
 
-Reminders are left alone, because a repeated reminder does less harm than a lost reminder.
+A *held* task does not start until the owner runs it. Reminders are left alone, because a repeated
+reminder does less harm than a lost reminder.
 """
 
-from collections.abc import Iterator
-from contextlib import suppress
-
+from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.listing import describe_held
-from akshi_mesh.features.schedule.rows import select
-from akshi_mesh.features.schedule.times import MACHINE_ZONE, parse_repeating
-from sandbox.errors import MalformedInput
-from sandbox.rules.time_zone import LOCAL, zone_named
+from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, RESTORED, select, zone_if_known
+from akshi_mesh.features.schedule.times import MACHINE_ZONE
 from sync.storage.database import Database
 
 
@@ -21,12 +18,7 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
     skipped: list[str] = []
     with database.transaction():
         if database.has_table("stored_schedules"):
-            database.execute(
-                "UPDATE stored_schedules SET held = 'restore'"
-                " WHERE rule = 'once' AND kind != 'remind' AND coalesce(due_ms, 0) <= ?"
-                " AND held IN ('', 'clock')",
-                (now_ms,),
-            )
+            _hold_one_time_tasks(database, now_ms)
             skipped += _skip_stored(database, now_ms)
             notes += describe_held(database)
             sql = "SELECT count(*) FROM stored_schedules WHERE kind = 'remind' AND due_ms <= ?"
@@ -41,34 +33,54 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
     ]
 
 
-def _skip_stored(database: Database, now_ms: int) -> Iterator[str]:
-    due = "rule != 'once' AND kind != 'remind' AND due_ms <= ?"
-    for schedule in list(select(database, due, now_ms)):
-        missed = occurrence_of(schedule.rule, schedule.due_ms or 0, now_ms, schedule.zone)
+def _hold_one_time_tasks(database: Database, now_ms: int) -> None:
+    # A one-time task only loses its due time if it cannot start when that time comes, for example
+    # because its agent was removed. It is then overdue, and the original node may have resumed it.
+    #
+    # CLOCK_SKIPPED is replaced, because that hold ends if the clock goes back. Any other hold must
+    # stay: a task from another device's copy, in particular, still needs the owner's approval.
+    database.execute(
+        "UPDATE stored_schedules SET held = ? WHERE rule = 'once' AND kind != 'remind'"
+        " AND (due_ms IS NULL OR due_ms <= ?) AND held IN ('', ?)",
+        (RESTORED, now_ms, CLOCK_SKIPPED),
+    )
+
+
+def _skip_stored(database: Database, now_ms: int) -> list[str]:
+    """Advance the overdue repeating tasks in the database, and return their IDs."""
+    skipped = []
+    is_overdue = "rule != 'once' AND kind != 'remind' AND due_ms <= ?"
+    for schedule in list(select(database, is_overdue, now_ms)):
+        assert schedule.due_ms is not None, "it is overdue"
+        missed = occurrence_of(schedule.rule, schedule.due_ms, now_ms, schedule.zone)
         if missed.next_ms is None:  # its last run is held, like a one-time task
-            sql = "UPDATE stored_schedules SET held = 'restore' WHERE number = ?"
-            database.execute(sql, (schedule.number,))
+            sql = "UPDATE stored_schedules SET held = ? WHERE number = ?"
+            database.execute(sql, (RESTORED, schedule.number))
             continue
         database.execute(
             "UPDATE stored_schedules SET due_ms = ?, planned_ms = ?, original_ms = NULL"
             " WHERE number = ?",
             (missed.next_ms, missed.done_ms, schedule.number),
         )
-        yield schedule.id
+        skipped.append(schedule.id)
+    return skipped
 
 
-def _skip_configured(database: Database, now_ms: int) -> Iterator[str]:
-    sql = "SELECT agent, rule, done_ms FROM schedules WHERE rule NOT LIKE 'on journal %'"
-    for schedule_id, rule, done_ms in database.rows(sql):
-        text, _, timezone = rule.removesuffix(")").partition(" (")  # as `ScheduleConfig` prints it
-        times = parse_repeating(text)
-        zone = None
-        with suppress(MalformedInput):  # this machine lacks the zone, which `config check` reports
-            zone = zone_named(timezone or LOCAL)
+def _skip_configured(database: Database, now_ms: int) -> list[str]:
+    """Advance the overdue schedules of runtime.toml, and return their IDs."""
+    skipped = []
+    for schedule_id, trigger, done_ms in database.rows(
+        "SELECT agent, rule, done_ms FROM schedules"
+    ):
+        times, timezone = ScheduleConfig.parse_trigger(trigger)
+        if times is None:
+            continue
+        zone = zone_if_known(timezone)
         due_ms = times.after(done_ms, zone or MACHINE_ZONE)
         if due_ms is not None and due_ms <= now_ms:
             database.execute(
                 "UPDATE schedules SET done_ms = ?, original_ms = NULL WHERE agent = ?",
                 (occurrence_of(times, due_ms, now_ms, zone).done_ms, schedule_id),
             )
-            yield schedule_id
+            skipped.append(schedule_id)
+    return skipped

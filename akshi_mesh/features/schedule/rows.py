@@ -1,4 +1,8 @@
-"""The rows of the schedules in the database."""
+"""Define the tables of stored schedules, and convert between their rows and `StoredSchedule`.
+
+`stored_schedules` has the pending schedules. `delivered_reminders` has the same columns, so that
+`delivered.py` can move rows between the two.
+"""
 
 import json
 from collections.abc import Iterator
@@ -68,14 +72,16 @@ CREATE TRIGGER IF NOT EXISTS delivered_reminders_purged AFTER DELETE ON conversa
 END
 """,
 )
+# A *held* schedule waits for the owner. These are the reasons, as the column `held` stores them.
 PAUSED: Final = "paused"
 COPIED: Final = "copied"
-# Why a schedule waits for the owner, by the value of `held`.
+CLOCK_SKIPPED: Final = "clock"
+RESTORED: Final = "restore"
 HELD_BECAUSE: Final = {
     PAUSED: "it paused itself",
     COPIED: "it came from the copy of another device, and needs your approval",
-    "clock": "it fell due while the clock skipped more than a month",
-    "restore": "the node was restored, and it may have run after the backup",
+    CLOCK_SKIPPED: "it fell due while the clock skipped more than a month",
+    RESTORED: "the node was restored, and it may have run after the backup",
 }
 Rule = Once | Interval | Cron | Recurrence | EndingRule
 
@@ -85,14 +91,17 @@ class StoredSchedule:
     """A row of `stored_schedules`.
 
     Attributes:
+        number: The primary key, or 0 before the schedule is stored.
         name: Empty for a new schedule that is to be named after its number.
         creator: The device from which the owner asked for it.
         is_by_agent: Whether an agent wrote `text`.
         label: The data flow label of `text`, or None if it is unknown.
-        scope: The creator's rights at the time, or None if they were unlimited.
-        held: A key of HELD_BECAUSE, or empty.
-        typed_urls: The URLs that the owner typed when they asked an assistant with an edition for
-            this task. None for any other schedule.
+        scope: The creator's permissions at the time, or None if they were unlimited.
+        due_ms: The next due time, or None while the schedule cannot run.
+        task, last_ms: The ID of the last task, and the time of the last run or reminder.
+        held: A key of HELD_BECAUSE, or empty if the schedule is not held.
+        typed_urls: The URLs that the owner typed when they asked an assistant for this task,
+            separated by spaces. None for an assistant without an edition, and for other schedules.
         has_baseline: Whether a watcher's first result may be silent. With None, its text decides.
     """
 
@@ -124,13 +133,19 @@ class StoredSchedule:
     @property
     def zone(self) -> tzinfo | None:
         """The time zone, or None for the machine's."""
-        try:
-            return zone_named(self.timezone or LOCAL)
-        except MalformedInput:  # the zone is no longer in this machine's database
-            return None
+        return zone_if_known(self.timezone)
 
     def after(self, at_ms: int) -> int | None:
+        """Return the first due time after `at_ms`, or None if the schedule has ended by then."""
         return self.rule.after(at_ms, self.zone or MACHINE_ZONE)
+
+
+def zone_if_known(name: str | None) -> tzinfo | None:
+    """Return a stored time zone. None stands for the machine's, which replaces an unknown zone."""
+    try:
+        return zone_named(name or LOCAL)
+    except MalformedInput:  # the zone is not in this machine's database
+        return None
 
 
 def encode_label(label: Label | None) -> str | None:
@@ -176,7 +191,7 @@ def select(
     limit: int = -1,
     table: str = "stored_schedules",
 ) -> Iterator[StoredSchedule]:
-    """Yield the schedules that meet an SQL condition, the next one first."""
+    """Yield the schedules that meet an SQL condition, by due time. A `limit` of -1 means all."""
     sql = f"SELECT number, {COLUMN_NAMES} FROM {table} WHERE {condition}"  # noqa: S608
     names = ("number", *COLUMN_NAMES.split(", "))
     for values in database.rows(f"{sql} ORDER BY due_ms LIMIT {limit}", params):
@@ -187,6 +202,7 @@ def _decode(row: dict[str, Any]) -> StoredSchedule:
     """Convert the columns that need it. The others have the name and type of their field."""
     conversation = DeviceContext.parse(row["conversation"])
     assert conversation is not None, "`insert` wrote it"
+    # A one-time rule has no time of its own in the row. If `due_ms` is NULL, that time has passed.
     once = Once(row["due_ms"] or 0, is_delay=bool(row.pop("is_delay")))
     plan = DuePlan(row.pop("planned_ms"), row.pop("original_ms"))
     label = row["label"]

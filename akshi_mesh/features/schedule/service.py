@@ -73,7 +73,7 @@ class StoppedSchedules:
         """Delete an agent's stored schedules, and return how many there were."""
         if self.database.has_table("delivered_reminders"):
             with self.database.transaction():
-                DeliveredReminders(self.database).forget("agent", agent)
+                DeliveredReminders(self.database).forget_of_agent(agent)
         if count := self.count_stored(agent):
             with self.database.transaction(fsync=True):
                 self.database.execute(
@@ -389,7 +389,7 @@ def _fill_ports(node: NodeContext, service: ScheduleService, editor: ScheduleEdi
     labels = node.ports.labels
     assert labels is not None, "a running node has labels"
     assert node.ports.permissions is not None, "a running node has permissions"
-    undo = ScheduleUndo(service.stored, node.hooks.turn_log, node.hooks.confirm)
+    undo = ScheduleUndo(service.stored, node.hooks.undoable_turns, node.hooks.confirm)
     node.hooks.undo_schedule.fill(undo.revert)
     agent_schedules = AgentSchedules(
         service.stored,

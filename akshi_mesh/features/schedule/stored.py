@@ -21,7 +21,13 @@ from akshi_mesh.features.schedule.clock import DuePlan, Jump, ScheduleClock
 from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.moments import Once
-from akshi_mesh.features.schedule.rows import StoredSchedule, encode_label, insert, select
+from akshi_mesh.features.schedule.rows import (
+    CLOCK_SKIPPED,
+    StoredSchedule,
+    encode_label,
+    insert,
+    select,
+)
 from akshi_mesh.features.schedule.runs import NewRun, RunTracker
 from akshi_mesh.features.schedule.times import Cron, EndingRule, Recurrence
 from sandbox.errors import MalformedInput
@@ -108,7 +114,7 @@ class StoredSchedules:
     def remove(self, schedule: StoredSchedule) -> None:
         with self._db.transaction(fsync=True):
             self._db.execute("DELETE FROM stored_schedules WHERE number = ?", (schedule.number,))
-            self.delivered.forget("number", schedule.number)
+            self.delivered.forget(schedule)
             if schedule.kind != "remind":
                 self.runs.forget(schedule.id)
 
@@ -158,7 +164,7 @@ class StoredSchedules:
         with self._mesh.transaction(fsync=True):
             if device.is_lost:
                 self.runs.cancel_of(device.key)
-                self.delivered.forget("creator", device.key)
+                self.delivered.forget_created_by(device.key)
             else:
                 self.delivered.pass_on(device.key, self._mesh.me)
             for schedule in list(self._where("creator = ?", device.key)):
@@ -224,8 +230,8 @@ class StoredSchedules:
     def follow(self, jump: Jump, now_ms: int) -> None:
         """Adjust the schedules to a start or a jump of the clock, in the caller's transaction."""
         self.delivered.follow_clock(now_ms, self._unused_name)
-        sql = "UPDATE stored_schedules SET held = '' WHERE held = 'clock' AND due_ms > ?"
-        self._db.execute(sql, (now_ms,))
+        sql = "UPDATE stored_schedules SET held = '' WHERE held = ? AND due_ms > ?"
+        self._db.execute(sql, (CLOCK_SKIPPED, now_ms))
         affected = """due_ms NOT NULL AND (planned_ms > ? OR original_ms NOT NULL
             OR planned_ms >= ? AND planned_ms < ? OR planned_ms = 0 AND rule != 'once')"""
         for schedule in list(self._where(affected, now_ms, jump.undone.start, jump.undone.stop)):
@@ -252,7 +258,7 @@ class StoredSchedules:
             schedule.plan.at_ms, schedule.due_ms, is_once=is_once
         )
         if is_early and (is_once or schedule.after(now_ms) is None):
-            self._update(schedule, held="clock")
+            self._update(schedule, held=CLOCK_SKIPPED)
             self.runs.report_early(schedule.id)
             return
         if why := self.obstacle_to(schedule):

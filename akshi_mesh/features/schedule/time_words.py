@@ -38,7 +38,7 @@ _NUMBERS: Final = {
     for word, number in zip(words.split(), (*range(1, 20), *range(20, 100, 10)), strict=False)
     if word != "second"  # see _WORD_REWRITES
 }
-_NUMBER: Final = re.compile(r"\b(?:([a-z]{3,5}ty)[ -])?([a-z]{1,12})\b")  # or "twenty-five"
+_NUMBER: Final = re.compile(r"\b(?:([a-z]{3,5}ty)([ -]))?([a-z]{1,12})\b")  # or "twenty-five"
 # These apply while numbers are still words: "ten to six" is a time, but "10 to 6" may be a range.
 _WORD_REWRITES: Final = (
     (re.compile(r"\b(five|ten|twenty) to\b"), r"\1 minutes to"),
@@ -107,11 +107,13 @@ class UnclearTime(MalformedInput):
 
 @contextmanager
 def explaining(text: str, forms: str) -> Iterator[None]:
-    """Turn the errors of this module into one sentence about `text`."""
+    """Turn parsing errors into an UnclearTime about `text`. `forms` lists the accepted forms."""
     try:
         yield
-    except MalformedInput as unclear:
-        raise UnclearTime(text, getattr(unclear, "reason", unclear.why)) from None
+    except UnclearTime as unclear:  # keep its class and reason, but quote this text
+        raise type(unclear)(text, unclear.reason) from None
+    except MalformedInput as malformed:
+        raise UnclearTime(text, malformed.why) from None
     except (ValueError, OverflowError, OSError, UsageError):
         raise UnclearTime(text, f"is not a valid time; use {forms}") from None
 
@@ -132,10 +134,12 @@ def normalized(text: str) -> str:
 
 
 def _in_digits(found: re.Match[str]) -> str:
-    tens, ones = (_NUMBERS.get(word, word) for word in found.groups(""))
-    if tens.isdecimal() and found[2] in _NUMBERS and len(ones.removesuffix("th")) == 1:
-        return tens[0] + ones
-    return tens + found[0][len(found[1] or "") : -len(found[2])] + ones
+    """Convert the one or two words that `_NUMBER` matched. Words that are not numbers stay."""
+    first, separator, second = found.groups("")
+    tens = _NUMBERS.get(first, first)
+    ones = _NUMBERS.get(second, second)
+    is_compound = tens.isdecimal() and second in _NUMBERS and len(ones.removesuffix("th")) == 1
+    return tens[0] + ones if is_compound else tens + separator + ones
 
 
 def split_clock(

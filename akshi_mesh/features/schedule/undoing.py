@@ -2,33 +2,46 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
+from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.moving import times_of
 from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
-from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import MalformedInput
 from sandbox.ports import TaskRun
 from sandbox.rules import undoable
 
-# The rows that make up a schedule: their columns, and the one that selects them.
+# The tables that have a row for a schedule, with their columns and the column that selects the row.
 _TABLES: Final = {
     "stored_schedules": (f"number, {COLUMN_NAMES}", "number"),
     "schedule_outcomes": ("schedule, post, failed_ms", "schedule"),
 }
-SavedRows = dict[str, dict[str, Any]]  # by table and column; a BLOB is a list with its hex digits
+SavedRows = dict[str, dict[str, Any]]  # by table and column; see `_to_json` for the values
+
+
+@dataclass(frozen=True, slots=True)
+class _UndoRecord:
+    """What is needed to undo a change. It is stored as JSON, in `turn_changes.schedule`."""
+
+    number: int  # the schedule's primary key
+    rows: SavedRows  # the rows before the change; empty if the change created the schedule
+    time: list[object] | None  # `_time_of` the changed schedule; None if it was canceled
 
 
 @dataclass(eq=False, repr=False)
 class ScheduleUndo:
-    """Stores a change as the schedule's number, its earlier rows, and any new time."""
+    """Confirms, records and reverts an agent's changes to schedules.
+
+    A change goes from `old` to `new`. If it creates a schedule, `old` is None, and if it cancels
+    one, `new` is None. `sentence` is the node's confirmation of the change.
+    """
 
     stored: StoredSchedules
-    turns: Callable[[], TurnLog]
+    turns: Callable[[], UndoableTurns]
     confirm: Callable[[TaskRun, str, str], None]  # takes a sentence and a quote; records nothing
 
     def __post_init__(self) -> None:
@@ -48,7 +61,7 @@ class ScheduleUndo:
                 new_ms=new.due_ms,
                 now_ms=now_ms,
             )
-        return has_time and self.turns().may_show(
+        return has_time and self.turns().may_skip_approval(
             task, _described(sentence, old, new), is_schedule=True
         )
 
@@ -59,8 +72,7 @@ class ScheduleUndo:
         for table, (columns, key) in _TABLES.items():
             row = self._db.row(f"SELECT {columns} FROM {table} WHERE {key} = ?", (keys[key],))  # noqa: S608 - constants
             if row is not None:
-                values = ([value.hex()] if isinstance(value, bytes) else value for value in row)
-                saved[table] = dict(zip(columns.split(", "), values, strict=True))
+                saved[table] = dict(zip(columns.split(", "), map(_to_json, row), strict=True))
         return saved
 
     def record(
@@ -71,61 +83,72 @@ class ScheduleUndo:
         new: StoredSchedule | None,
         saved: SavedRows,
     ) -> None:
-        """Confirm a change from `old` to `new`, in the transaction that makes it."""
+        """Confirm a change, in the transaction that makes it. `saved` is `save(old)`, or empty."""
         schedule = new or old
         assert schedule is not None, "something has changed"
-        if not self.turns().is_kept_for(task):
+        if not self.turns().is_recorded(task):
             self.confirm(task, sentence, schedule.text)
             return
-        labels = self.turns().ports.labels
-        label = labels.current(task.id) if labels else None
+        turns = self.turns()
+        label = turns.ports.labels.current(task.id) if turns.ports.labels else None
+        has_read_untrusted = label is None or undoable.has_read_untrusted(label)
+        # Adding or moving a task or a watcher always needs approval, whatever the task has read.
+        was_approved = new is not None and new.kind != "remind"
         change = _described(sentence, old, new)
-        is_approved = new is not None and new.kind != "remind"  # whatever the task has read
-        is_steered = label is None or undoable.has_read_untrusted(label)
-        replaces_approval = is_steered and not is_approved
-        if not (replaces_approval and self.turns().may_show(task, change, is_schedule=True)):
+        replaces_approval = has_read_untrusted and not was_approved
+        if not (replaces_approval and turns.may_skip_approval(task, change, is_schedule=True)):
+            # The owner need not see this change in full, so a short quote is enough.
             change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
-        record = {"number": schedule.number, "rows": saved, "time": new and _time_of(new)}
-        self.turns().add(task, change, schedule=json.dumps(record))
+        record = _UndoRecord(schedule.number, saved, _time_of(new) if new else None)
+        turns.add_schedule_change(task, change, json.dumps(asdict(record)))
 
     def revert(self, stored_record: str) -> None:
-        """Undo a change, in the caller's transaction. Raises MalformedInput."""
-        record = json.loads(stored_record)
-        number = record["number"]
+        """Undo a change, in the caller's transaction.
+
+        Raises:
+            MalformedInput: The change can no longer be undone. The caller must roll back.
+        """
+        record = _UndoRecord(**json.loads(stored_record))
+        number = record.number
         pending = next(select(self._db, "number = ?", number), None)
         current = pending or next(
             select(self._db, "number = ?", number, table="delivered_reminders"), None
         )
-        if pending and _time_of(pending) != record["time"]:
+        if pending and _time_of(pending) != record.time:
             raise MalformedInput(f"the schedule {pending.name} has been moved since")
-        was_moved = record["rows"] and record["time"]
+        was_moved = record.rows and record.time
         if current is None and was_moved:
             raise MalformedInput("a schedule that it moved has ended or been canceled since")
         if current is not None:
             self.stored.remove(current)
-        if not record["rows"]:  # the change created the schedule
+        if not record.rows:  # the change created the schedule
             return
-        row = record["rows"]["stored_schedules"]
+        row = record.rows["stored_schedules"]
         if self.stored.is_taken(f"{row['agent']}/{row['name']}"):
             raise MalformedInput(f"another schedule now has the name {row['name']}")
         if current is not None and current.last_ms != row["last_ms"] and row["rule"] != "once":
-            # It has run at its new time, so its old time continues from there.
+            # It has run at its new time, so the scheduler must compute the next due time again.
             row |= {"last_ms": current.last_ms, "due_ms": None}
-        for table, values in record["rows"].items():
+        for table, values in record.rows.items():
             marks = ", ".join("?" * len(values))
             sql = f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})"  # noqa: S608 - from `save`
-            self._db.execute(sql, [_from_saved(value) for value in values.values()])
+            self._db.execute(sql, [_from_json(value) for value in values.values()])
         if why := self.stored.obstacle_to(next(select(self._db, "number = ?", number))):
             raise MalformedInput(f"the schedule {row['name']} cannot return, because {why}")
         self.stored.resume_paused()
 
 
-def _from_saved(value: object) -> object:
+def _to_json(value: object) -> object:
+    """Encode a column's value. JSON has no bytes, so a BLOB becomes a list of one hex string."""
+    return [value.hex()] if isinstance(value, bytes) else value
+
+
+def _from_json(value: object) -> object:
     return bytes.fromhex(*value) if isinstance(value, list) else value
 
 
 def _time_of(schedule: StoredSchedule) -> list[object]:
-    """Return what a move changes, and a repeating schedule's runs do not."""
+    """Return a value that changes when the schedule is moved, but not when it runs."""
     due_ms = schedule.due_ms if isinstance(schedule.rule, Once) else None
     return [str(schedule.rule), schedule.timezone, due_ms]
 
@@ -140,4 +163,5 @@ def _described(
     else:
         text = next(schedule.text for schedule in (old, new) if schedule)
         lines = text.split("\n")
-    return UndoableChange.shown_whole(sentence.removesuffix(":"), text, lines)
+    action = sentence.removesuffix(":")  # `shown_whole` continues the sentence
+    return UndoableChange.shown_whole(action, text, lines)

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import trio
 
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_in, fitting
 from akshi_mesh.features.documents.notes.changes import (
     CHANGES_MAX,
@@ -83,8 +84,8 @@ class NoteService:
         return ChangeLog(self.database)
 
     @property
-    def turns(self) -> TurnLog:
-        return TurnLog(self.database, self.ports, self.agents, self.conversation_of)
+    def turns(self) -> UndoableTurns:
+        return UndoableTurns(TurnLog(self.database), self.ports, self.agents, self.conversation_of)
 
     @property
     def _planner(self) -> Planner:
@@ -123,10 +124,10 @@ class NoteService:
 
     def _add_to_turn(self, task: TaskRun, shown: UndoableChange, change_id: int) -> None:
         # A change to a schedule does not take the lock, and may have used up the turn's limit.
-        if shown.whole and not self.turns.may_show(task, shown, is_schedule=False):
+        if shown.whole and not self.turns.may_skip_approval(task, shown, is_schedule=False):
             raise ActFailed(FaultCode.INVALID, _CHANGED)
-        if self.turns.is_kept_for(task):
-            self.turns.add(task, shown, note_change=change_id)
+        if self.turns.is_recorded(task):
+            self.turns.add_note_change(task, shown, change_id)
 
     async def settle_interrupted(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -198,7 +199,7 @@ class NoteService:
         """Forget the changes of an erased task. Its notes stay as they are."""
         with self.database.joined():
             self._log.erase(task_id)
-            self.turns.erase(task_id)
+            self.turns.log.erase(task_id)
 
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[None]:
@@ -233,7 +234,9 @@ class NoteService:
             planner = replace(planner, open_to_others=set(filter(self.is_open_to_others, names)))
         change, draft = await trio.to_thread.run_sync(planner.note, request)
         if change.is_undoable:
-            fits = self.turns.may_show(task, _whole(request, change, draft), is_schedule=False)
+            fits = self.turns.may_skip_approval(
+                task, _whole(request, change, draft), is_schedule=False
+            )
             change = replace(change, is_undoable=fits)
         return change, draft
 
@@ -349,7 +352,7 @@ def attach(node: NodeContext) -> None:
         is_open_to_others,
     )
     node.runs.append(notes.settle_interrupted)
-    node.hooks.turn_log.fill(lambda: notes.turns)
+    node.hooks.undoable_turns.fill(lambda: notes.turns)
     node.hooks.undo_notes_of.fill(notes.undo_task)
     node.hooks.undo_note.fill(notes.undo)
     node.hooks.older_note_change.fill(notes.older_change)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from akshi_mesh.context.undoable_turns import shown_size
 from akshi_mesh.features.task.operations import TaskState
-from akshi_mesh.storage.turn_changes import _size_of
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.rules import undoable
 from tests.akshi_mesh.features.channels.fake_telegram import ApiError
@@ -124,13 +124,13 @@ async def test_delta_chat_names_undo_and_a_reply_selects_the_turn(paired, mock_c
 
 
 @pytest.mark.parametrize("messenger", ["telegram", "deltachat"])
-@pytest.mark.parametrize("text", ["eggs", "x" * 100, "[a](b)" * 15, "😀" * 45])
+@pytest.mark.parametrize("text", ["eggs", "x" * 100, "[a](b)" * 15, "<a:b> < " * 11, "😀" * 45])
 async def test_largest_change_without_approval_fits_one_message(
     paired, mock_clock, messenger, text
 ):
     def fits(count):
         change = UndoableChange("Note changed:", "", "\n".join([f"+ {text}"] * count))
-        return undoable.fits(undoable.ShownSize(*_size_of(change), 0), undoable.ShownSize(0, 0, 0))
+        return undoable.fits(shown_size(change, is_schedule=False), undoable.ShownSize(0, 0, 0))
 
     count = max(filter(fits, range(1, 100)))
     async with paired(mock_clock, messenger, is_conversational=True) as chat:

@@ -24,6 +24,6 @@ from sandbox.builtin import ASSISTANT
 )
 async def test_untrusted_chat_is_refused(name, argument):
     spec = SimpleNamespace(name="assistant", builtin=ASSISTANT, timezone="")
-    commands = NodeCommands(node=None, spec=spec, asker=bytes(32), is_trusted=False)
+    commands = NodeCommands(node=None, spec=spec, requester=bytes(32), is_trusted=False)
     with pytest.raises(Denied, match="this chat is untrusted"):
         await commands.answer(name, argument)

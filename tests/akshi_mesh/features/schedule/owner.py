@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import trio
 
+from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule import port
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import StoredSchedule
@@ -39,7 +40,7 @@ def texts(node):
 
 
 def agents_port(node, *, is_owner=True, confirm=lambda *_: None, turns=None):
-    turns = turns or TurnLog(node.database, None, tuple, lambda _task: None)
+    turns = turns or UndoableTurns(TurnLog(node.database), None, tuple, lambda _task: None)
     return port.AgentSchedules(
         node.stored,
         SimpleNamespace(is_owner=lambda _task: is_owner, scope_of=lambda *_: None),

@@ -6,7 +6,7 @@ import pytest
 
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.schedule.config import ScheduleConfig
-from akshi_mesh.features.schedule.rows import COPIED
+from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, COPIED, RESTORED
 from akshi_mesh.features.schedule.times import Cron, Interval
 from sync.storage.database import Database
 from tests.akshi_mesh.features.schedule.owner import add, add_by_command, texts
@@ -71,12 +71,12 @@ def test_copied_task_that_fell_due_still_needs_approval(node, restore):
 
 
 def test_task_held_by_the_clock_stays_held_when_the_clock_goes_back(node, restore):
-    add(node, "run", creator=NODE.public_key, held="clock")
+    add(node, "run", creator=NODE.public_key, held=CLOCK_SKIPPED)
     restore(node, HOUR_S)
     node.wall_ms -= 24 * HOUR_S * 1_000
     node.restart()
     node.poll()
-    assert node.stored.find("r1").held == "restore"
+    assert node.stored.find("r1").held == RESTORED
 
 
 def test_future_task_and_reminders_are_not_held(node, restore):

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.changes import ScheduleChanges
 from akshi_mesh.storage.turn_changes import TABLES, TurnLog
 from sandbox.agent_spec import AgentSpec
@@ -30,7 +31,8 @@ class Assistant:
         self.node.database.create(TABLES)
         self.confirmed = []
         ports = SimpleNamespace(labels=SimpleNamespace(current=lambda _: WEB), confirmations=self)
-        self.turns = TurnLog(self.node.database, ports, lambda: [AGENT], lambda _: None)
+        log = TurnLog(self.node.database)
+        self.turns = UndoableTurns(log, ports, lambda: [AGENT], lambda _: None)
         self.port = agents_port(self.node, turns=self.turns)
         self.changes = ScheduleChanges(self.port, None)
 
@@ -46,7 +48,7 @@ class Assistant:
 
     def undo(self):
         with self.node.database.transaction():
-            for change in reversed(self.turns.of_task("assistant", TURN.id)):
+            for change in reversed(self.turns.log.of_task("assistant", TURN.id)):
                 self.port.undo.revert(change.schedule)
 
     def rows(self):

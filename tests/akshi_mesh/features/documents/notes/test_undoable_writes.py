@@ -226,5 +226,5 @@ async def test_note_whose_name_a_note_app_may_run_asks(desk):
 async def test_latest_turn_is_found_only_in_its_own_conversation(desk):
     turn = attended(desk)
     await turn.append("list", "gin")
-    found = [desk.notes.turns.latest(desk.spec.name, key) for key in (b"key", b"other", None)]
+    found = [desk.notes.turns.log.latest(desk.spec.name, key) for key in (b"key", b"other", None)]
     assert found == [turn.id, None, turn.id]
