@@ -19,11 +19,12 @@ _OUTCOME: Final = "Allowed. Questions to this documents agent no longer need app
 
 async def always_choices(node: NodeContext, info: ApprovalInfo, channel: str) -> list[ChatChoice]:
     """Return "Always for this agent" if the requesting node offers that rule, or an empty list."""
-    if not info.get("objection") or info["function"] != SendTask.name or info["quorum"] > 1:
+    is_label_violation = bool(info.get("objection"))
+    if not is_label_violation or info["function"] != SendTask.name or info["quorum"] > 1:
         return []
     try:
         rule, *_ = await node.call(approvals.choices, f"{info['node']}/{info['id']}")
-    except (Denied, NotFound):
+    except (Denied, NotFound):  # no rule is available for this request
         return []
     if not own_documents.is_rule(rule.scope):
         return []

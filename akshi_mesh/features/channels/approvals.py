@@ -24,10 +24,11 @@ from akshi_mesh.features.channels.choices import (
 from akshi_mesh.features.channels.messenger import ChatEvent
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.outcomes import (
-    CLOSED,
     KEY_START,
+    NO_LONGER_OPEN,
     ChatOutcomes,
     hashes_in,
+    identifier_of,
     outcome_of,
     token_of,
 )
@@ -120,7 +121,8 @@ class ChatApprovals:
         spans = request_spans(calls, limits)
         cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
         choices = await self._choices(infos)
-        if advice := fact_advice(infos[0], choices):
+        can_choose_kind = len(infos) == 1 and self._store.row.is_conversational
+        if advice := fact_advice(infos[0], can_choose_kind=can_choose_kind):
             cleaned.append(TextSpan(f"\n\n{advice}"))
         if not limits.has_buttons:
             scope = f", for all {len(infos)}" if len(infos) > 1 else ""
@@ -129,7 +131,7 @@ class ChatApprovals:
         first, *more = approval_messages(cleaned, limits)
         if more:
             return False
-        approval = _identifier(infos)
+        approval = identifier_of(infos)
         token = token_of(approval)
         offered = choices if limits.has_buttons else []
         buttons = {choice.label: f"{choice.words[0]} {token}" for choice in offered}
@@ -153,8 +155,8 @@ class ChatApprovals:
             if await self._offer(step) or (len(step) > 1 and await self._offer([info])):
                 return
             obstacle = "it is too long to show here"
-        self._outcomes.expect(_identifier([info]))
-        token = token_of(_identifier([info]))
+        self._outcomes.expect(identifier_of([info]))
+        token = token_of(identifier_of([info]))
         dashboard = self._node.hooks.dashboard_url()
         where = f"{dashboard}/open/approvals/{reference}" if dashboard else ""
         self._outbox.say(
@@ -172,7 +174,7 @@ class ChatApprovals:
             word, _, token = event.button.partition(" ")
             shown = self._store.by_key(KEY_START + token)
             if shown is None or not shown.approval:
-                return CLOSED
+                return NO_LONGER_OPEN
             return await self._decide(shown.approval, word, is_button=True)
         if event.is_forwarded or event.files:
             return None
@@ -206,16 +208,16 @@ class ChatApprovals:
         try:
             infos = [await self._node.call(approvals.show, reference) for reference in hashes]
         except NotFound:
-            return CLOSED
+            return NO_LONGER_OPEN
         # After a crash, this may be the very message that answered the request.
         if not (pending := [_reference(info) for info in infos if not outcome_of(info)]):
-            return " ".join((CLOSED, *dict.fromkeys(map(outcome_of, infos))))
+            return " ".join((NO_LONGER_OPEN, *dict.fromkeys(map(outcome_of, infos))))
         if word == WHY and (text := sources_text(map(self._node.hooks.describe_approval, pending))):
             return text
         choices = await self._choices(infos)
         choice = next((choice for choice in choices if word in choice.words), None)
         if choice is None:
-            return CLOSED if is_button else _HOW.format(how_to_reply(choices))
+            return NO_LONGER_OPEN if is_button else _HOW.format(how_to_reply(choices))
         async with self._outcomes.answering:
             if choice.apply:
                 await choice.apply(pending[0], hashes[pending[0]])
@@ -233,11 +235,6 @@ class ChatApprovals:
 
 def _reference(info: ApprovalInfo) -> str:
     return f"{info['node']}/{info['id']}"
-
-
-def _identifier(infos: Sequence[ApprovalInfo]) -> str:
-    """Return the string that identifies the message for `infos`. See `outcomes`."""
-    return "\n".join(f"{_reference(info)} {info['hash']}" for info in infos)
 
 
 def obstacle_to_answering(info: ApprovalInfo, *, is_trusted: bool) -> str:

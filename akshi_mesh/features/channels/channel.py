@@ -22,6 +22,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.chat_commands import ChatCommands
 from akshi_mesh.features.channels.inbound import InboxHandler
+from akshi_mesh.features.channels.keys import MessageKind
 from akshi_mesh.features.channels.menu import CommandMenu
 from akshi_mesh.features.channels.message_queue import MessageQueue
 from akshi_mesh.features.channels.messenger import Messenger, MessengerFailed, SessionLost, get_kind
@@ -236,7 +237,7 @@ class RunningChannel:
                 for event in events:
                     if 0 < event.at_ms < restored_ms:
                         self.outbox.say(f"skipped {now_ms // 60_000}", SKIPPED)
-                    elif self._store.by_key(f"owner {event.key}") is None:
+                    elif self._store.by_key(f"{MessageKind.OWNER} {event.key}") is None:
                         self._store.receive(asdict(event))
                 self._store.update(cursor=cursor, polled_ms=now_ms)
             self._inbox.received.notify()

@@ -21,7 +21,7 @@ from identity.errors import AkshiError
 from sandbox.errors import AuditUnavailable
 from sync.errors import StoreError, UnknownTask
 
-MENU: Final = {name: does for name, (_, does) in chat.COMMANDS.items()}
+MENU: Final = {name: description for name, (_, description) in chat.COMMANDS.items()}
 _INTRODUCTION: Final = (
     "Write a message, or send a photo or file. To continue an older conversation, reply to one of "
     "its messages."
@@ -47,7 +47,10 @@ class ChatCommands:
     before_stop: Callable[[ChatEvent], Awaitable[None]]
 
     async def answer(self, event: ChatEvent) -> str | None:
-        """If `event` is a command, or a button for one, run it and return the reply."""
+        """If `event` is a command, or a button for one, run it and return the reply.
+
+        Return None for any other message, which then goes to the agent.
+        """
         command = chat.parse_command(event.button or event.text)
         if command is None or event.is_forwarded or event.files:
             return None
@@ -77,13 +80,15 @@ class ChatCommands:
         for task in self.store.tasks():
             if task.id.startswith(prefix):
                 info = await self.node.call(tasks.get, task.id)
-                return await self._ask_node("resume", task.id, task.context_id, remedy=info["hint"])
+                return await self._ask_node(
+                    "resume", task.id, task.context_id, failure_hint=info["hint"]
+                )
         return "That task is not waiting to be resumed."
 
     async def _ask_node(
-        self, name: str, argument: str, context_id: str, *, remedy: str = ""
+        self, name: str, argument: str, context_id: str, *, failure_hint: str = ""
     ) -> str:
-        """Return the answer to a command. After a failure, suggest `remedy` if there is one."""
+        """Return the answer to a command. After a failure, suggest `failure_hint` if it is set."""
         row = self.store.row
         try:
             reply = await self.node.call(
@@ -95,9 +100,9 @@ class ChatCommands:
                 context_id=context_id or row.context_id,
             )
         except (StoreError, AuditUnavailable):
-            raise
+            raise  # the message stays in the inbox, and is retried
         except (OperatorError, AkshiError) as failure:
-            return with_hint(f"/{name} failed: {failure}", remedy or failure.hint)
+            return with_hint(f"/{name} failed: {failure}", failure_hint or failure.hint)
         return with_hint(reply.text, reply.hint)
 
     async def _stop(self) -> str:

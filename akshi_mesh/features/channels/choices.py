@@ -55,11 +55,14 @@ def fact_choices(info: ApprovalInfo) -> list[ChatChoice]:
     ]
 
 
-def fact_advice(info: ApprovalInfo, choices: Sequence[ChatChoice]) -> str:
-    """Explain whether approving would store a private fact. Return "" if that is not relevant."""
-    if choices[0].words == ALLOW.words:  # the user cannot choose the kind of fact
-        return "The fact will be private." if approvals.is_private_fact(info) else ""
-    return approvals.FACT_KINDS if approvals.is_fact(info) else ""
+def fact_advice(info: ApprovalInfo, *, can_choose_kind: bool) -> str:
+    """Explain whether approving would store a private fact. Return "" if that is not relevant.
+
+    `can_choose_kind` says whether a request for a fact is offered with `fact_choices`.
+    """
+    if can_choose_kind:
+        return approvals.FACT_KINDS if approvals.is_fact(info) else ""
+    return "The fact will be private." if approvals.is_private_fact(info) else ""
 
 
 def how_to_reply(choices: Sequence[ChatChoice]) -> str:

@@ -2,7 +2,11 @@
 
 A confirmation is the node's own report that a task has changed something, such as a reminder, or
 that a fallback model is answering. The outbox key of each message identifies the confirmations in
-it, so that none is sent twice.
+it, so that none is sent twice:
+
+    changes TASK to-N            the task's changes up to its confirmation number N
+    changes TASK to-N undoable   the same, if the task's changes can be undone
+    condition ID                 a lasting condition, such as one outage of a model
 """
 
 import math
@@ -15,6 +19,7 @@ import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.channels.keys import MessageKey, MessageKind
 from akshi_mesh.features.channels.messenger import ChatText, MessengerLimits
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.rendering import TextSpan, approval_messages, verbatim
@@ -22,6 +27,7 @@ from akshi_mesh.features.channels.store import ChannelStore, ChatTask
 from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import Confirmation
+from akshi_mesh.presentation.chat_text import QUOTE_MARK
 from sandbox.pacing.signal import Signal
 from sync.errors import UnknownTask
 
@@ -45,6 +51,7 @@ class ChatConfirmations:
         self._due_s: dict[str, float] = {}  # when an open task's unsent changes must be sent
 
     async def fetch(self, task: ChatTask) -> list[Confirmation]:
+        """Return a task's confirmations, or none if it is gone or the channel does not show any."""
         if not self._store.row.is_conversational:
             return []
         try:
@@ -65,6 +72,7 @@ class ChatConfirmations:
             self._add_changes(task, changes)
 
     async def collect(self, task: ChatTask) -> None:
+        """Add a task's new confirmations to the outbox now."""
         self.add(task, await self.fetch(task))
 
     async def collect_if_due(self, task: ChatTask) -> None:
@@ -106,6 +114,7 @@ class ChatConfirmations:
         self._changed.notify()
 
     def _unsent(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> list[Confirmation]:
+        """Return the changes that follow the last one in the outbox."""
         changes: list[Confirmation] = []
         for change in (item for item in confirmations if not item.condition):
             changes.append(change)
@@ -119,7 +128,7 @@ class ChatConfirmations:
         limits = self._outbox.limits
         key = _key(task, changes[-1])
         lines = chat.confirmation_lines(changes)
-        last: dict[str, object] = {}
+        last: dict[str, object] = {}  # extra content for the last message
         if any(change.can_undo for change in changes):
             key += _UNDOABLE
             if limits.has_buttons:
@@ -127,24 +136,29 @@ class ChatConfirmations:
             else:
                 lines.append("To undo, reply to this message with /undo")
         if number := chat.last_to_report(changes):
-            last["shown"] = (task.id, number)
+            last["shown"] = (task.id, number)  # the outbox calls `mark_shown` after delivery
         messages = confirmation_messages(lines, limits)
         self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True, last=last)
 
 
 def undoable_task(key: str) -> str:
     """Return the ID of the task whose undoable changes the message `key` confirms, or ""."""
-    return key.split()[1] if key.startswith("changes ") and _UNDOABLE in key else ""
+    kind, task_id = MessageKey.parse(key)
+    # If the text takes several messages, the outbox appends a number to the later keys.
+    return task_id if kind == MessageKind.CHANGES and _UNDOABLE in key else ""
 
 
 def confirmation_messages(lines: Iterable[str], limits: MessengerLimits) -> list[ChatText]:
-    """Render the result of `confirmation_lines`, so that no client reads markup in it."""
+    """Render the result of `confirmation_lines`, so that no client reads markup in it.
+
+    This takes plain lines, because a post of unshown changes has nothing else.
+    """
     spans = []
-    for is_quoted, group in groupby(lines, key=lambda line: line.startswith("│")):
+    for is_quoted, group in groupby(lines, key=lambda line: line.startswith(QUOTE_MARK)):
         text = "\n".join(group)
         spans += [TextSpan("\n"), verbatim(text) if is_quoted else TextSpan(text)]
-    return approval_messages(spans[1:], limits)
+    return approval_messages(spans[1:], limits)  # without the leading newline
 
 
 def _key(task: ChatTask, confirmation: Confirmation) -> str:
-    return f"changes {task.id} to-{confirmation.number}"
+    return f"{MessageKind.CHANGES} {task.id} to-{confirmation.number}"

@@ -8,6 +8,7 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.chat_commands import ChatCommands
+from akshi_mesh.features.channels.keys import MessageKind
 from akshi_mesh.features.channels.message_queue import (
     ALBUM_MAX,
     ALBUM_S,
@@ -48,7 +49,7 @@ class InboxHandler:
         try:
             await self._handle(entry, event)
         except Exception as failure:
-            self._finish(entry, event, self._attempts.give_up(failure))
+            self._finish(entry, event, self._attempts.notice_or_raise(failure))
         self._attempts.count = 0
 
     async def _handle(self, entry: InboxEntry, event: ChatEvent) -> None:
@@ -61,7 +62,7 @@ class InboxHandler:
         reply = await self._handle_directly(event, route)
         if reply is None:
             self._store_route(entry, event, route)
-            self.queue.note_added(event)
+            self.queue.on_added(event)
         else:
             self._finish(entry, event, reply)
 
@@ -114,13 +115,15 @@ class InboxHandler:
                     "older one, reply to one of its messages."
                 )
                 self.outbox.say(f"idle {event.key}", text)
-            self.store.remember(f"owner {event.key}", event.message_id, route.context_id)
+            self.store.remember(
+                f"{MessageKind.OWNER} {event.key}", event.message_id, route.context_id
+            )
             for later in self.store.inbox(ALBUM_MAX)[1:] if merges_album else ():
                 sibling = ChatEvent.from_json(later.event)
                 if sibling.album == event.album:
                     event = event.merged_with(sibling)
                     self.store.remember(
-                        f"owner {sibling.key}", sibling.message_id, route.context_id
+                        f"{MessageKind.OWNER} {sibling.key}", sibling.message_id, route.context_id
                     )
                     self.store.mark_handled(later.number)
             self.store.set_route(InboxEntry(entry.number, asdict(event), route))

@@ -67,7 +67,7 @@ class RetryCounter:
 
     count: int = 0
 
-    def give_up(self, failure: Exception) -> str:
+    def notice_or_raise(self, failure: Exception) -> str:
         """Count a failure, and return a notice for the owner if the message should be dropped.
 
         Re-raise `failure` if the caller should retry. Storage errors are retried indefinitely,
@@ -97,13 +97,13 @@ class MessageQueue:
     _added: Signal = field(default_factory=Signal)
     _removed: Signal = field(default_factory=Signal)
     _attempts: RetryCounter = field(default_factory=RetryCounter)
-    _step: trio.CancelScope = field(default_factory=trio.CancelScope)
+    _submitting: trio.CancelScope = field(default_factory=trio.CancelScope)  # /stop cancels this
 
     def __post_init__(self) -> None:
         self._open_tasks = OpenTasks(self.node, self.store, self.answers, self.approvals)
         self._burst_end_s = trio.current_time() + BURST_S  # a restart may have cut a burst in two
 
-    def note_added(self, event: ChatEvent) -> None:
+    def on_added(self, event: ChatEvent) -> None:
         """Extend the current burst, and wake the queue. Call this once `event` has its route."""
         self._burst_end_s = trio.current_time() + (ALBUM_S if event.album else BURST_S)
         self._added.notify()
@@ -116,22 +116,26 @@ class MessageQueue:
     async def drop_waiting(self, stop: ChatEvent) -> None:
         """Drop the waiting messages because of the command `stop`, and tell the owner."""
         await self.wait_for_sealed()
-        self._step.cancel()
+        self._submitting.cancel()
         with self.store.database.transaction():
             if count := self.store.drop_routed():
                 what = "1 waiting message" if count == 1 else f"{count} waiting messages"
                 self.outbox.say(f"dropped {stop.key}", f"Dropped {what}.")
 
     async def submit_next(self, messenger: Messenger) -> None:
-        """Wait until a batch is due, and submit it. If this raises, the batch stays queued."""
-        with trio.CancelScope() as self._step:
+        """Wait until a batch is due, and submit it.
+
+        A batch that keeps failing is dropped, with a notice to the owner. Until then, this raises
+        the failure and the batch stays queued, so that the caller can retry after a delay.
+        """
+        with trio.CancelScope() as self._submitting:
             batch = await self._next_batch()
             batch, parts = await self._prepare(messenger, batch)
             if batch:
                 try:
                     await self._submit(batch, parts)
                 except Exception as failure:
-                    await self._give_up(batch, failure)
+                    await self._drop_or_raise(batch, failure)
         self._attempts.count = 0
         self._removed.notify()
 
@@ -182,7 +186,7 @@ class MessageQueue:
                 event = ChatEvent.from_json(entry.event)
                 parts = await event_parts(self.node, self.store, messenger, event)
             except Exception as failure:
-                await self._give_up([queued], failure)
+                await self._drop_or_raise([queued], failure)
                 continue
             all_parts += parts
             if prepared and queued.route.is_waiting and not _fits(all_parts):
@@ -191,9 +195,10 @@ class MessageQueue:
             parts_by_message.append(parts)
         return prepared, parts_by_message
 
-    async def _give_up(self, batch: Sequence[_Queued], failure: Exception) -> None:
+    async def _drop_or_raise(self, batch: Sequence[_Queued], failure: Exception) -> None:
+        """Drop `batch` and tell the owner, or re-raise `failure` if it should be retried."""
         await trio.lowlevel.checkpoint()  # /stop may have dropped the messages
-        notice = self._attempts.give_up(failure)
+        notice = self._attempts.notice_or_raise(failure)
         with self.store.database.transaction():
             self.outbox.say(f"reply {batch[0].event.key}", notice)
             for queued in batch:
@@ -214,7 +219,7 @@ class MessageQueue:
         key = route.batch_key or first.event.key
         message_id = f"{row.messenger}:{row.account}:{row.owner}:{key}"
         if route.batch_key and not route.task_id:
-            note = await self._open_tasks.note_parts(route.context_id)
+            note = await self._open_tasks.open_requests_note(route.context_id)
             messages = [note, *messages] if note else messages
         # The index of the first part of each message after the first.
         starts = list(accumulate(map(len, messages[:-1])))
@@ -243,7 +248,7 @@ class MessageQueue:
             self.store.open_task(opened)
             for queued in batch:
                 self.store.mark_handled(queued.entry.number)
-        self._open_tasks.note_start(opened)
+        self._open_tasks.start_timing(opened)
         self.answers.changed.notify()
 
 

@@ -42,10 +42,10 @@ class OpenTasks:
     store: ChannelStore
     answers: AnswerCollector
     approvals: ChatApprovals
-    # When each (task, awaited) pair was first seen; see `_age_s`.
+    # When each task was first seen, and first seen waiting for something. See `_age_s`.
     _since_s: dict[tuple[ChatTask, str], float] = field(default_factory=dict)
 
-    def note_start(self, task: ChatTask) -> None:
+    def start_timing(self, task: ChatTask) -> None:
         """Start timing `task` unless it is timed already, and forget the finished tasks."""
         still_open = set(self.store.tasks())
         self._since_s = {key: at_s for key, at_s in self._since_s.items() if key[0] in still_open}
@@ -68,8 +68,8 @@ class OpenTasks:
                 return True
         return False
 
-    async def note_parts(self, context_id: str) -> list[dict[str, Any]]:
-        """Return the note about the conversation's unfinished requests, as message parts."""
+    async def open_requests_note(self, context_id: str) -> list[dict[str, Any]]:
+        """Return the parts of the note about a conversation's unfinished requests, if any."""
         row = self.store.row
         lines = []
         has_speech = False
@@ -77,7 +77,8 @@ class OpenTasks:
             turns = await self.node.call(tasks.turns, row.agent, context_id, task_id=task.id)
             parts = [part for turn in turns[:1] for part in turn["message"]["parts"]]
             parts = [part for part in parts if _may_repeat(part, is_trusted=row.is_trusted)]
-            has_speech |= VOICE in map(origin_of, parts)
+            if any(origin_of(part) == VOICE for part in parts):
+                has_speech = True
             words = [word for part in parts for word in part["text"].split()]
             request = " ".join(words)[:SHOWN_CHARS_MAX]
             state = self._needed_from_owner(info) or "Still in progress"
@@ -86,6 +87,7 @@ class OpenTasks:
         if has_speech and row.is_trusted:
             # The file name makes the note an attachment on a node that does not know this origin.
             return [with_origin({"text": note, "filename": "open-requests.txt"}, VOICE)]
+        # Otherwise, the note gets the origin of text that arrived in this chat without being typed.
         event = ChatEvent(key="", message_id=0, text=note, is_typed=False)
         return await text_parts(self.node, event, is_trusted=row.is_trusted)
 
@@ -129,6 +131,7 @@ def _may_repeat(part: dict[str, Any], *, is_trusted: bool) -> bool:
     In a trusted chat, the note counts as the owner's text or speech, so it must not quote
     attachments or other people's messages. In an untrusted chat, the note is untrusted anyway.
     """
+    # An earlier note is an ordinary text part of its request, so only its first words identify it.
     if "text" not in part or part["text"].startswith(_NOTE_START):
         return False
     if not is_trusted or origin_of(part) == VOICE:

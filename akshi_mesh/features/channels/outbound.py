@@ -11,6 +11,7 @@ from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.confirmations import ChatConfirmations, confirmation_messages
+from akshi_mesh.features.channels.keys import MessageKind
 from akshi_mesh.features.channels.messenger import ChatText
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.parts import content_of, parts_in
@@ -36,7 +37,7 @@ REASON_CHARS_MAX: Final = 1_000
 
 def question_key(task_id: str, question_id: str) -> str:
     """Return the outbox key of a task's question."""
-    return f"question {task_id} {question_id}"
+    return f"{MessageKind.QUESTION} {task_id} {question_id}"
 
 
 class AnswerCollector:
@@ -98,7 +99,7 @@ class AnswerCollector:
             self.confirmations.add(task, ())
             self._store.close_task(task.id)
         elif info["final"]:
-            await self._add_output(task, info, f"answer {task.id}")
+            await self._add_output(task, info, f"{MessageKind.ANSWER} {task.id}")
         elif question := info["question"]:
             key = question_key(task.id, question["id"])
             if self._store.by_key(key) is None:

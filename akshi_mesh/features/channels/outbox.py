@@ -11,6 +11,7 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import OwnerNotice, StoredPost
+from akshi_mesh.features.channels.keys import MessageKind
 from akshi_mesh.features.channels.messenger import (
     ChatText,
     ContentRejected,
@@ -90,7 +91,7 @@ class ChatOutbox:
         """Add a post. It stays unread until it is delivered, so other services can announce it."""
         for number, message in enumerate(messages, start=1):
             mark = {"post": post.id.hex()} if number == len(messages) else {}
-            key = f"post {post.id.hex()} {number}{DETACHED if is_detached else ''}"
+            key = f"{MessageKind.POST} {post.id.hex()} {number}{DETACHED if is_detached else ''}"
             content = message._asdict() | {"is_silent": post.is_silent}
             self._store.enqueue(key, content | mark, context_id=post.context_id)
         self.added.notify()

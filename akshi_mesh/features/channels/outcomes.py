@@ -1,7 +1,8 @@
 """Edit an approval request's chat message to show its outcome, wherever it was decided.
 
-A message is identified here by one line "NODE/ID HASH" for each request that it shows. The
-channel's store has up to three records for it, whose keys end with its `token_of`:
+One message can show several requests. Its *identifier* is a stored string with one line
+"NODE/ID HASH" for each request, which `identifier_of` writes and `hashes_in` reads. The channel's
+store has up to three records for a message, whose keys end with its `token_of`:
 
     approval TOKEN   the message that shows the request
     open TOKEN       a marker that the message has not been edited yet
@@ -11,6 +12,7 @@ Because the marker is stored, a request that ends while the node is stopped is c
 """
 
 import hashlib
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -26,31 +28,41 @@ from akshi_mesh.features.channels.request_text import action_spans
 from akshi_mesh.features.channels.store import ChannelStore
 
 KEY_START: Final = "approval "
-CLOSED: Final = "That request is no longer open."
-# Keyed by a request's state, or by this node's vote while the request is still pending.
+NO_LONGER_OPEN: Final = "That request is no longer open."
+# The outcomes are keyed by a request's state, or by this node's vote while it is still pending.
+_ALLOWED: Final = ("approve", "approved", "used")
 _OUTCOMES: Final = {
-    **dict.fromkeys(("approve", "approved", "used"), "Allowed."),
+    **dict.fromkeys(_ALLOWED, "Allowed."),
     **dict.fromkeys(("deny", "denied"), "Denied."),
     "expired": "Expired without an answer.",
     "withdrawn": "No longer needed.",
 }
 
 
-def token_of(approval: str) -> str:
+def identifier_of(infos: Sequence[ApprovalInfo]) -> str:
+    """Return the identifier of the message that shows the requests `infos`."""
+    return "\n".join(f"{info['node']}/{info['id']} {info['hash']}" for info in infos)
+
+
+def token_of(identifier: str) -> str:
     """Return a digest of a message's identifier that fits into a button's 64 bytes of data."""
-    return hashlib.sha256(approval.encode()).hexdigest()[:32]
+    return hashlib.sha256(identifier.encode()).hexdigest()[:32]
 
 
-def hashes_in(approval: str) -> dict[str, bytes]:
+def hashes_in(identifier: str) -> dict[str, bytes]:
     """Return the hash that a message shows for each of its requests, by "NODE/ID"."""
-    lines = (line.split(" ") for line in approval.split("\n"))
+    lines = (line.split(" ") for line in identifier.split("\n"))
     return {reference: bytes.fromhex(shown_hash) for reference, shown_hash in lines}
 
 
 def outcome_of(info: ApprovalInfo) -> str:
     """Say what became of a request, or return "" if it waits for this node's answer."""
-    state = info["answer"] if info["state"] == "pending" else info["state"]
+    state = _state_of(info)
     return _OUTCOMES[state] if state else ""
+
+
+def _state_of(info: ApprovalInfo) -> str | None:
+    return info["answer"] if info["state"] == "pending" else info["state"]
 
 
 class ChatOutcomes:
@@ -67,43 +79,46 @@ class ChatOutcomes:
         self._outbox = outbox
         self.answering = trio.Lock()
 
-    def expect(self, approval: str) -> None:
+    def expect(self, identifier: str) -> None:
         """Note that a request is about to be shown, or shown again after a rejected answer."""
-        token = token_of(approval)
+        token = token_of(identifier)
         with self._store.database.transaction():
             if self._store.by_key(f"outcome {token}"):
                 self._store.forget(KEY_START + token)
                 self._store.forget(f"outcome {token}")
-            self._store.mark_open(f"open {token}", approval)
+            self._store.mark_open(f"open {token}", identifier)
 
     async def close_ended(self, reference: str = "") -> None:
         """Close every request that has ended, or only the request `reference` ("NODE/ID")."""
         async with self.answering:
-            for approval in self._store.open_approvals():
-                if reference in approval:
-                    await self.close(approval)
+            for identifier in self._store.open_approvals():
+                if reference in identifier:  # `close` leaves a message alone if it is still open
+                    await self.close(identifier)
 
-    async def close(self, approval: str, choice: str = "") -> None:
-        """Close a message if its requests have ended. `choice` replaces "Allowed."."""
-        token = token_of(approval)
+    async def close(self, identifier: str, allowed_text: str = "") -> None:
+        """Edit a message to show its outcomes, if all of its requests have ended.
+
+        `allowed_text` replaces the default outcome of the requests that were allowed.
+        """
+        token = token_of(identifier)
         shown = self._store.by_key(KEY_START + token)
         spans: list[TextSpan] = []
-        for reference in hashes_in(approval):
-            with suppress(NotFound):
+        for reference in hashes_in(identifier):
+            with suppress(NotFound):  # a request that was deleted is left out
                 info = await self._node.call(approvals.show, reference)
                 if not (outcome := outcome_of(info)):
                     return
                 request = self._node.hooks.describe_approval(reference)
-                if choice and outcome == _OUTCOMES["approve"]:
-                    outcome = choice
+                if allowed_text and _state_of(info) in _ALLOWED:
+                    outcome = allowed_text
                 spans += [TextSpan("\n\n" if spans else ""), bold(f"{outcome}\n")]
                 if shown is not None and shown.approval:
                     spans += action_spans(info, request)
                 else:  # the chat could not answer the request, so it must not see the values now
                     spans.append(TextSpan(f"{request.outline}."))
-        spans = spans or [bold(CLOSED)]
-        cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
-        message, *_ = approval_messages(cleaned, self._outbox.limits)
+        spans = spans or [bold(NO_LONGER_OPEN)]
+        redacted = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
+        message, *_ = approval_messages(redacted, self._outbox.limits)
         with self._store.database.transaction():
             self._store.forget(f"open {token}")
             if shown is not None:

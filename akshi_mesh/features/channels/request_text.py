@@ -12,6 +12,7 @@ from akshi_mesh.context.hooks import ApprovalText
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.channels.messenger import MessengerLimits
 from akshi_mesh.features.channels.rendering import TextSpan, bold, verbatim
+from akshi_mesh.presentation.chat_text import quoted_line
 
 WHY: Final = "why"  # as a reply to a request, this lists its sources
 # If a request has a single value with one of these names, the heading already says what it is.
@@ -49,16 +50,17 @@ def sources_text(requests: Iterable[ApprovalText]) -> str:
 def action_spans(info: ApprovalInfo, request: ApprovalText) -> Iterator[TextSpan]:
     """Yield the heading that describes the action, and then its values."""
     yield TextSpan(f"{request.heading}:\n" if request.parts else f"{request.heading}.")
-    has_one_value = len(request.parts) == 1 and info["function"] != "mcp.call-tool"
+    # An agent chooses the names of a tool's arguments, so they are always shown.
+    may_omit_name = len(request.parts) == 1 and info["function"] != "mcp.call-tool"
     lines = []
     for name, value in request.parts:
-        if has_one_value and name in _OBVIOUS:
+        if may_omit_name and name in _OBVIOUS:
             lines += value.split("\n")
         elif "\n" in value:  # ">" keeps a continuation line from imitating another value
             lines += [f"{name or 'request'}:", *(f"> {line}" for line in value.split("\n"))]
         else:
             lines.append(f"{name or 'request'}: {value}")
-    yield verbatim("\n".join(f"│ {line}" for line in lines))
+    yield verbatim("\n".join(map(quoted_line, lines)))
 
 
 def _sentence(clause: str) -> str:

@@ -23,7 +23,11 @@ _NOTICE: Final = (
 
 
 def restore_chats(database: Database, home: Home, keeps_chats: bool) -> list[str]:
-    """Unpair every chat, unless the owner still has its phone. Return notes for the owner."""
+    """Unpair every chat, unless `keeps_chats` is set. Return notes for the owner.
+
+    `keeps_chats` means that the owner still has the paired phones. A Delta Chat channel is unpaired
+    even then if the backup lacks its account.
+    """
     notes = []
     for row in all_channels(database):
         store = ChannelStore(database, row.name)
@@ -34,7 +38,7 @@ def restore_chats(database: Database, home: Home, keeps_chats: bool) -> list[str
             store.update(post_number=store.last_delivered_post())
             store.clear()
             if row.owner and is_kept:
-                _keep(store)
+                _keep_paired(store)
                 notes.append(f"kept the channel {row.name} paired{dropped}")
             elif row.owner:
                 store.update(owner="", owner_name="")
@@ -51,11 +55,13 @@ def _has_account(home: Home, row: ChannelRow) -> bool:
     return row.messenger != "deltachat" or any(account)  # other messengers store no account
 
 
-def _keep(store: ChannelStore) -> None:
+def _keep_paired(store: ChannelStore) -> None:
+    """Prepare a channel that stays paired, and tell its chat about the restore."""
     messenger = store.row.messenger
     if messenger == "deltachat":
-        # The core fetches mail again that the original node has answered. It also reuses that
-        # node's message numbers, which would make a new task look like a retry of an old one.
+        # Delta Chat fetches the mail again that the original node has answered. It also reuses that
+        # node's message numbers. A task's message ID includes `account`, so a new value keeps a new
+        # task from looking like a retry of an old one.
         store.skip_events_before(wall_ms() // 1_000 * 1_000)  # mail has whole seconds
         store.update(account=secrets.token_hex(8))
     (message,) = node_messages([TextSpan(_NOTICE)], get_kind(messenger).limits)

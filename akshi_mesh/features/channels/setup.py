@@ -44,7 +44,12 @@ class ChannelSetup:
         is_trusted: bool,
         is_conversational: bool,
     ) -> PairingLink:
-        """Store a channel without an owner, and start pairing. A failure leaves nothing behind."""
+        """Store a channel without an owner, and start pairing. A failure leaves nothing behind.
+
+        Raises:
+            BadRequest: An argument is invalid, the name is taken, or the messenger refused.
+            NotFound: There is no such agent.
+        """
         name = name or messenger
         if not _NAME.fullmatch(name):
             raise BadRequest("a channel's name has up to 32 lowercase letters, digits, - and _")
@@ -54,9 +59,12 @@ class ChannelSetup:
         target = self._find_agent(agent)
         row = ChannelRow(name, messenger, target, is_trusted, is_conversational=is_conversational)
         async with self._adding:
-            old = await self._free_name(row)
-            if old.awaits_new_pairing:  # a restore unpaired it, and its posts are still owed
-                row = replace(row, post_number=old.post_number, polled_ms=old.polled_ms)
+            old = self._replaceable(name)
+            await self.service.erase(old or row)
+            # If a restore has unpaired the old channel, the new one delivers its unsent posts.
+            restored = old if old and old.awaits_new_pairing else None
+            if restored:
+                row = replace(row, post_number=restored.post_number, polled_ms=restored.polled_ms)
             try:
                 wanted = replace(row, api_url=api_url or kind.api_url)
                 row = await kind.set_up(self.node, wanted, credential.strip())
@@ -68,8 +76,8 @@ class ChannelSetup:
             except BaseException as failure:
                 with trio.CancelScope(shield=True):
                     await self.service.erase(row)
-                if old.awaits_new_pairing:
-                    ChannelStore(self.node.database, name).save(old)
+                if restored:
+                    ChannelStore(self.node.database, name).save(restored)
                 cause = first_of(failure) if isinstance(failure, Exception) else None
                 if isinstance(cause, MessengerFailed):
                     raise BadRequest(str(cause), hint=cause.hint) from None
@@ -77,6 +85,7 @@ class ChannelSetup:
         return PairingLink(name, pairing.link, PAIRING_S)
 
     def _find_agent(self, agent: str) -> str:
+        """Return the address "DID/NAME" of an agent, which is local unless it names a device."""
         found = self.node.find_agent(agent if "/" in agent else f"self/{agent}") or ""
         did, _, name = found.partition("/")
         is_missing = did == str(self.node.did) and name not in self.node.agents
@@ -85,16 +94,16 @@ class ChannelSetup:
             raise NotFound(why, hint="to list the agents: akshi-node chat")
         return found
 
-    async def _free_name(self, new: ChannelRow) -> ChannelRow:
-        """Delete and return the unpaired channel that has the name of `new`, or return `new`."""
-        old = next((row for row in all_channels(self.node.database) if row.name == new.name), new)
-        if old.owner:
-            hint = f"choose another --name, or run: akshi-node channels remove {old.name}"
-            raise BadRequest(f"the channel {old.name} already exists", hint=hint)
-        await self.service.erase(old)
+    def _replaceable(self, name: str) -> ChannelRow | None:
+        """Return the unpaired channel `name`, if it exists. Raises BadRequest if it is paired."""
+        old = next((row for row in all_channels(self.node.database) if row.name == name), None)
+        if old and old.owner:
+            hint = f"choose another --name, or run: akshi-node channels remove {name}"
+            raise BadRequest(f"the channel {name} already exists", hint=hint)
         return old
 
     def pairing_of(self, name: str) -> ChatPairing:
+        """Return a channel's pairing in progress. Raises NotFound."""
         channel = self.manager.running.get(name)
         if channel is None or channel.pairing is None:
             hint = "akshi-node channels list"
@@ -102,6 +111,7 @@ class ChannelSetup:
         return channel.pairing
 
     def confirm(self, name: str, user: str) -> None:
+        """Make `user`, who must have opened the pairing link, the owner of the channel's chat."""
         pairing = self.pairing_of(name)
         pairing.check()
         candidate = pairing.candidate

@@ -8,16 +8,17 @@ import trio
 
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import CommandFailed
+from akshi_mesh.features.channels.keys import MessageKind
 from akshi_mesh.features.channels.messenger import ChatEvent, Messenger
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.store import ChannelStore, InboxEntry
+from akshi_mesh.presentation.chat_text import quoted_line
 from sandbox.formats.plain_text import truncate
 
 # The most that Telegram lets a bot download: 16 minutes at the 163 kbit/s of its Android app.
 AUDIO_BYTES_MAX: Final = 20_000_000
 TRANSCRIPT_CHARS_MAX: Final = 30_000  # half an hour of speech
 SHOWN_CHARS_MAX: Final = 1_500  # the marked line must fit in one message on each messenger
-OWN_SPEECH: Final = "spoken"  # starts the outbox key of what was heard in the owner's own note
 # For a recording without speech, Whisper returns a tag such as [BLANK_AUDIO], or the word "you".
 _NO_SPEECH: Final = re.compile(r"(?i)(?:[\s.…]|\[[^]]*+]|\([^)]*+\))*(?:you\.?)?")
 _HOW_TO_ADD: Final = (
@@ -35,6 +36,8 @@ async def with_transcript(
 ) -> InboxEntry:
     """If `entry` is a recording, transcribe it and show the owner what was heard.
 
+    Returns the entry with its transcript, or the unchanged entry if there is nothing to transcribe.
+
     The transcript is stored in the inbox, so a retry or a restart neither changes it nor pays for
     it again. An audio file is worth having without a transcript, so only a voice note can fail.
 
@@ -44,7 +47,8 @@ async def with_transcript(
     """
     event = ChatEvent.from_json(entry.event)
     route = entry.route
-    # Only a conversational channel's messages wait. Any other message may already be a task.
+    # Only a conversational channel's messages wait to be batched (see `message_queue.py`). Any
+    # other message may already have been submitted, and must not change.
     if event.transcript or event.is_unheard or route is None or not route.is_waiting:
         return entry
     is_audio = [file.media_type.partition("/")[0] for file in event.files] == ["audio"]
@@ -52,7 +56,8 @@ async def with_transcript(
         return entry
     try:
         event = replace(event, transcript=await _transcribe(node, messenger, event))
-        notice = f"Heard:\n│ {truncate(node.cleaned(event.transcript), SHOWN_CHARS_MAX)}"
+        shown = truncate(node.cleaned(event.transcript), SHOWN_CHARS_MAX)
+        notice = f"Heard:\n{quoted_line(shown)}"
     except CommandFailed as failure:
         if event.is_voice:
             raise
@@ -60,10 +65,10 @@ async def with_transcript(
         notice = f"The audio file has no transcript: {failure}."
     await trio.lowlevel.checkpoint_if_cancelled()  # /stop may have dropped the message
     entry = entry._replace(event=asdict(event))
-    key = f"{OWN_SPEECH if event.is_own_voice else 'heard'} {event.key}"
+    kind = MessageKind.OWN_TRANSCRIPT if event.is_own_voice else MessageKind.OTHER_TRANSCRIPT
     with store.database.transaction():
-        store.set_route(entry)
-        outbox.say(key, notice, context_id=route.context_id)
+        store.set_route(entry)  # this also stores the event
+        outbox.say(f"{kind} {event.key}", notice, context_id=route.context_id)
     return entry
 
 
