@@ -16,7 +16,14 @@ from typing import Final, NamedTuple, Self
 
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_outline import Item, NoteSection, sections_of, visible_lines
-from sandbox.formats.note_text import LIST_ITEM, NoteText, Splice, bare, indent_of, item_like
+from sandbox.formats.note_text import (
+    LIST_ITEM,
+    NoteText,
+    Splice,
+    as_next_item,
+    indent_of,
+    strip_endings,
+)
 
 SPLICES_MAX: Final = 100  # per edit, because undoing it searches the note for each splice
 _MATCHES_MAX: Final = 200  # occurrences of `old` that are examined
@@ -57,7 +64,7 @@ class Outline:
     @classmethod
     def of(cls, note: NoteText) -> Self:
         """Parse `note`. Raises TooComplex."""
-        lines = bare(note.lines)
+        lines = strip_endings(note.lines)
         return cls(note, lines, sections_of(lines))
 
     def section_at(self, line: int) -> NoteSection:
@@ -68,14 +75,15 @@ class Outline:
 
         `heading` may be empty if only one section could be meant, or if `text` has its own heading.
         """
-        added = self.note.in_same_form(text).split("\n")
+        added = self.note.normalize(text).split("\n")
         if re.match(r"#{1,6} ", text):
             section = self._without_footer(self._with_subsections(heading)[-1])
-            return self._after(section, added), heading and self._named(heading).title
-        section = self._named(heading) if heading else self._only_place()
+            title = self._section_named(heading).title if heading else ""
+            return self._append_to(section, added), title
+        section = self._section_named(heading) if heading else self._default_section()
         lists = self._lists(section)
         if not _are_items(added):
-            return self._after(section, added), section.title
+            return self._append_to(section, added), section.title
         if not lists:
             return self._first_items(section, added), section.title
         if len(lists) > 1 and self._label_of(lists[0], section):
@@ -84,9 +92,9 @@ class Outline:
         rest = self.lines[last.end : section.end]
         is_prose = _is_sentence(text) and any(map(_is_sentence, rest))
         if is_prose:  # it continues the text below the list
-            return self._after(section, added), section.title
+            return self._append_to(section, added), section.title
         items = _as_items(added, self.lines[last.start])
-        return Splice(last.end, (), self.note.ended(items)), section.title
+        return Splice(last.end, (), self.note.with_endings(items)), section.title
 
     def marking(self, tick: Sequence[str], remove: Sequence[str], heading: str) -> list[Splice]:
         """Return the changes that tick off items, and remove items with their children."""
@@ -111,8 +119,8 @@ class Outline:
         sections = self._with_subsections(heading)
         offset = sections[0].start
         text = "".join(f"{line}\n" for line in self.lines[offset : sections[-1].end])
-        old = self.note.in_same_form(old).strip("\n")
-        new = self.note.in_same_form(new).strip("\n")
+        old = self.note.normalize(old).strip("\n")
+        new = self.note.normalize(new).strip("\n")
         at = _only_match(text, old, needs_whole_lines=not new.strip())
         end = at + len(old)
         # Widen the match to whole lines.
@@ -121,13 +129,13 @@ class Outline:
         start = offset + text.count("\n", 0, first)
         removed = text[first:last].split("\n")
         before = text[first:at]
-        replaced = _joined(before, _respelled(new, old, text[at:end])) + text[end:last]
+        replaced = _joined(before, _keep_spelling(new, old, text[at:end])) + text[end:last]
         added = replaced.split("\n") if new.strip() else []
         if added == removed:
             raise MalformedInput("nothing to change: the note already says that")
         if len(added) == len(removed):
             pairs = enumerate(zip(removed, added, strict=True), start)
-            return self._splices({line: to for line, (was, to) in pairs if was != to})
+            return self._splices({line: now for line, (was, now) in pairs if was != now})
         items = [item for section in sections for item in section.items]
         return [self._smallest_splice(start, removed, added, items)]
 
@@ -135,8 +143,8 @@ class Outline:
         self, start: int, removed: list[str], added: list[str], items: Sequence[Item]
     ) -> Splice:
         """Replace the lines `removed` at `start` with `added`, keeping their common lines."""
-        same = same_start(removed, added)
-        same_end = same_start(removed[same:][::-1], added[same:][::-1])
+        same = common_prefix_length(removed, added)
+        same_end = common_prefix_length(removed[same:][::-1], added[same:][::-1])
         stop = start + len(removed) - same_end
         start += same
         added = added[same : len(added) - same_end]
@@ -145,9 +153,9 @@ class Outline:
         elif start == stop and indent_of(added[0]) <= indent_of(self.lines[start - 1]):
             # A new item comes after the children of the item above it.
             start = stop = next((item.end for item in items if item.start == start - 1), start)
-        return Splice(start, self.note.lines[start:stop], self.note.ended(added))
+        return Splice(start, self.note.lines[start:stop], self.note.with_endings(added))
 
-    def _named(self, heading: str) -> NoteSection:
+    def _section_named(self, heading: str) -> NoteSection:
         """Return the section titled `heading`, or else the list whose label is `heading`."""
         labeled = []
         for section in self.sections:
@@ -174,7 +182,7 @@ class Outline:
         """Return the section `heading` and its subsections, or all sections if it is empty."""
         if not heading:
             return self.sections
-        found = [self._named(heading)]
+        found = [self._section_named(heading)]
         for section in self.sections:
             if section.start > found[0].start:
                 if section.level <= found[0].level:
@@ -182,7 +190,7 @@ class Outline:
                 found.append(section)
         return found
 
-    def _only_place(self) -> NoteSection:
+    def _default_section(self) -> NoteSection:
         """Return the section to add to if no heading is given. Refuse if there are several."""
         top, *headed = self.sections
         if top.items or not headed:  # no heading could name this list
@@ -232,9 +240,9 @@ class Outline:
             added = _as_items(added, f"{title['indent']}\t-")
         elif others and not has_prose and not others[0].lstrip()[0].isdigit():
             added = _as_items(added, others[0])
-        return self._after(section, added)
+        return self._append_to(section, added)
 
-    def _after(self, section: NoteSection, added: Sequence[str]) -> Splice:
+    def _append_to(self, section: NoteSection, added: Sequence[str]) -> Splice:
         """Add lines after the text of `section`, with the blank lines that Markdown needs."""
         end = self._text_end(section)
         if added[0].startswith("|") and not any(map(_TABLE_RULE.fullmatch, added)):
@@ -248,7 +256,7 @@ class Outline:
             added = ["", *added]
         if not is_item and "".join(self.lines[end : end + 1]).strip():
             added = [*added, ""]
-        return Splice(end, (), self.note.ended(added))
+        return Splice(end, (), self.note.with_endings(added))
 
     def _without_footer(self, section: NoteSection) -> NoteSection:
         """Return `section` without the note's footer, if it is the last section.
@@ -363,6 +371,7 @@ def _ticked(line: str) -> str:
 
 def _folded(text: str) -> str:
     """Normalize letter case and quotes. Every character keeps its offset."""
+    # `lower` turns a capital sigma at the end of a word into a final sigma again.
     return text.translate(_LOOKALIKES).lower().replace("\u03c2", "\u03c3")
 
 
@@ -386,18 +395,18 @@ def _are_items(lines: Sequence[str]) -> bool:
     return not any(map(_NOT_AN_ITEM.match, outer))
 
 
-def _as_items(lines: Sequence[str], model_line: str) -> list[str]:
-    """Format `lines` as items that continue the list item `model_line`."""
-    model = LIST_ITEM.fullmatch(model_line)
-    assert model is not None, "only list items are used as models"
+def _as_items(lines: Sequence[str], template_line: str) -> list[str]:
+    """Format `lines` as items that continue the list item `template_line`."""
+    template = LIST_ITEM.fullmatch(template_line)
+    assert template is not None, "only list items are used as templates"
     items = []
     count = 0
     for line in lines:
         if indent_of(line):
-            items.append(model["indent"] + line)
+            items.append(template["indent"] + line)
         else:
             count += 1
-            items.append(item_like(model, line, count))
+            items.append(as_next_item(template, line, count))
     return items
 
 
@@ -436,9 +445,12 @@ def _only_match(text: str, old: str, *, needs_whole_lines: bool) -> int:
 
 
 def _occurrences(text: str, part: str) -> Iterator[int]:
+    """Yield each offset of `part` in `text`. A blank `part` has none."""
+    if not part.strip():
+        return
     at = -1
     for _ in range(_MATCHES_MAX):
-        at = text.find(part, at + 1) if part.strip() else -1
+        at = text.find(part, at + 1)
         if at < 0:
             return
         yield at
@@ -453,14 +465,14 @@ def _is_one_word(pair: str) -> bool:
     )
 
 
-def same_start(first: Sequence[str], second: Sequence[str]) -> int:
+def common_prefix_length(first: Sequence[str], second: Sequence[str]) -> int:
     """Return the length of the common prefix."""
     return len(list(takewhile(bool, map(operator.eq, first, second))))
 
 
-def _respelled(new: str, old: str, found: str) -> str:
+def _keep_spelling(new: str, old: str, found: str) -> str:
     """Return `new`, but where it repeats `old`, use the note's own spelling of it, `found`."""
-    size = len(old) if old in new else same_start(old[::-1], new[::-1])
+    size = len(old) if old in new else common_prefix_length(old[::-1], new[::-1])
     start = new.rfind(old[len(old) - size :])
     end = start + size
     if any(_is_one_word(new[at - 1 : at + 1]) for at in (start, end)):

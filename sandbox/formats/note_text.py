@@ -18,7 +18,7 @@ LIST_ITEM: Final = re.compile(
     r"(?P<indent>[ \t]*)(?:(?P<bullet>[-*+])|(?P<number>\d{1,9})(?P<dot>[.)]))"
     r"(?:[ \t]+|$)(?P<box>\[[ xX]\](?:[ \t]+|$))?(?P<words>(?:[^ \t].*)?)"
 )
-_AFTER_LINE: Final = re.compile(r"(?<=\n)|(?<=\r)(?!\n)")
+_AFTER_LINE: Final = re.compile(r"(?<=\n)|(?<=\r)(?!\n)")  # `splitlines` also splits at form feeds
 _PLAIN_LINE: Final = re.compile(r"(?![\s#>|]|```|~~~|---).{1,200}")  # could be a list item
 # The UTF-32 marks come first, because one of them starts with a UTF-16 mark.
 _BYTE_ORDER_MARKS: Final = {
@@ -49,7 +49,7 @@ class NoteText:
     """
 
     lines: tuple[str, ...]
-    mark: bytes  # the byte order mark, if any
+    bom: bytes  # the byte order mark, if any
     encoding: str
     newline: str
     has_final_newline: bool
@@ -57,11 +57,11 @@ class NoteText:
     @classmethod
     def decode(cls, data: bytes, encoding: str | None = None) -> Self:
         """Detect the encoding and line ends of `data`. Raises MalformedInput if it is not text."""
-        mark = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
-        encoding = encoding or _BYTE_ORDER_MARKS.get(mark) or _encoding_of(data)
+        bom = next((mark for mark in _BYTE_ORDER_MARKS if data.startswith(mark)), b"")
+        encoding = encoding or _BYTE_ORDER_MARKS.get(bom) or _encoding_of(data)
         try:
-            text = data[len(mark) :].decode(encoding, "surrogateescape")
-            is_text = "\0" not in text and mark + text.encode(encoding, "surrogateescape") == data
+            text = data[len(bom) :].decode(encoding, "surrogateescape")
+            is_text = "\0" not in text and bom + text.encode(encoding, "surrogateescape") == data
         except UnicodeError:
             is_text = False
         if not is_text:
@@ -70,24 +70,24 @@ class NoteText:
         newline = max(ends, key=ends.__getitem__, default="\n")
         has_final_newline = not text or text.endswith(("\r", "\n"))
         lines = _AFTER_LINE.split(text if has_final_newline else text + newline)[:-1]
-        return cls(tuple(lines), mark, encoding, newline, has_final_newline)
+        return cls(tuple(lines), bom, encoding, newline, has_final_newline)
 
     def encode(self) -> bytes:
         """Return the file's bytes. Raises MalformedInput if its encoding cannot hold the text."""
         lines = self.lines
-        ends_with_text = any(bare(lines[-1:]))
+        ends_with_text = any(strip_endings(lines[-1:]))
         if ends_with_text and not self.has_final_newline:  # remove the newline that `decode` added
-            lines = (*lines[:-1], *bare(lines[-1:]))
+            lines = (*lines[:-1], *strip_endings(lines[-1:]))
         try:
-            return self.mark + "".join(lines).encode(self.encoding, "surrogateescape")
-        except UnicodeEncodeError as unfit:
-            why = f"the note's encoding has no {unfit.object[unfit.start]!r}; save it as UTF-8"
-            raise MalformedInput(why) from unfit
+            return self.bom + "".join(lines).encode(self.encoding, "surrogateescape")
+        except UnicodeEncodeError as error:
+            why = f"the note's encoding has no {error.object[error.start]!r}; save it as UTF-8"
+            raise MalformedInput(why) from error
 
     @property
     def text(self) -> str:
         """The note with Unix line ends."""
-        return "".join(f"{line}\n" for line in bare(self.lines))
+        return "".join(f"{line}\n" for line in strip_endings(self.lines))
 
     def spliced(self, *splices: Splice) -> Self:
         """Return the note after `splices`, which are in order and do not overlap."""
@@ -98,8 +98,8 @@ class NoteText:
 
     def appending(self, text: str) -> Splice:
         """Return the change that adds `text`, as list items if the note ends with a list."""
-        lines = bare(self.lines)
-        added = self.in_same_form(text).split("\n")
+        lines = strip_endings(self.lines)
+        added = self.normalize(text).split("\n")
         end = len(lines)
         while end and not lines[end - 1].strip():
             end -= 1
@@ -107,14 +107,14 @@ class NoteText:
         last_item = _last_outer_item(lines[:end])
         if last_item and is_plain:
             added = [
-                item_like(last_item, line, offset) for offset, line in enumerate(added, start=1)
+                as_next_item(last_item, line, offset) for offset, line in enumerate(added, start=1)
             ]
-            return Splice(end, (), self.ended(added))
+            return Splice(end, (), self.with_endings(added))
         if end and lines[end - 1].startswith("|") and added[0].startswith("|"):
-            return Splice(end, (), self.ended(added))  # a blank line would end the table
+            return Splice(end, (), self.with_endings(added))  # a blank line would end the table
         if lines and end == len(lines) and not is_plain:
             added.insert(0, "")  # a heading, a quote or a block starts its own paragraph
-        return Splice(len(lines), (), self.ended(added))
+        return Splice(len(lines), (), self.with_endings(added))
 
     def replacing(self, old: str, new: str) -> Splice:
         """Return the change that replaces `old`. Raises MalformedInput unless it occurs once."""
@@ -129,28 +129,28 @@ class NoteText:
         # Widen the passage to whole lines.
         first = text.rfind("\n", 0, at) + 1
         last = text.index("\n", at + len(old) - 1) + 1
-        changed = text[first:at] + self.in_same_form(new) + text[at + len(old) : last]
+        changed = text[first:at] + self.normalize(new) + text[at + len(old) : last]
         added = changed.removesuffix("\n").split("\n")
         item = LIST_ITEM.fullmatch(changed.rstrip())
         if not new.strip() and (not changed.strip() or (item and not item["words"])):
             added = []  # nothing is left of the line or item, so remove it
         start = text.count("\n", 0, first)
         removed = self.lines[start : start + text.count("\n", first, last)]
-        if bare(removed) == added:
+        if strip_endings(removed) == added:
             raise MalformedInput("nothing was changed: `old` and `new` are the same")
-        return Splice(start, removed, self.ended(added))
+        return Splice(start, removed, self.with_endings(added))
 
-    def ended(self, lines: Sequence[str]) -> tuple[str, ...]:
+    def with_endings(self, lines: Sequence[str]) -> tuple[str, ...]:
         """Return `lines` with this note's line ending appended to each."""
         return tuple(line + self.newline for line in lines)
 
-    def in_same_form(self, text: str) -> str:
+    def normalize(self, text: str) -> str:
         """Return `text` in the Unicode normalization form that the note uses."""
         is_decomposed = not all(unicodedata.is_normalized("NFC", line) for line in self.lines)
         return unicodedata.normalize("NFD" if is_decomposed else "NFC", text)
 
 
-def bare(lines: Sequence[str]) -> list[str]:
+def strip_endings(lines: Sequence[str]) -> list[str]:
     """Return `lines` without their line ends."""
     return [line.rstrip("\r\n") for line in lines]
 
@@ -185,7 +185,7 @@ def _last_outer_item(lines: Sequence[str]) -> re.Match[str] | None:
     return min(items, key=lambda item: len(item["indent"]), default=None)
 
 
-def item_like(last: re.Match[str], line: str, offset: int) -> str:
+def as_next_item(last: re.Match[str], line: str, offset: int) -> str:
     """Return `line` as the list item that comes `offset` places after the item `last`."""
     item = LIST_ITEM.fullmatch(line)
     marker = last["bullet"] or f"{int(last['number']) + offset}{last['dot']}"

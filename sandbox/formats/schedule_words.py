@@ -8,8 +8,18 @@ from typing import Final
 
 WEEKDAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 MONTHS: Final = (
-    *("January", "February", "March", "April", "May", "June", "July", "August"),
-    *("September", "October", "November", "December"),
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
 )
 CRON_MACROS: Final = {
     "@hourly": "0 * * * *",
@@ -24,12 +34,13 @@ SHORTEST_MONTH_DAYS: Final = 28
 LISTED_MAX: Final = 6  # more times or days are easier to read as a cron expression
 _UNITS: Final = {"mo": "month", "w": "week", "d": "day", "h": "hour", "m": "minute", "s": "second"}
 # One term of a duration, such as the "30m" in "1h30m".
-_PART: Final = re.compile(r"([0-9]{1,9})(mo|[wdhms])")
+_DURATION_TERM: Final = re.compile(r"([0-9]{1,9})(mo|[wdhms])")
 # "every DURATION [from START]" or "[cron] EXPRESSION", followed by an optional time zone.
 _RULE: Final = re.compile(
     r"(?:every (?P<span>(?:[0-9]{1,9}(?:mo|[wdhms]))+)(?: from (?P<start>[-0-9]{10}T\d\d:\d\d))?"
     r"|(?:cron )?(?P<cron>@\w+|[\d*]\S* [\d*]\S*(?: \S+){3}))(?P<zone> \S+)?"
 )
+# A rule with an end date: "RULE until END", followed by an optional time zone.
 _ENDING: Final = re.compile(
     r"(?P<rule>.{1,220}) until (?P<until>[-0-9]{10}T\d\d:\d\d)(?P<zone> \S+)?"
 )
@@ -48,14 +59,14 @@ def describe_rule(rule: str) -> str:
     ('cron 0 7 1 * mon', 'tomorrow at 9:00')
     """
     if ending := _ENDING.fullmatch(rule):
-        with suppress(ValueError):
+        with suppress(ValueError):  # the date does not exist
             end = datetime.fromisoformat(ending["until"])
             day = f"{WEEKDAYS[end.weekday()]} {end.day} {MONTHS[end.month - 1]} {end.year}"
             is_end_of_day = (end.hour, end.minute) == (23, 59)
             clock = "" if is_end_of_day else f" at {end.hour}:{end.minute:02}"
             return f"{describe_rule(ending['rule'])}, until {day}{clock}{ending['zone'] or ''}"
     if found := _RULE.fullmatch(rule):
-        with suppress(ValueError):
+        with suppress(ValueError):  # the rule is invalid, or has no plain form
             if found["cron"]:
                 words = _cron(*CRON_MACROS.get(found["cron"], found["cron"]).lower().split())
             elif found["start"]:
@@ -69,7 +80,7 @@ def describe_rule(rule: str) -> str:
 
 def _every(span: str) -> str:
     """Describe a duration such as `1h30m`."""
-    parts = [(int(count), _UNITS[unit]) for count, unit in _PART.findall(span)]
+    parts = [(int(count), _UNITS[unit]) for count, unit in _DURATION_TERM.findall(span)]
     if len(parts) == 1 and parts[0][0] == 1:
         return f"every {parts[0][1]}"
     return "every " + _joined([f"{n} {unit}" if n == 1 else f"{n} {unit}s" for n, unit in parts])
@@ -83,11 +94,11 @@ def _with_start(span: str, start: datetime) -> str:
     if span.endswith(("h", "m", "s")):
         return f"{_every(span)}, {starting} {clock}"
     idioms = {"1w": f"every {weekday}", "2w": f"every other {weekday}", "12mo": "every year"}
-    on = f" on {weekday}" if span.endswith("w") else ""
+    on_day = f" on {weekday}" if span.endswith("w") else ""
     if span.endswith("mo"):
-        on = f" on the {_ordinal(start.day)}"
-        on += " (or the month's last day)" if start.day > SHORTEST_MONTH_DAYS else ""
-    return f"{idioms.get(span, _every(span) + on)} {clock}, {starting}"
+        on_day = f" on the {_ordinal(start.day)}"
+        on_day += " (or the month's last day)" if start.day > SHORTEST_MONTH_DAYS else ""
+    return f"{idioms.get(span, _every(span) + on_day)} {clock}, {starting}"
 
 
 def _cron(*fields: str) -> str:
@@ -104,15 +115,15 @@ def _cron(*fields: str) -> str:
         raise ValueError(hour)
     if minutes != list(range(minutes[0], minutes[0] + 60, step)):
         raise ValueError(minute)
-    often = "every hour" if step == 60 else _every(f"{step}m")
+    frequency = "every hour" if step == 60 else _every(f"{step}m")
     if (days, hour, minutes[0]) == ("every day", "*", 0):
-        return "every hour on the hour" if step == 60 else often
-    return f"{days}, {often} from {hours[0]}:{minutes[0]:02} to {hours[-1]}:{minutes[-1]:02}"
+        return "every hour on the hour" if step == 60 else frequency
+    return f"{days}, {frequency} from {hours[0]}:{minutes[0]:02} to {hours[-1]}:{minutes[-1]:02}"
 
 
 def _days(day: str, month: str, weekday: str) -> str:
     """Describe the last three cron fields. Raises ValueError if they have no plain form."""
-    # "5l" is the month's last Friday, and "5#2" is its second Friday.
+    # "5l" is the month's last Friday, and "5#2" is its second Friday. 0 and 7 are Sunday.
     if (day, month) == ("*", "*") and (nth := re.fullmatch(r"([0-7])(?:l|#([1-4]))", weekday)):
         position = _ordinal(int(nth[2])) if nth[2] else "last"
         return f"every month on the {position} {WEEKDAYS[int(nth[1]) - 1]}"

@@ -66,8 +66,10 @@ def currency_in(number_format: str) -> str:
     >>> [currency_in(code) for code in ("0 [$€-407]", '"CHF" 0', "_($* 0_)", '[$-409]0 "days"')]
     ['€', 'CHF', '$', '']
     """
-    parts = _FORMAT_PART.findall(number_format.partition(";")[0])
-    return currency_around("".join(map("".join, parts)))
+    positive_format = number_format.partition(";")[0]
+    parts = _FORMAT_PART.findall(positive_format)
+    displayed = "".join(currency + quoted + char for currency, quoted, char in parts)
+    return currency_around(displayed)
 
 
 def currency_around(number: str) -> str:

@@ -34,28 +34,28 @@ _BREAKS_ADDRESS: Final = re.compile(r"[\s<>]")
 
 def _walk(root: Element, is_leaf: Callable[[Element], bool]) -> Iterator[Element]:
     """Yield `root` and its descendants in order, without descending into leaves."""
-    waiting = [root]
-    while waiting:
-        element = waiting.pop()
+    stack = [root]
+    while stack:
+        element = stack.pop()
         if not is_leaf(element):
-            waiting += reversed(element)
+            stack += reversed(element)
         yield element
 
 
 def flatten_deep_tables(root: Element) -> None:
     """Turn deeply nested tables into paragraphs. Rendering them would take quadratic time."""
-    waiting = [(root, 0)]
-    while waiting:
-        element, depth = waiting.pop()
+    stack = [(root, 0)]
+    while stack:
+        element, depth = stack.pop()
         if name_of(element) == "table":
             depth += 1
             if depth > _TABLE_DEPTH_MAX:
                 element.tag = "div"
-        waiting += [(child, depth) for child in element]
+        stack += [(child, depth) for child in element]
 
 
 class PageLayout:
-    """Changes the tree of an HTML page in place."""
+    """Changes the tree of an HTML page in place. `dialect` says what is skipped or hidden."""
 
     def __init__(self, root: Element, dialect: Dialect) -> None:
         self._root = root
@@ -74,20 +74,24 @@ class PageLayout:
         )
         titles = [element for element in outermost if element.tag == "title"]
         mains = [main for main in outermost if _is_main(main) and not self._is_hidden(main)]
-        root[:0] = [_lift(element) for element in (*titles[:1], *mains)]
+        root[:0] = [_detach(element) for element in (*titles[:1], *mains)]
         # In reverse document order, each element comes after its descendants.
         for element in reversed(list(_walk(root, self._is_skipped))):
             self._measure(element)
         menus = list(self._menus())
         content_chars = self._chars[root] - sum(self._chars[menu] for menu in menus)
-        lifted = [_lift(menu) for menu in menus]
-        if any(text.strip() for menu in lifted for text in menu.itertext()):
+        detached = [_detach(menu) for menu in menus]
+        if any(text.strip() for menu in detached for text in menu.itertext()):
             SubElement(root, "h1").text = MENUS_HEADING
-        root.extend(lifted)
+        root.extend(detached)
         return content_chars
 
     def add_addresses(self, url: str) -> Iterator[Remark]:
-        """Write each link's URL once, after the link or in a list at the end of the page."""
+        """Write each link's URL once, after the link or in a list at the end of the page.
+
+        `url` is the page's own address. The page only changes as this generator is consumed. It
+        yields a remark if there are more than `LINKS_MAX` links.
+        """
         root = self._root
         shown = list(_walk(root, self._is_skipped))
         bases = (element for element in shown if element.tag == "base" and element.get("href"))
@@ -97,7 +101,7 @@ class PageLayout:
         in_code = {link for block in blocks if block.tag == "pre" for link in block.iter("a")}
         seen: set[str] = set()
         listed = []
-        room = INLINE_CHARS_MAX
+        inline_chars_left = INLINE_CHARS_MAX
         for link in shown:
             href = link.get("href", "") if link.tag == "a" else ""
             address = _address(base, href) if href and not href.startswith("#") else ""
@@ -108,12 +112,12 @@ class PageLayout:
                 break
             seen.add(address)
             is_headline = len(label) >= HEADLINE_CHARS and len(address) <= _HEADLINE_ADDRESS_MAX
-            fits_inline = is_headline or len(address) <= room
+            fits_inline = is_headline or len(address) <= inline_chars_left
             if link in in_code or not fits_inline:  # an inline URL would corrupt a code sample
                 listed.append(f"{label} <{address}>")
                 continue
             if not is_headline:
-                room -= len(address)
+                inline_chars_left -= len(address)
             link.tail = f" <{address}>{link.tail or ''}"
         if listed:
             SubElement(root, "h1").text = LINKS_HEADING
@@ -146,14 +150,14 @@ class PageLayout:
 
     def _menus(self) -> Iterator[Element]:
         """Yield the menus, sidebars and footers, but not those that are nested in another."""
-        waiting = [(self._root, False)]
-        while waiting:
-            element, is_in_section = waiting.pop()
+        stack = [(self._root, False)]
+        while stack:
+            element, is_in_section = stack.pop()
             if self._is_menu(element, is_in_section=is_in_section):
                 yield element
             elif not self._is_indivisible(element):
                 is_in_section = is_in_section or element.tag in _SECTIONS or _is_main(element)
-                waiting += [(child, is_in_section) for child in reversed(element)]
+                stack += [(child, is_in_section) for child in reversed(element)]
 
     def _is_menu(self, element: Element, *, is_in_section: bool) -> bool:
         tag = element.tag
@@ -182,7 +186,7 @@ class PageLayout:
         return one_line(label)[:_LABEL_CHARS_MAX]
 
 
-def _lift(element: Element) -> Element:
+def _detach(element: Element) -> Element:
     """Empty `element`, and return a paragraph with its content, to insert elsewhere."""
     paragraph = element.makeelement("div", {})
     copy = SubElement(paragraph, element.tag, element.attrib)

@@ -40,7 +40,11 @@ _UPRIGHT: Final = {
 
 
 def scaled_photo(file: IO[bytes]) -> Iterator[TextSection]:
-    """Yield an upright, smaller copy of a JPEG, as consecutive pieces of a PNG in base64."""
+    """Yield an upright, smaller copy of a JPEG, as consecutive chunks of a PNG in base64.
+
+    Raises:
+        NotReadable: The file is not a JPEG.
+    """
     file.seek(0)
     data = file.read()
     if not data.startswith(b"\xff\xd8\xff"):

@@ -15,13 +15,10 @@ def fill(hooks: HomeHooks) -> None:
 
 
 def _move_changes(database: Database, old: str, new: str) -> None:
-    """Replace the path prefix `old` with `new` in recorded changes, so they can still be undone."""
+    from akshi_mesh.features.documents.notes.changes import ChangeLog
+
     if database.has_table("note_changes"):
-        database.execute(
-            "UPDATE note_changes SET root = ?2 || substr(root, length(?1) + 1)"
-            " WHERE substr(root || '/', 1, length(?1) + 1) = ?1 || '/'",
-            (old, new),
-        )
+        ChangeLog(database).move_root(old, new)
 
 
 def _add_note(note: CopiedNote, is_preview: bool) -> str:

@@ -29,7 +29,7 @@ class OwnDocumentsAgents:
     """The built-in documents agents on this node and on the owner's unrestricted devices."""
 
     node: NodeContext
-    _local: set[str] = field(default_factory=set, init=False)
+    _local: set[str] = field(default_factory=set, init=False)  # as last advertised
 
     def includes(self, key: bytes, agent: str) -> bool:
         """Return whether `agent` on the node `key` is known to be a built-in documents agent."""
@@ -46,7 +46,7 @@ class OwnDocumentsAgents:
         devices = self.node.trust.store.own_devices() if names else ()
         self.node.mesh.advertise_agents(dict.fromkeys(devices, names))
 
-    def withdraw_questions(self) -> None:
+    def cancel_undelivered(self) -> None:
         """Cancel undelivered tasks for documents agents on removed or restricted devices."""
         node = self.node
         with contained("documents.not_withdrawn"):
@@ -64,8 +64,9 @@ class OwnDocumentsAgents:
                 self.node.mesh.handle_task_event(RightsChanged(peer))
 
     def follow_trust(self) -> None:
+        """React to a change in which devices are the owner's, or are restricted."""
         self.advertise()
-        self.withdraw_questions()
+        self.cancel_undelivered()
 
 
 def attach(node: NodeContext) -> None:

@@ -2,5 +2,5 @@
 
 `planning.py` decides what a write changes, and `names.py` and `attachments.py` find the file that
 the agent means. `folder.py` replaces a file without losing data, `changes.py` records each change,
-and `undoing.py` reverses a change.
+`descriptions.py` words it for the owner, and `undoing.py` reverses it.
 """

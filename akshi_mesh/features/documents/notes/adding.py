@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from akshi_mesh.features.documents.notes.attachments import KEPT_SUFFIX
 from akshi_mesh.features.documents.notes.folder import (
     FILE_BYTES_MAX,
+    NO_FILE,
     STEM_CHARS_MAX,
     Swap,
     digest_of,
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def add_note(note: "CopiedNote", *, is_preview: bool) -> str:
-    """Add the file, and return its path below the folder, or "" if it is already there.
+    """Add the file, and return its path in the folder, or "" if it is already there.
 
     A backup may only add files that an agent could write. If another file has the same name, the
     new file is stored beside it. With `is_preview`, nothing is written.
@@ -44,10 +45,10 @@ def add_note(note: "CopiedNote", *, is_preview: bool) -> str:
     if is_taken:
         beside = path.with_stem(f"{path.stem[:STEM_CHARS_MAX]} (restored {digest.hex()[:8]})")
         file = planner.file(note.root, str(beside))
-        if file.read() is not None:
+        if file.read() is not None:  # the name has the digest, so an earlier restore added it
             return ""
     if not is_preview:
-        swap = Swap(before=b"", after=digest)
+        swap = Swap(before=NO_FILE, after=digest)
         try:
             file.stage(data)
             file.swap(swap)
@@ -55,7 +56,7 @@ def add_note(note: "CopiedNote", *, is_preview: bool) -> str:
                 raise MalformedInput("another program has just created a file of that name")
         finally:
             file.clear()
-    return file.below
+    return file.path
 
 
 def _read(source: Path) -> bytes:

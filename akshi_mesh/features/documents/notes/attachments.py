@@ -1,5 +1,7 @@
-"""Choose the attachment that `keep_file` means, and derive the name under which it is stored."""
+"""Choose the attachment that `keep_file` means, read it, and derive its stored name."""
 
+import base64
+import json
 import mimetypes
 import re
 import unicodedata
@@ -9,10 +11,16 @@ from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import Any, Final
 
-from akshi_mesh.features.documents.notes.folder import STEM_CHARS_MAX
-from identity.blobs import blob_at
+import trio
+
+from akshi_mesh.features.documents.notes.folder import FILE_BYTES_MAX, STEM_CHARS_MAX
+from identity.blobs import PIECE_BYTES, blob_at
+from sandbox.capabilities.base import require_port
+from sandbox.capabilities.blobs import BlobPort
 from sandbox.errors import MalformedInput
 from sandbox.formats.file_names import portable, with_letters_only
+from sandbox.ports import TaskRun
+from sync.storage.database import Database
 
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 KEPT_SUFFIX: Final = re.compile(
@@ -46,8 +54,43 @@ class Attachment:
         stem = portable(stem[:STEM_CHARS_MAX].strip(" _-"))
         return PurePosixPath(f"{stem or 'attachment'}{suffix}")
 
+    async def read(self, blobs: BlobPort | None) -> bytes:
+        """Return the inline content or the blob. Raises MalformedInput or PortRefused."""
+        blob = blob_at(self.part.get("url"))
+        if blob is None:
+            try:  # A2A allows both alphabets, with or without padding
+                return base64.urlsafe_b64decode(f"{self.part['raw']}==")
+            except ValueError as malformed:
+                raise MalformedInput("the attachment is not valid base64") from malformed
+        if blob.size > FILE_BYTES_MAX:
+            raise MalformedInput(f"the attachment is larger than {FILE_BYTES_MAX >> 20} MiB")
+        store = require_port(blobs, "this node stores no blobs")
+        chunks = []
+        for offset in range(0, blob.size, PIECE_BYTES):
+            chunks.append(store.read(self.task_id, blob.cid, offset=offset, count=PIECE_BYTES))
+            await trio.lowlevel.checkpoint()
+        return b"".join(chunks)
 
-def attachments_in(task_id: bytes, message: Mapping[str, Any]) -> Iterator[Attachment]:
+
+def attachments_named(
+    name: str, task: TaskRun, conversation: bytes | None, database: Database
+) -> Sequence[Attachment]:
+    """Return the attachments that `name` fits, in `task` or else earlier in its `conversation`.
+
+    Raises:
+        MalformedInput: There are none.
+    """
+    earlier = database.rows(
+        "SELECT task_id, message FROM conversation_messages"
+        " WHERE key = ? AND message ->> 'role' = 'ROLE_USER' ORDER BY number DESC",
+        (conversation,),
+    )
+    messages = [(task.id, task.message_json), *earlier]
+    by_message = [list(_attachments_in(task_id, json.loads(text))) for task_id, text in messages]
+    return _best_matches(by_message, name)
+
+
+def _attachments_in(task_id: bytes, message: Mapping[str, Any]) -> Iterator[Attachment]:
     """Yield the files of an A2A message, which may be several chat messages that were merged."""
     parts = message["parts"]
     listed = (message.get("metadata") or {}).get("messageStarts")  # any sender can set this
@@ -68,7 +111,7 @@ def _in_chat_message(task_id: bytes, parts: Sequence[Mapping[str, Any]]) -> Iter
             yield Attachment(task_id, part, is_own)
 
 
-def fitting(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Attachment]:
+def _best_matches(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Attachment]:
     """Return the attachments that `name` fits, in the newest message that has any.
 
     `messages` are ordered newest first. The photos of an album all have the same name.

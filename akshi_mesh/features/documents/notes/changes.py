@@ -15,6 +15,7 @@ from typing import Final, Literal
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap
 from akshi_mesh.features.documents.notes.undoing import Reversal
 from akshi_mesh.storage import turn_changes
+from sandbox.capabilities.assistant.notes import Kind
 from sync.storage.database import Database
 
 CHANGES_MAX: Final = 100  # per agent, that can be undone
@@ -44,6 +45,7 @@ BEGIN DELETE FROM note_changes WHERE task_id = old.task_id AND state != 'pending
     *turn_changes.TABLES,
 )
 State = Literal["pending", "made", "confirmed", "closed"]
+_UNDO: Final = "undo"  # the `kind` of a row that records an undo
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +55,7 @@ class WriteCause:
     agent: str
     task_id: bytes
     call_number: int
-    kind: str
+    kind: Kind
     exempt_lines: int
     quote: str
 
@@ -68,7 +70,7 @@ class UndoCause:
 
 @dataclass(frozen=True, slots=True)
 class RecordedChange:
-    """A change to the file `below` in the directory `root`."""
+    """A change to the file at `path` in the directory `root`."""
 
     id: int
     agent: str
@@ -76,7 +78,7 @@ class RecordedChange:
     quote: str
     state: State
     root: str
-    below: str
+    path: str
     swap: Swap
     reversals: Sequence[Reversal]
 
@@ -95,25 +97,20 @@ class ChangeLog:
         reversals: Sequence[Reversal],
     ) -> int:
         """Record a pending change, and return its ID."""
-        if isinstance(cause, WriteCause):
-            columns = {
-                "task_id": cause.task_id,
-                "number": cause.call_number,
-                "kind": cause.kind,
-                "exception": cause.exempt_lines,
-                "quote": cause.quote,
-            }
-        else:  # An undo has no host call, so the column `number` holds the change that it undoes.
-            columns = {"task_id": b"", "number": cause.change_id, "kind": "undo"}
-            columns |= {"exception": 0, "quote": ""}
-        columns |= {"agent": cause.agent, "root": file.root, "below": file.below, **asdict(swap)}
-        columns |= {
-            "reversal": json.dumps(list(map(asdict, reversals))),
-            "state": "pending",
-        }
-        places = ", ".join("?" * len(columns))
-        sql = f"INSERT INTO note_changes ({', '.join(columns)}) VALUES ({places}) RETURNING id"  # noqa: S608 - constants
-        return int(self.database.value(sql, tuple(columns.values())))
+        change_id = self.database.value(
+            "INSERT INTO note_changes (agent, task_id, number, kind, exception, quote,"
+            " root, below, before, after, reversal, state)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 'pending') RETURNING id",
+            (
+                *_cause_columns(cause),
+                file.root,
+                file.path,
+                swap.before,
+                swap.after,
+                json.dumps(list(map(asdict, reversals))),
+            ),
+        )
+        return int(change_id)
 
     def settle(self, change_id: int, *, is_made: bool) -> None:
         """Record the outcome of a pending change."""
@@ -121,21 +118,35 @@ class ChangeLog:
         row = self.database.row(sql, (change_id,))
         if row is None:  # its agent was purged meanwhile
             return
-        agent, task_id, undone_id, kind = row
-        if is_made and kind != "undo":
+        agent, task_id, number, kind = row
+        if is_made and kind != _UNDO:
             self.set_state(change_id, "made")
-            # The running task keeps all of its rows, because its replay and its limits need them.
-            # So does a turn that can be undone as a whole.
-            self.database.execute(
-                "DELETE FROM note_changes WHERE task_id != ? AND id IN (SELECT id FROM"
-                " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)"
-                " AND task_id NOT IN (SELECT task_id FROM turn_changes)",
-                (task_id, agent, CHANGES_MAX),
-            )
+            self._prune(agent, running_task=task_id)
             return
         self.database.execute("DELETE FROM note_changes WHERE id = ?", (change_id,))
         if is_made:
-            self.set_state(undone_id, "closed")
+            self.set_state(number, "closed")  # the undone change; see `_cause_columns`
+
+    def _prune(self, agent: str, *, running_task: bytes) -> None:
+        """Delete all but the agent's latest `CHANGES_MAX` changes.
+
+        The running task keeps all of its rows, because its replay and its limits need them. So
+        does a turn that can be undone as a whole.
+        """
+        self.database.execute(
+            "DELETE FROM note_changes WHERE task_id != ? AND id IN (SELECT id FROM"
+            " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)"
+            " AND task_id NOT IN (SELECT task_id FROM turn_changes)",
+            (running_task, agent, CHANGES_MAX),
+        )
+
+    def move_root(self, old: str, new: str) -> None:
+        """Replace the directory `old` with `new` in all changes, so they can still be undone."""
+        self.database.execute(
+            "UPDATE note_changes SET root = ?2 || substr(root, length(?1) + 1)"
+            " WHERE substr(root || '/', 1, length(?1) + 1) = ?1 || '/'",
+            (old, new),
+        )
 
     def set_state(self, change_id: int, state: State) -> None:
         self.database.execute("UPDATE note_changes SET state = ? WHERE id = ?", (state, change_id))
@@ -164,12 +175,15 @@ class ChangeLog:
         return next(iter(self._where(condition, agent)), None)
 
     def quote_if_older(self, agent: str) -> str:
-        """Return the quote of the agent's latest change, or "" if its latest task made that."""
+        """Return the quote of the agent's latest change that is not closed.
+
+        Return "" if there is no such change, or if the agent's latest task made it.
+        """
         row = self.database.row(
             "SELECT quote, task_id = (SELECT id FROM tasks_received WHERE agent = ?1"
             " ORDER BY number DESC LIMIT 1) FROM note_changes WHERE agent = ?1"
-            " AND state != 'closed' AND kind != 'undo' ORDER BY id DESC LIMIT 1",
-            (agent,),
+            " AND state != 'closed' AND kind != ?2 ORDER BY id DESC LIMIT 1",
+            (agent, _UNDO),
         )
         if row is None:
             return ""
@@ -197,12 +211,30 @@ class ChangeLog:
                 quote,
                 state,
                 root,
-                below,
+                path,
                 Swap(before, after),
                 _reversals(reversal),
             )
-            for change_id, agent, kind, quote, state, root, below, before, after, reversal in rows
+            for change_id, agent, kind, quote, state, root, path, before, after, reversal in rows
         ]
+
+
+def _cause_columns(cause: WriteCause | UndoCause) -> tuple[str, bytes, int, str, int, str]:
+    """Return the values of `agent`, `task_id`, `number`, `kind`, `exception` and `quote`.
+
+    The released table has no column for the change that an undo reverses. An undo has no task or
+    host call, so that ID is stored in `number`, where only `ChangeLog.settle` reads it.
+    """
+    if isinstance(cause, UndoCause):
+        return cause.agent, b"", cause.change_id, _UNDO, 0, ""
+    return (
+        cause.agent,
+        cause.task_id,
+        cause.call_number,
+        cause.kind,
+        cause.exempt_lines,
+        cause.quote,
+    )
 
 
 def _reversals(stored: str) -> list[Reversal]:

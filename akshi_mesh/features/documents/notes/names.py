@@ -13,7 +13,7 @@ from sandbox.formats.file_names import JOINER, portable
 NOTE_SUFFIXES: Final = (".md", ".txt")
 ENTRIES_MAX: Final = 20_000  # names that a search looks at: about 100 ms in a thread
 # Other agents take instructions from these files, and build tools run or install what they list.
-_OBEYED: Final = re.compile(
+_INSTRUCTION_FILE: Final = re.compile(
     r"(?:agents?|claude|gemini|qwen|warp|crush|skill|soul|identity|user|tools|memory|heartbeat"
     r"|bootstrap|conventions|copilot-instructions)(?:\.[\w.]+)?\.md"
     r"|.*\.(?:instructions|prompt|agent|chatmode)\.md"
@@ -23,7 +23,7 @@ _OTHER_SUFFIX: Final = re.compile(r"\.[A-Za-z][A-Za-z0-9]{1,3}")
 
 
 def note_path(root: str, name: str, *, is_portable: bool) -> str:
-    """Return the path below `root` of the note `name`, which need not exist. This blocks.
+    """Return the path of the note `name`, relative to `root`. It need not exist. This blocks.
 
     Letter case, separators, the extension and a final "list" may differ. A name without a folder
     also finds a note in a subfolder. With `is_portable`, emoji and spaces may differ too, and a
@@ -47,7 +47,7 @@ def note_path(root: str, name: str, *, is_portable: bool) -> str:
         new_path = checked_path(f"{stem}.md")
         # Only the name of a list may be singular: "Luca" and "Lucas" are different notes.
         plurals = [_singular] if _folded(stem).endswith(" list") else []
-        found = _best_match(notes, stem, [str, _squeezed, *plurals])
+        found = _best_match(notes, stem, [str, _without_spacing, *plurals])
     return new_path if found is None else checked_path(found)
 
 
@@ -62,6 +62,7 @@ def _portable_path(root: str, stem: str) -> str:
     part, *rest = stem.split("/")
     parents: list[str] = []
     for next_part in rest:
+        # Unlike `os.listdir`, this lists only folders, and none if the parent does not exist yet.
         _, folders, _ = next(os.walk(Path(root, *parents)), ("", [], []))
         similar = [name for name in sorted(folders) if _folded(name) == _folded(part)]
         if not similar and part[-1:].isdigit() and next_part[:1].isdigit():  # a date: 3/2/27
@@ -72,11 +73,14 @@ def _portable_path(root: str, stem: str) -> str:
     return "/".join([*parents, portable(part)])
 
 
-def _best_match(notes: list[str], stem: str, forms: list[Callable[[str], str]]) -> str | None:
-    """Return the note that `stem` names, by the strictest comparison that finds any."""
+def _best_match(notes: list[str], stem: str, normalizers: list[Callable[[str], str]]) -> str | None:
+    """Return the note that `stem` names, under the first of `normalizers` that finds any.
+
+    Return None if there is no such note, and raise MalformedInput if there are several.
+    """
     paths = {note: note.rpartition(".")[0] for note in notes}
     base_names = {note: PurePosixPath(path).name for note, path in paths.items()}
-    for normalize in forms:
+    for normalize in normalizers:
         wanted = normalize(stem)
         for names in (paths, base_names):
             matches = [note for note, name in names.items() if normalize(name) == wanted]
@@ -87,17 +91,17 @@ def _best_match(notes: list[str], stem: str, forms: list[Callable[[str], str]]) 
     return None
 
 
-def checked_path(below: str) -> str:
-    """Return `below`. Raises MalformedInput if an agent must not write to that path."""
-    plain = unicodedata.normalize("NFKC", JOINER.sub("", below))  # which also unifies spaces
+def checked_path(path: str) -> str:
+    """Return `path`. Raises MalformedInput if an agent must not write to that path."""
+    plain = unicodedata.normalize("NFKC", JOINER.sub("", path))  # which also unifies spaces
     parts = plain.casefold().split("/")
     if any(part.strip()[:1] in {"", "."} for part in parts):
         raise MalformedInput("the name is empty or hidden")
-    if not plain.isprintable() or "\\" in below:
+    if not plain.isprintable() or "\\" in path:
         raise MalformedInput("the name contains a backslash or an invisible character")
-    if _OBEYED.fullmatch(parts[-1].replace(" ", "")):
+    if _INSTRUCTION_FILE.fullmatch(parts[-1].replace(" ", "")):
         raise MalformedInput("other programs obey a file of that name; choose another")
-    return below
+    return path
 
 
 def _folded(name: str) -> str:
@@ -108,18 +112,20 @@ def _without_list(name: str) -> str:
     return _folded(name).removesuffix(" list")
 
 
-def _squeezed(name: str) -> str:
-    """Drop emoji, and any space that does not separate numbers."""
+def _without_spacing(name: str) -> str:
+    """Drop emoji, a final "list", and any space that does not separate numbers."""
     kept = [letter for letter in name if unicodedata.category(letter) not in {"So", "Sk", "Cf"}]
     words = _without_list("".join(kept).replace("\ufe0f", "").strip())
     return re.sub(r"(?<!\d) | (?!\d)", "", words) or name
 
 
 def _singular(name: str) -> str:
-    return re.sub(r"(?:ies|ie|y)$", "y", _squeezed(name)).removesuffix("s")
+    """Give an English singular and its plural the same form, as for "grocery" and "groceries"."""
+    return re.sub(r"(?:ies|ie|y)$", "y", _without_spacing(name)).removesuffix("s")
 
 
 def _notes_in(root: str) -> Iterator[str]:
+    """Yield the relative paths of the visible notes, but stop after `ENTRIES_MAX` names."""
     entries = 0
     for folder, subfolders, files in os.walk(root):
         subfolders[:] = [name for name in subfolders if not name.startswith(".")]

@@ -8,7 +8,8 @@ from typing import Final
 
 from akshi_mesh.config.labels import folders_of
 from akshi_mesh.features.documents.notes.attachments import Attachment
-from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
+from akshi_mesh.features.documents.notes.descriptions import diff_of, displayable
+from akshi_mesh.features.documents.notes.folder import NO_FILE, FolderFile, Swap, digest_of
 from akshi_mesh.features.documents.notes.names import note_path, stem_of
 from akshi_mesh.features.documents.notes.readers import readers_of
 from akshi_mesh.features.documents.notes.undoing import Reversal, restored, reversals_of, reverted
@@ -17,7 +18,7 @@ from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_edits import Outline
 from sandbox.formats.note_outline import TooComplex
-from sandbox.formats.note_text import NoteText, Splice, bare
+from sandbox.formats.note_text import NoteText, Splice, strip_endings
 from sandbox.rules import undoable
 from sandbox.rules.note_exceptions import Exemption, ExemptionReason
 from sandbox.rules.notes import changes_loaded_urls
@@ -33,7 +34,7 @@ class Draft:
     before: bytes
     data: bytes | None
     reversals: Sequence[Reversal] = ()
-    whole: str = ""  # every changed line, to show to the owner; see `UndoableChange`
+    diff: str = ""  # every changed line, if the owner may be shown them instead of approving
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,15 +49,16 @@ class Planner:
     home: str
     open_to_others: Collection[str] | None = None
 
-    def file(self, root: str, below: str) -> FolderFile:
-        closed = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
-        return FolderFile(root, below, [os.path.realpath(path) for path in closed])
+    def file(self, root: str, path: str) -> FolderFile:
+        """Return the file at `path` in `root`, which refuses to be in the home or a workspace."""
+        protected = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
+        return FolderFile(root, path, list(map(os.path.realpath, protected)))
 
-    def note(self, request: WriteRequest) -> tuple[NoteChange, Draft]:
+    def plan_note(self, request: WriteRequest) -> tuple[NoteChange, Draft]:
         """Plan an append or an edit. Raises MalformedInput."""
         is_structured = request.heading is not None
-        below = note_path(request.root, request.name, is_portable=is_structured)
-        file = self.file(request.root, below)
+        path = note_path(request.root, request.name, is_portable=is_structured)
+        file = self.file(request.root, path)
         data = file.read(NOTE_BYTES_MAX)
         note = NoteText.decode(data or b"")
         if request.kind == "append":
@@ -68,21 +70,21 @@ class Planner:
             raise MalformedInput("the note contains one of the node's secrets")
         else:
             splices, heading = _editing(note, request)
-            exemption = request.exceptions.for_edit(*_lines_of(splices), Path(below).stem)
+            exemption = request.exceptions.for_edit(*_lines_of(splices), Path(path).stem)
         removed, added = _lines_of(splices)
         after = note.spliced(*splices)
         change = NoteChange(
-            below,
-            old=_shown(removed),
-            new=_shown(added),
-            heading=_shown([heading]),
+            path,
+            old=displayable(removed),
+            new=displayable(added),
+            heading=displayable([heading]),
             is_new=data is None,
             exemption=exemption,
             changes_urls=changes_loaded_urls(note.text, after.text),
         )
         draft = Draft(file, digest_of(data), after.encode(), list(reversals_of(note, splices)))
-        change = self._with_listings(change, file)
-        if self.open_to_others is None:
+        change = self._with_folder_labels(change, file)
+        if self.open_to_others is None:  # it does not matter whether the change is undoable
             return change, draft
         readers = readers_of(_real_path(file), self.agents, self.open_to_others)
         is_undoable = (
@@ -90,17 +92,19 @@ class Planner:
                 readers, is_trusted=change.is_trusted, is_public=change.is_public
             )
             and undoable.covers_text(
-                bare(note.lines),
-                bare(after.lines),
-                [below, *removed, *added],
+                strip_endings(note.lines),
+                strip_endings(after.lines),
+                [path, *removed, *added],
                 changes_urls=change.changes_urls,
             )
             and _is_reversible(draft, data)
         )
-        draft = replace(draft, whole=_diff(change, splices))
+        draft = replace(draft, diff=diff_of(change, splices))
         return replace(change, is_undoable=is_undoable), draft
 
-    def kept(self, root: str, attachment: Attachment, data: bytes) -> tuple[NoteChange, Draft]:
+    def plan_attachment(
+        self, root: str, attachment: Attachment, data: bytes
+    ) -> tuple[NoteChange, Draft]:
         """Plan to store an attachment under a name that is free, such as "bill (2).pdf"."""
         wanted = name = attachment.stored_name()
         number = 1
@@ -108,12 +112,12 @@ class Planner:
             number += 1
             name = wanted.with_stem(f"{wanted.stem} ({number})")
         file = self.file(root, str(name))
-        file.read()  # refuses a closed folder
+        file.read()  # raises MalformedInput if the folder is protected
         exemption = Exemption(ExemptionReason.OWN_FILE) if attachment.is_own else None
-        change = NoteChange(file.below, old="", new=attachment.name, exemption=exemption)
-        return self._with_listings(change, file), Draft(file, before=b"", data=data)
+        change = NoteChange(file.path, old="", new=attachment.name, exemption=exemption)
+        return self._with_folder_labels(change, file), Draft(file, before=NO_FILE, data=data)
 
-    def _with_listings(self, change: NoteChange, file: FolderFile) -> NoteChange:
+    def _with_folder_labels(self, change: NoteChange, file: FolderFile) -> NoteChange:
         """Add whether any agent lists a folder that contains `file` as trusted or public."""
         path = _real_path(file)
         for spec in self.agents:
@@ -125,18 +129,8 @@ class Planner:
         return change
 
 
-def _diff(change: NoteChange, splices: Sequence[Splice]) -> str:
-    """Return a line that says where `change` is, followed by its removed and added lines."""
-    place = f"{change.below} (new note)" if change.is_new else change.below
-    lines = [f"{place}, under {change.heading}" if change.heading else place]
-    for splice in splices:
-        lines += (f"- {line}" for line in bare(splice.removed))
-        lines += (f"+ {line}" for line in bare(splice.added))
-    return _shown(lines)
-
-
 def _real_path(file: FolderFile) -> Path:
-    return Path(os.path.realpath(file.root), file.below)
+    return Path(os.path.realpath(file.root), file.path)
 
 
 def _is_reversible(draft: Draft, before: bytes | None) -> bool:
@@ -157,8 +151,9 @@ def _appending(
         raise MalformedInput("the text is empty")
     heading = request.heading
     first, _, rest = text.partition("\n")
-    if heading and first.lstrip("#") == f" {heading.lstrip('# ')}":  # the text brings the heading
-        if rest and first in bare(note.lines):
+    # If the text starts with the heading, either add below the existing one or create it.
+    if heading and first.lstrip("#") == f" {heading.lstrip('# ')}":
+        if rest and first in strip_endings(note.lines):
             text = rest.lstrip("\n")
         else:
             heading = ""
@@ -195,27 +190,28 @@ def _editing(note: NoteText, request: WriteRequest) -> tuple[list[Splice], str]:
 
 def _lines_of(splices: Sequence[Splice]) -> tuple[list[str], list[str]]:
     """Return all the lines that `splices` remove, and all that they add."""
-    removed = [line for splice in splices for line in bare(splice.removed)]
-    return removed, [line for splice in splices for line in bare(splice.added)]
+    removed = [line for splice in splices for line in strip_endings(splice.removed)]
+    return removed, [line for splice in splices for line in strip_endings(splice.added)]
 
 
-def _shown(lines: Sequence[str]) -> str:
-    """Join lines for display, and replace the bytes that the note's encoding could not decode."""
-    return "\n".join(lines).encode(errors="replace").decode()
-
-
-def undoing(file: FolderFile, swap: Swap, reversals: Sequence[Reversal]) -> Draft:
+def plan_undo(file: FolderFile, swap: Swap, reversals: Sequence[Reversal]) -> Draft:
     """Return the draft that reverses a change. Raises MalformedInput."""
     data = file.read()
     return Draft(file, digest_of(data), undone(data, swap, reversals))
 
 
 def undone(data: bytes | None, swap: Swap, reversals: Sequence[Reversal]) -> bytes | None:
-    """Return a file's content without a change. A file that it created is removed if unchanged."""
+    """Return a file's content without a change, or None if the file is to be removed.
+
+    A file is only removed if the change created it, and it has not been edited since.
+
+    Raises:
+        MalformedInput: The change can no longer be reversed.
+    """
     if data is None:
         raise MalformedInput("the file has been moved or deleted since")
     digest = digest_of(data)
-    if digest == swap.after and not swap.before:
+    if digest == swap.after and swap.before == NO_FILE:
         return None
     if not reversals:
         raise MalformedInput("the file has changed since")

@@ -1,12 +1,12 @@
 """The node's `NotePort`: makes each write exactly once, confirms it, and undoes it on request.
 
-Each operation first settles the changes that are still pending, so a crash neither loses nor
-repeats a change.
+A change is recorded as pending before its file is replaced. To *settle* it is to find out from the
+folder whether the replacement happened. Each operation first settles the changes that are still
+pending, so a crash neither loses nor repeats a change. To *confirm* a change is to report it to the
+owner.
 """
 
-import base64
 import errno
-import json
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -17,7 +17,7 @@ import trio
 
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.undoable_turns import UndoableTurns
-from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_in, fitting
+from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_named
 from akshi_mesh.features.documents.notes.changes import (
     CHANGES_MAX,
     TABLES,
@@ -26,34 +26,23 @@ from akshi_mesh.features.documents.notes.changes import (
     UndoCause,
     WriteCause,
 )
-from akshi_mesh.features.documents.notes.folder import FILE_BYTES_MAX, FolderFile, Swap, digest_of
-from akshi_mesh.features.documents.notes.names import NOTE_SUFFIXES
-from akshi_mesh.features.documents.notes.planning import Draft, Planner, undoing, undone
+from akshi_mesh.features.documents.notes.descriptions import SENTENCES, full_confirmation, quote_of
+from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
+from akshi_mesh.features.documents.notes.planning import Draft, Planner, plan_undo, undone
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.storage.turn_changes import TurnLog
-from identity.blobs import PIECE_BYTES, blob_at
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
-from sandbox.capabilities.base import require_port
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
-from sandbox.formats.note_edits import same_start, summary_of_ticks
-from sandbox.formats.plain_text import truncate
 from sandbox.ports import Ports, TaskRun
 from sandbox.rules import undoable
 from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save
 RETRY_S: Final = 0.05
-_CONTEXT_CHARS: Final = 12  # of unchanged text that a confirmation shows before a change
-_HEADING_CHARS_MAX: Final = 30  # in a confirmation, which must also fit the change
 _BUSY: Final = "another program keeps writing to it"
 _CHANGED: Final = "the folder changed meanwhile; make the same call again"
-_ACTIONS: Final = {"append": "Added to a note", "edit": "Changed a note"}
-_SENTENCES: Final = {
-    **{kind: f"{action} (/undo reverts it):" for kind, action in _ACTIONS.items()},
-    "keep": "Kept a file (/undo removes it):",
-}
 
 
 class UndoOutcome(NamedTuple):
@@ -110,13 +99,13 @@ class NoteService:
                     call_number=number,
                     kind=request.kind,
                     exempt_lines=change.exemption.lines if change.exemption else 0,
-                    quote=_quote(current),
+                    quote=quote_of(current),
                 )
                 shown = UndoableChange(
-                    _SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
+                    SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
                 )
                 if change.is_undoable:
-                    shown = _whole(request, current, draft)
+                    shown = full_confirmation(request.kind, current, draft.diff)
                 if await self._apply(draft, cause, partial(self._add_to_turn, task, shown)):
                     self._confirm(task, number)
                     return
@@ -135,7 +124,7 @@ class NoteService:
         """Confirm the changes that a crash interrupted, since their tasks may not run again."""
         task_status.started()
         with suppress(PortRefused):  # the next operation tries again
-            async with self._exclusive():
+            async with self._exclusive():  # entering the block settles them
                 pass
 
     async def resume(self, task: TaskRun, number: int) -> bool:
@@ -144,7 +133,7 @@ class NoteService:
             if change is None:
                 return False
             with suppress(OSError, MalformedInput):  # only a hidden copy would remain
-                await trio.to_thread.run_sync(self._planner.file(change.root, change.below).clear)
+                await trio.to_thread.run_sync(self._planner.file(change.root, change.path).clear)
             return True
 
     async def undo(self, agent: str) -> UndoOutcome | None:
@@ -166,11 +155,11 @@ class NoteService:
         async with self._exclusive():
             changes = self._log.to_undo(task_id)
             try:
-                await trio.to_thread.run_sync(_rehearse, self._planner, changes)
+                await trio.to_thread.run_sync(_check_reversible, self._planner, changes)
                 begin()
                 for change in changes:
                     if why := await self._revert(change):  # another program was faster
-                        refusal = MalformedInput(f"in {change.below}, {why}")
+                        refusal = MalformedInput(f"in {change.path}, {why}")
             except MalformedInput as impossible:
                 refusal = impossible
         if refusal is not None:
@@ -178,10 +167,12 @@ class NoteService:
 
     async def _revert(self, change: RecordedChange) -> str:
         """Reverse a change and close it. Return "", or why it cannot be reversed."""
-        file = self._planner.file(change.root, change.below)
+        file = self._planner.file(change.root, change.path)
         for _ in range(TRIES_MAX):
             try:
-                draft = await trio.to_thread.run_sync(undoing, file, change.swap, change.reversals)
+                draft = await trio.to_thread.run_sync(
+                    plan_undo, file, change.swap, change.reversals
+                )
             except MalformedInput as impossible:
                 with self.ports.memory.transaction():
                     self._log.set_state(change.id, "closed")
@@ -192,7 +183,7 @@ class NoteService:
 
     @refuse_without_storage()
     def older_change(self, agent: str) -> str:
-        """Describe the change that `undo` would reverse, unless the agent's last task made it."""
+        """Describe the change that `undo` would reverse, or return "" if the last task made it."""
         return self._log.quote_if_older(agent)
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
@@ -208,13 +199,17 @@ class NoteService:
             with trio.CancelScope(shield=True), refuse_without_storage(), _as_faults():
                 for change in self._log.pending():
                     with suppress(OSError, MalformedInput):  # its disk may be unmounted for now
-                        file = self._planner.file(change.root, change.below)
+                        file = self._planner.file(change.root, change.path)
                         await self._settle(change.id, file, change.swap)
                 yield
 
     async def _plan(
         self, task: TaskRun, request: WriteRequest, *, reads_attachment: bool
     ) -> tuple[NoteChange, Draft]:
+        """Return what `request` would change now, and the draft that makes the change.
+
+        Without `reads_attachment`, the draft of an attachment is empty, and must not be applied.
+        """
         # A task keeps only its latest confirmations, so more changes could hide an unapproved one.
         may_skip_approval = undoable.applies(
             self.turns.rules_of(task), is_attended=task.is_attended
@@ -223,8 +218,10 @@ class NoteService:
             raise MalformedInput(f"a turn may make {CHANGES_MAX} changes; go on in the next one")
         if request.kind == "keep":
             attachment = await self._attachment(task, request.name)
-            data = await self._content(attachment) if reads_attachment else b""
-            return await trio.to_thread.run_sync(self._planner.kept, request.root, attachment, data)
+            data = await attachment.read(self.ports.blobs) if reads_attachment else b""
+            return await trio.to_thread.run_sync(
+                self._planner.plan_attachment, request.root, attachment, data
+            )
         # The lines are counted under the lock, so that concurrent calls share the task's limit.
         lines_used = self._log.exempt_lines(task.id, request.kind)
         request = replace(request, exceptions=replace(request.exceptions, lines_used=lines_used))
@@ -232,48 +229,22 @@ class NoteService:
         if may_skip_approval:
             names = (spec.name for spec in planner.agents)
             planner = replace(planner, open_to_others=set(filter(self.is_open_to_others, names)))
-        change, draft = await trio.to_thread.run_sync(planner.note, request)
+        change, draft = await trio.to_thread.run_sync(planner.plan_note, request)
         if change.is_undoable:
-            fits = self.turns.may_skip_approval(
-                task, _whole(request, change, draft), is_schedule=False
-            )
+            shown = full_confirmation(request.kind, change, draft.diff)
+            fits = self.turns.may_skip_approval(task, shown, is_schedule=False)
             change = replace(change, is_undoable=fits)
         return change, draft
 
     async def _attachment(self, task: TaskRun, name: str) -> Attachment:
         """Return the attachment `name`. Of several, prefer the first that has not been kept."""
-        earlier = self.database.rows(
-            "SELECT task_id, message FROM conversation_messages"
-            " WHERE key = ? AND message ->> 'role' = 'ROLE_USER' ORDER BY number DESC",
-            (self.conversation_of(task),),
-        )
-        messages = [(task.id, task.message_json), *earlier]
-        by_message = [list(attachments_in(id_, json.loads(text))) for id_, text in messages]
-        files = fitting(by_message, name)
+        files = attachments_named(name, task, self.conversation_of(task), self.database)
         if len(files) > 1:
             for file in files:
-                digest = await trio.to_thread.run_sync(digest_of, await self._content(file))
+                digest = await trio.to_thread.run_sync(digest_of, await file.read(self.ports.blobs))
                 if not self._log.has_written(task.agent, digest):
                     return file
         return files[0]
-
-    async def _content(self, attachment: Attachment) -> bytes:
-        blob = blob_at(attachment.part.get("url"))
-        if blob is None:
-            try:  # A2A allows both alphabets, with or without padding
-                return base64.urlsafe_b64decode(f"{attachment.part['raw']}==")
-            except ValueError as malformed:
-                raise MalformedInput("the attachment is not valid base64") from malformed
-        if blob.size > FILE_BYTES_MAX:
-            raise MalformedInput(f"the attachment is larger than {FILE_BYTES_MAX >> 20} MiB")
-        blobs = require_port(self.ports.blobs, "this node stores no blobs")
-        pieces = []
-        for offset in range(0, blob.size, PIECE_BYTES):
-            pieces.append(
-                blobs.read(attachment.task_id, blob.cid, offset=offset, count=PIECE_BYTES)
-            )
-            await trio.lowlevel.checkpoint()
-        return b"".join(pieces)
 
     async def _apply(
         self,
@@ -326,7 +297,7 @@ class NoteService:
             raise ActFailed(FaultCode.UNKNOWN, "the write was interrupted, and its folder is gone")
         if change.state == "made" and self.ports.confirmations is not None:
             with _as_unknown(), self.ports.memory.transaction():
-                self.ports.confirmations.confirm(task, _SENTENCES[change.kind], change.quote)
+                self.ports.confirmations.confirm(task, SENTENCES[change.kind], change.quote)
                 self._log.set_state(change.id, "confirmed")
         return change
 
@@ -373,49 +344,21 @@ def _is_same_change(request: WriteRequest, current: NoteChange, *, judged: NoteC
     return replace(current, is_undoable=current.is_undoable and judged.is_undoable) == judged
 
 
-def _whole(request: WriteRequest, change: NoteChange, draft: Draft) -> UndoableChange:
-    return UndoableChange.shown_whole(_ACTIONS[request.kind], _quote(change), [draft.whole])
-
-
-def _rehearse(planner: Planner, changes: Sequence[RecordedChange]) -> None:
+def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> None:
     """Reverse `changes` in memory, one file at a time. This blocks. Raises MalformedInput."""
-    for root, below in dict.fromkeys((change.root, change.below) for change in changes):
+    for root, path in dict.fromkeys((change.root, change.path) for change in changes):
         try:
-            data = planner.file(root, below).read()
+            data = planner.file(root, path).read()
             for change in changes:
-                if (change.root, change.below) == (root, below):
+                if (change.root, change.path) == (root, path):
                     data = undone(data, change.swap, change.reversals)
         except MalformedInput as impossible:
-            raise MalformedInput(f"in {below}, {impossible.why}") from impossible
-
-
-def _quote(change: NoteChange) -> str:
-    """Describe a change on one line. For an attachment, that is only its name."""
-    if not change.below.lower().endswith(NOTE_SUFFIXES):
-        return change.below
-    place = change.below + (" (new note)" if change.is_new else "")
-    if change.heading:
-        place += f", under {truncate(change.heading, _HEADING_CHARS_MAX)}"
-    if summary := summary_of_ticks(change.old.splitlines(), change.new.splitlines()):
-        return f"{place}: {summary}"
-    old = _on_one_line(change.old)
-    new = _on_one_line(change.new.strip())
-    # A confirmation is shortened, so a long common start would hide the change.
-    start = old.rfind(" ", 0, max(same_start(old, new) - _CONTEXT_CHARS, 0)) + 1
-    if start > _CONTEXT_CHARS:
-        old = f"…{old[start:]}"
-        new = f"…{new[start:]}"
-    return f"{place}: " + (f"{old} → {new or '(removed)'}" if change.old else new)
-
-
-def _on_one_line(text: str) -> str:
-    if "\n" not in text:
-        return text
-    return "; ".join(line.strip().removeprefix("- ") for line in text.split("\n") if line.strip())
+            raise MalformedInput(f"in {path}, {impossible.why}") from impossible
 
 
 @contextmanager
 def _as_faults() -> Iterator[None]:
+    """Convert invalid input and file system errors to the ActFailed that the agent receives."""
     try:
         yield
     except MalformedInput as malformed:

@@ -13,7 +13,7 @@ from typing import Final
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_edits import Outline, name_of
 from sandbox.formats.note_outline import TooComplex
-from sandbox.formats.note_text import NoteText, Splice, bare, indent_of
+from sandbox.formats.note_text import NoteText, Splice, indent_of, strip_endings
 
 _NEARBY_LINES: Final = 3  # recorded on each side, to tell the section from a replacement
 _CHANGED: Final = "that passage has changed since"
@@ -54,9 +54,9 @@ class Reversal:
 def reversals_of(note: NoteText, splices: Sequence[Splice]) -> Iterator[Reversal]:
     """Yield what reverses each of `splices`, which are in order."""
     after = note.spliced(*splices)
-    known = set(bare(note.lines))
+    known = set(strip_endings(note.lines))
     landmarks = None
-    with suppress(TooComplex):
+    with suppress(TooComplex):  # the change can still be undone while the note is not edited
         landmarks = _Landmarks(after)
     shift = 0
     for splice in splices:
@@ -71,23 +71,25 @@ def reversals_of(note: NoteText, splices: Sequence[Splice]) -> Iterator[Reversal
             below=after.lines[end : end + 1],
             newline=note.newline,
             has_final_newline=note.has_final_newline,
-            is_repeated=bool(splice.added) and set(bare(splice.added)) <= known,
+            is_repeated=bool(splice.added) and set(strip_endings(splice.added)) <= known,
             encoding=note.encoding,
         )
-        yield landmarks.added_to(reversal) if landmarks else reversal
+        yield landmarks.annotate(reversal) if landmarks else reversal
 
 
 def restored(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
     """Reverse a change to a note that is still exactly as the change left it."""
-    form = reversals[0]
+    form = reversals[0]  # all of them record the same encoding and line ends
     note = NoteText.decode(note.encode(), form.encoding)
     note = replace(note, newline=form.newline, has_final_newline=form.has_final_newline)
     # The line above is restored too. If it became the last one, it may have lost its line end.
     splices = [
         Splice(
-            each.start - len(each.above), [*each.above, *each.added], [*each.above, *each.removed]
+            reversal.start - len(reversal.above),
+            [*reversal.above, *reversal.added],
+            [*reversal.above, *reversal.removed],
         )
-        for each in reversals
+        for reversal in reversals
     ]
     return note.spliced(*splices)
 
@@ -105,7 +107,9 @@ def reverted(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
         if start <= end:  # the passages were reordered
             raise MalformedInput(_CHANGED)
         end = start + len(reversal.added)
-        splices.append(Splice(start, reversal.added, note.ended(bare(reversal.removed))))
+        splices.append(
+            Splice(start, reversal.added, note.with_endings(strip_endings(reversal.removed)))
+        )
     return note.spliced(*splices)
 
 
@@ -118,7 +122,8 @@ class _Landmarks:
         self._names = list(map(name_of, self._lines))
         self._counts = Counter(self._names)
 
-    def added_to(self, reversal: Reversal) -> Reversal:
+    def annotate(self, reversal: Reversal) -> Reversal:
+        """Return `reversal` with the surroundings that `find` needs."""
         start = reversal.start
         end = start + len(reversal.added)
         section = self._outline.section_at(max(start - 1, 0))
@@ -137,7 +142,7 @@ class _Landmarks:
     def find(self, reversal: Reversal) -> int:
         """Return the line where the passage of `reversal` is now. Raises MalformedInput."""
         has_landmarks = reversal.namesakes is not None
-        named_lines = sum(1 for line in bare(reversal.added) if name_of(line))
+        named_lines = sum(1 for line in strip_endings(reversal.added) if name_of(line))
         expected = reversal.namesakes if has_landmarks else named_lines
         # Another count means that the owner has restored, copied or deleted such a line.
         if self._namesakes(reversal) != expected or (reversal.is_repeated and not has_landmarks):
@@ -152,9 +157,9 @@ class _Landmarks:
 
         Both neighbors must match, unless the passage `is_unique` in the note.
         """
-        added = bare(reversal.added)
-        above = "".join(map(name_of, bare(reversal.above)))
-        below = "".join(map(name_of, bare(reversal.below)))
+        added = strip_endings(reversal.added)
+        above = "".join(map(name_of, strip_endings(reversal.above)))
+        below = "".join(map(name_of, strip_endings(reversal.below)))
         names = ["", *self._names, ""]  # padded, so that the first and last lines have neighbors
         by_neighbors: dict[int, list[int]] = {}
         for start in range(len(self._lines) - len(added) + 1):
@@ -170,10 +175,11 @@ class _Landmarks:
         return by_neighbors[max(by_neighbors)] if by_neighbors else []
 
     def _namesakes(self, reversal: Reversal) -> int:
-        names = set(map(name_of, bare([*reversal.removed, *reversal.added])))
+        names = set(map(name_of, strip_endings([*reversal.removed, *reversal.added])))
         return sum(self._counts[name] for name in names if name)
 
     def _is_same_place(self, reversal: Reversal, start: int) -> bool:
+        """Return whether the line `start` is in the same section, with the same lines nearby."""
         section = self._outline.section_at(max(start - 1, 0))
         if reversal.heading is None:  # only a heading right above the passage was recorded
             is_same_section = not section.level or section.start == start - 1
