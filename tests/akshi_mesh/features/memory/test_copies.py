@@ -1,6 +1,7 @@
 """Erasing a fact or a conversation deletes the recordings of the tasks that have read it."""
 
 import pytest
+import trio
 
 from akshi_mesh.features.memory.copies import RecordedCopies
 from sandbox.capabilities.assistant.offers import RequestOffers
@@ -48,3 +49,20 @@ async def test_task_that_was_running_leaves_no_recording():
     with bob.db.transaction():
         recordings.keep(task_id, b"memory.recall: a fact")
     assert recordings.find(task_id) is None
+
+
+async def test_cancelled_erase_is_finished_by_the_next_call():
+    ann, bob = pair()
+    linked(ann, bob)
+    recordings = Recordings(bob.db)
+    task_ids = [ann.submit(bob) for _ in range(2)]
+    with bob.db.transaction():
+        for task_id in task_ids:
+            recordings.keep(task_id, b"memory.ordinary-facts")
+    pass_time(1, ann, bob)
+    copies = RecordedCopies(bob.db)
+    copies.fact_erased("echo")
+    with trio.move_on_after(0):
+        await copies.erase()
+    await copies.erase()
+    assert not any(map(recordings.find, task_ids))
