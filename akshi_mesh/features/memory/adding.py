@@ -8,7 +8,7 @@ from akshi_mesh.context.heirs import heir_of
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.memory.operations import CopiedFact
 from akshi_mesh.features.memory.owner import OwnerMemory
-from akshi_mesh.features.memory.port import AGENT_FACTS_MAX, SENDER_FACTS_MAX, AssistantStore
+from akshi_mesh.features.memory.port import AssistantStore
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import Malformed
 from identity.keys import Did
@@ -17,6 +17,8 @@ from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX
 
 @dataclass(frozen=True, slots=True)
 class FactAdder:
+    """Stores restored facts, within the same limits as facts that an agent remembers."""
+
     node: NodeContext
     store: AssistantStore
     owner: OwnerMemory
@@ -31,34 +33,28 @@ class FactAdder:
             keys = [Did.parse(did).public_key for did in (fact.principal, *fact.causes)]
         except Malformed:
             return "invalid"
+        # A fact is only restored if one of the owner's devices takes over from each of its senders.
         heirs = [heir for key in keys if (heir := heir_of(self.node, device, key))]
         if len(heirs) < len(keys):
             return "foreign"
         writer, *causing_devices = heirs
         scope = self.owner.scope_of_chat(agent, writer)
-        recalled = {text: is_private for _, text, is_private in self.store.facts_in(agent, scope)}
-        if fact.text in recalled:
+        if any(text == fact.text for _, text, _ in self.store.facts_in(agent, scope)):
             return "present"
-        if self._is_full(agent, recalled, is_private=fact.is_private):
+        # An agent that hides private facts has separate limits for private and ordinary facts.
+        spec = self.node.agents.get(agent)
+        kind = fact.is_private if spec and spec.behaviors.hides_private_facts else None
+        if self.store.is_full(agent, scope, is_private=kind):
             return "full"
         if not is_preview:
             causes = sorted({str(Did(key)) for key in causing_devices if key != self.node.me})
-            at_ms = max(0, min(fact.at_ms, wall_ms()))
+            at_ms = max(0, min(fact.at_ms, wall_ms()))  # the backup may claim any time
             with self.node.database.transaction():
                 # The same fact may already exist, but be hidden because a lost device caused it.
                 self.node.database.execute(
-                    "INSERT INTO memory_facts VALUES (NULL, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
+                    "INSERT INTO memory_facts (agent, principal, text, at_ms, is_private, causes)"
+                    " VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET causes = excluded.causes, is_private = is_private OR excluded.is_private",
                     (agent, scope.writer, fact.text, at_ms, fact.is_private, json.dumps(causes)),
                 )
         return "new"
-
-    def _is_full(self, agent: str, recalled: dict[str, bool], *, is_private: bool) -> bool:
-        """Apply the limits of `remember`. `recalled` maps the sender's facts to `is_private`."""
-        spec = self.node.agents.get(agent)
-        # An agent that hides private facts has separate limits for private and ordinary facts.
-        kinds = [is_private] if spec and spec.behaviors.hides_private_facts else [False, True]
-        sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private IN (?, ?)"
-        of_agent = self.node.database.value(sql, (agent, min(kinds), max(kinds)))
-        of_sender = sum(kind in kinds for kind in recalled.values())
-        return of_agent >= AGENT_FACTS_MAX or of_sender >= SENDER_FACTS_MAX

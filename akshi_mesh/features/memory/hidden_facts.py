@@ -1,5 +1,6 @@
 """Tell the owner how many facts an assistant stops seeing once it has an `edition`.
 
+An agent's `edition` in runtime.toml, such as "0.7", opts it in to the behavior of that release.
 Without an edition, private facts are in every prompt, so a single private fact makes all later
 facts private too. An edition leaves private facts out of prompts. The assistant then seems to
 forget many facts that the owner never chose to make private.
@@ -21,7 +22,8 @@ if TYPE_CHECKING:
     from akshi_mesh.features.memory.owner import OwnerMemory
     from akshi_mesh.features.memory.port import AssistantStore
 
-_NOTIFIED: Final = "hidden-facts"  # the kind of the row in `agent_records`
+# An agent has a row of this kind in `agent_records` once its owner's chat needs no more notice.
+_NOTIFIED: Final = "hidden-facts"
 
 
 @dataclass(eq=False, repr=False)
@@ -41,6 +43,8 @@ class HiddenFactsNotice:
                 continue
             sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private"
             if count := database.value(sql, (spec.name,)):
+                # Deleting the row makes the next chat repeat the notice. If that fails, the reload
+                # has still succeeded, and the owner still gets the note below.
                 with suppress(StoreError), database.transaction():
                     sql = "DELETE FROM agent_records WHERE agent = ? AND kind = ?"
                     database.execute(sql, (spec.name, _NOTIFIED))
@@ -57,11 +61,13 @@ class HiddenFactsNotice:
             return
         if not self.owner.is_direct(task):
             return
-        with suppress(PortRefused, StoreError):  # the next chat tries again
+        # A failed notice must not fail the task. Without the row, the next chat tries again.
+        with suppress(PortRefused, StoreError):
             if count := len(self.store.facts(task, is_private=True)):
-                self.node.hooks.confirm(task, _notice(task.agent, count), "")
+                self.node.hooks.confirm(task, _notice(task.agent, count), "")  # nothing to quote
             with database.transaction():
-                database.execute("INSERT INTO agent_records VALUES (?, ?, 'true')", key)
+                sql = "INSERT INTO agent_records (agent, kind, json) VALUES (?, ?, 'true')"
+                database.execute(sql, key)
 
 
 def _hides_facts(spec: AgentSpec) -> bool:

@@ -2,7 +2,7 @@
 
 An *offer* is a call that a model wrote from the owner's messages alone; see
 `sandbox/rules/offers.py`. A turn is *tied* to a fact if its message may contain that fact. The turn
-is left out of later prompts unless the fact is ordinary.
+is left out of later prompts unless the fact is ordinary, that is, stored and not private.
 
 A conversation's history cannot serve as the record. An agent decides whether a turn enters the
 history, by failing or not, and how soon the turn leaves it, by the length of its answers.
@@ -46,12 +46,14 @@ class OfferStore:
         if received is None or not self.is_direct(task):
             return
         parts = json.loads(task.message_json)["parts"]
-        words = (typed_in(parts)[:WORDS_CHARS_MAX], spoken_in(parts)[:WORDS_CHARS_MAX])
+        typed = typed_in(parts)[:WORDS_CHARS_MAX]
+        spoken = spoken_in(parts)[:WORDS_CHARS_MAX]
         key = received.conversation_key
         with self.database.transaction():
             self.database.execute(
-                "INSERT OR IGNORE INTO own_words VALUES (NULL, ?, ?, ?, ?, ?, '[]')",
-                (task.id, key, wall_ms(), *words),
+                "INSERT OR IGNORE INTO own_words (task_id, conversation, at_ms, typed, spoken,"
+                " facts) VALUES (?, ?, ?, ?, ?, '[]')",
+                (task.id, key, wall_ms(), typed, spoken),
             )
             self.database.execute(
                 "DELETE FROM own_words WHERE number IN (SELECT number FROM own_words"
@@ -65,6 +67,7 @@ class OfferStore:
 
     @refuse_without_storage()
     def tie_to_fact(self, task_id: bytes, fact: str) -> None:
+        # The list can grow to one more than TIES_MAX, which tells `_are_among` that it overflowed.
         self.database.execute(
             "UPDATE own_words SET facts = json_insert(facts, '$[#]', ?)"
             " WHERE task_id = ? AND json_array_length(facts) <= ?",
@@ -74,13 +77,14 @@ class OfferStore:
     @refuse_without_storage()
     def claim(self, task: TaskRun, purpose: OfferPurpose, number: int) -> CleanInput | None:
         with self.database.transaction():
-            sql = "INSERT OR IGNORE INTO task_offers VALUES (?, ?, ?, NULL)"
+            sql = "INSERT OR IGNORE INTO task_offers (task_id, purpose, call) VALUES (?, ?, ?)"
             self.database.execute(sql, (task.id, purpose.value, number))
         sql = "SELECT call FROM task_offers WHERE task_id = ? AND purpose = ? AND offers IS NULL"
         claimant = self.database.value(sql, (task.id, purpose.value))
         return self._input_of(task) if claimant == number else None
 
     def _input_of(self, task: TaskRun) -> CleanInput | None:
+        """Return the turns and facts for the task's prompt, or None if its turn is unknown."""
         rows = self.database.rows(
             "SELECT turn.task_id, turn.at_ms, turn.typed, turn.spoken, turn.facts"
             " FROM own_words AS this JOIN own_words AS turn USING (conversation)"
@@ -110,7 +114,7 @@ class OfferStore:
 
     @refuse_without_storage()
     def unused(self, task_id: bytes, purpose: OfferPurpose) -> list[OfferedCall]:
-        return [offer for offer, user in self._read(task_id, purpose).items() if user is None]
+        return [offer for offer, used_by in self._read(task_id, purpose).items() if used_by is None]
 
     @refuse_without_storage()
     def use(self, task_id: bytes, offer: OfferedCall, number: int) -> None:
@@ -123,15 +127,17 @@ class OfferStore:
         return self._read(task_id, offer.purpose).get(offer) == number
 
     def _read(self, task_id: bytes, purpose: OfferPurpose) -> dict[OfferedCall, int | None]:
-        """Return a task's offers, each with the number of the call that has used it."""
+        """Map a task's offers to the number of the call that has used each, or to None."""
         sql = "SELECT offers FROM task_offers WHERE task_id = ? AND purpose = ?"
         rows = json.loads(self.database.value(sql, (task_id, purpose.value)) or "[]")
-        return {OfferedCall(purpose, text, is_private): user for text, is_private, user in rows}
+        return {
+            OfferedCall(purpose, text, is_private): used_by for text, is_private, used_by in rows
+        }
 
     def _write(
         self, task_id: bytes, purpose: OfferPurpose, offers: dict[OfferedCall, int | None]
     ) -> None:
-        rows = [(offer.text, offer.is_private, user) for offer, user in offers.items()]
+        rows = [(offer.text, offer.is_private, used_by) for offer, used_by in offers.items()]
         sql = "UPDATE task_offers SET offers = ? WHERE task_id = ? AND purpose = ?"
         self.database.execute(sql, (json.dumps(rows), task_id, purpose.value))
 
@@ -142,11 +148,10 @@ class OfferStore:
 
     async def erase_old(self) -> None:
         """Delete the words that are too old for any new turn's prompt."""
-        old = "FROM own_words WHERE at_ms <= ?"
-        before = (wall_ms() - KEPT_MS,)
-        if self.database.value(f"SELECT 1 {old}", before):
+        cutoff_ms = wall_ms() - KEPT_MS
+        if self.database.value("SELECT 1 FROM own_words WHERE at_ms <= ?", (cutoff_ms,)):
             with self.database.transaction():
-                self.database.execute(f"DELETE {old}", before)
+                self.database.execute("DELETE FROM own_words WHERE at_ms <= ?", (cutoff_ms,))
 
 
 def _are_among(ties: Sequence[str], task_id: bytes, facts: Sequence[str]) -> bool:
@@ -155,4 +160,5 @@ def _are_among(ties: Sequence[str], task_id: bytes, facts: Sequence[str]) -> boo
 
 
 def _digest(task_id: bytes, fact: str) -> str:
+    """Identify a fact in a turn's ties without storing its text."""
     return hashlib.sha256(task_id + fact.encode()).hexdigest()[:32]

@@ -81,6 +81,20 @@ class AssistantStore(HistoryStore):
         values = (agent, json.dumps(scope.members), json.dumps(scope.accepted))
         return [(row[0], row[1], bool(row[2])) for row in self.database.rows(sql, values)]
 
+    def is_full(self, agent: str, scope: MemoryScope, *, is_private: bool | None) -> bool:
+        """Return whether `agent`, or its sender in `scope`, has reached the limit on facts.
+
+        If `is_private` is None, both kinds of fact count. Otherwise only that kind does.
+        """
+        facts = self.facts_in(agent, scope)
+        of_sender = {text for _, text, kind in facts if is_private in (None, kind)}
+        of_agent = self.database.value(
+            "SELECT count(*) FROM memory_facts WHERE agent = ?1"
+            " AND (?2 IS NULL OR is_private = ?2)",
+            (agent, is_private),
+        )
+        return len(of_sender) >= SENDER_FACTS_MAX or of_agent >= AGENT_FACTS_MAX
+
     @refuse_without_storage()
     def has_private_facts(self, task: TaskRun) -> bool:
         sql = f"SELECT max(is_private) FROM {_IN_SCOPE}"  # noqa: S608 - constant
@@ -107,9 +121,7 @@ class AssistantStore(HistoryStore):
                 if self.database.changes():
                     self.confirm(task, f"{FACT_MADE_ORDINARY}:", fact)
             return
-        sql = "SELECT count(*) FROM memory_facts WHERE agent = ?"
-        total = self.database.value(sql, (task.agent,))
-        if len(facts) >= SENDER_FACTS_MAX or total >= AGENT_FACTS_MAX:
+        if self.is_full(task.agent, self.scope_of(task), is_private=None):
             raise ActFailed(FaultCode.INVALID, _FULL)
         self._insert(task, fact, is_private=self._is_private(task, fact, call_number))
 
@@ -129,9 +141,9 @@ class AssistantStore(HistoryStore):
         facts = self.facts(task, is_private=is_private)
         if fact in facts and not is_private:
             return
-        sql = "SELECT count(*) FROM memory_facts WHERE agent = ? AND is_private = ?"
-        total = self.database.value(sql, (task.agent, is_private))
-        if fact in facts or (len(facts) < SENDER_FACTS_MAX and total < AGENT_FACTS_MAX):
+        if fact in facts or not self.is_full(
+            task.agent, self.scope_of(task), is_private=is_private
+        ):
             is_private |= keeps_private and fact in self.facts(task, is_private=True)
             self._delete(task, fact)  # it may be stored as the other kind
             self._insert(task, fact, is_private=is_private)

@@ -43,10 +43,12 @@ class RecallService:
         self._changed: set[bytes] = set()
         self._lock = trio.Lock()  # guards `_index`, `_shelves` and `_backlog`
         self._index: ConversationIndex | None = None
-        self._shelves: set[Shelf] | None = None  # as of the last comparison with node.db
-        self._backlog: list[bytes] = []
+        # What the index covers, or None if it has to be compared with node.db first.
+        self._shelves: set[Shelf] | None = None
+        self._backlog: list[bytes] = []  # the conversations that the comparison found outdated
 
     def note_change(self, key: bytes) -> None:
+        """Schedule the conversation `key` for indexing."""
         if self._shelves is None or self._shelves:  # an empty set means that nothing is indexed
             self._changed.add(key)
             self._work.notify()
@@ -58,6 +60,7 @@ class RecallService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
+        """Index changes in the background until cancelled."""
         task_status.started()
         try:
             while True:
@@ -80,8 +83,13 @@ class RecallService:
     async def search(
         self, task: TaskRun, text: str, *, facts: list[str], timezone: str
     ) -> dict[str, object]:
+        """Return the result of a search: those of `facts` that fit, and the best passages.
+
+        `passages` is None if the task may not search conversations. `is_indexing` means that some
+        conversations could not be searched yet.
+        """
         query = RecallQuery.parse(text, zone_named(timezone or LOCAL), wall_ms())
-        chosen = await trio.to_thread.run_sync(query.facts, facts)
+        chosen = await trio.to_thread.run_sync(query.select_facts, facts)
         found: dict[str, object] = {"facts": chosen, "facts_left_out": len(facts) - len(chosen)}
         shelves = {Shelf(task.agent, device) for device in self._searchable_devices(task)}
         if not shelves:
@@ -103,6 +111,11 @@ class RecallService:
         return {self._node.me, *current, *retired}
 
     def _searchable_devices(self, task: TaskRun) -> set[bytes]:
+        """Return the devices whose conversations `task` may search.
+
+        Only the owner's own messages may search, and not scheduled runs. A restricted device only
+        finds its own conversations.
+        """
         node = self._node
         received = node.tasks.received.get(task.id)
         is_owner = node.ports.permissions is not None and node.ports.permissions.is_owner(task)
@@ -137,7 +150,7 @@ class RecallService:
                 while self._backlog and time.monotonic() < until_s:
                     index.update(source, self._backlog.pop(), shelves)
                 index.checkpoint()
-                return True
+                return True  # `_in_thread` returns None instead if the index was corrupt
 
             if not shelves:
                 await trio.to_thread.run_sync(self._discard)
@@ -151,7 +164,7 @@ class RecallService:
     async def _in_thread(
         self, work: Callable[[ConversationIndex, Database], ResultT]
     ) -> ResultT | None:
-        """Run `work` on the index and node.db. Delete a damaged index, and return None."""
+        """Run `work` on the index and node.db. Delete a corrupt index, and return None."""
 
         def run() -> ResultT | None:
             try:

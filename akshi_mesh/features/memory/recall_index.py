@@ -1,11 +1,11 @@
 """The full-text index of the owner's conversations. Every method blocks: call it in a thread.
 
 The index is derived from node.db, and lives in a file of its own, so that a turn never waits for
-it. It has only stems, which the documents agent's tokenizer makes for any script. Deleted rows are
-overwritten.
+it. It stores only word stems, from the documents agent's tokenizer. Deleted rows are overwritten.
+Each message is filed on a `Shelf`, and a search names the shelves that it may read.
 
 BM25 would visit every message that has a common word. Instead, each term contributes only its
-newest `DEPTH` messages, and weighs less the more of them there are.
+newest `MATCHES_MAX` messages, and weighs less the more of them there are.
 """
 
 import hashlib
@@ -18,14 +18,15 @@ from typing import Final, NamedTuple
 
 from sandbox.builtin.documents.query import Form, Word
 from sandbox.builtin.documents.words import TAIL, terms_of
+from sandbox.rules.origins import UNTYPED
 from sync.storage.database import WAL_BYTES_KEPT, Database
 from sync.tasks.conversations import TASK_ID, received_key
 from sync.tasks.delegated import is_delegated_name
 from sync.tasks.messages import joined_text
 
 FILE_NAME: Final = "search-conversations-1.db"  # `fsck --repair` deletes search-*.db
-DEPTH: Final = 300  # messages per term; a word that is in more of them says little
-RESCORED: Final = 40  # the best messages, which are then checked for all terms
+MATCHES_MAX: Final = 300  # messages per term; a word that is in more of them says little
+RESCORED_MAX: Final = 40  # the best messages, which are then checked for all terms
 SCORE_SHARE_MIN: Final = 0.3  # of the best score; weaker matches only distract a model
 PREFIX_CHARS: Final = 4  # prefixes of other lengths have no index, and so no bounded cost
 _MESSAGES: Final = """SELECT number, at_ms, message FROM conversation_messages
@@ -41,7 +42,8 @@ _SCHEMA: Final = (
     )""",
     "INSERT INTO words (words, rank) VALUES ('secure-delete', 1)",
 )
-_UNTYPED: Final = '"metadata":{"akshi":{"typed":false}}'
+# How a part that the owner did not type appears in a message's stored JSON.
+_UNTYPED_JSON: Final = '"metadata":' + json.dumps(UNTYPED, separators=(",", ":"))
 
 
 class Shelf(NamedTuple):
@@ -57,6 +59,7 @@ class Shelf(NamedTuple):
 
 
 def text_in(message: str) -> str:
+    """Return the text of an A2A message, given its JSON."""
     return joined_text(json.loads(message)["parts"])
 
 
@@ -79,6 +82,7 @@ class ConversationIndex:
     def outdated(self, source: Database, shelves: Collection[Shelf]) -> list[bytes]:
         """Return the keys of the conversations to update. The most urgent one is last."""
         sql = "SELECT key, max(at_ms), max(number) FROM messages GROUP BY key"
+        # A conversation is up to date if its latest time and message number are the same in both.
         indexed = {key: last for key, *last in self._db.rows(sql)}
         rows = source.rows(
             "SELECT key, updated_ms, max(number) FROM conversations"
@@ -103,7 +107,8 @@ class ConversationIndex:
                 terms = terms_of(text_in(stored[number, at_ms])).split()
                 distinct = " ".join(sorted({term for term in terms if term[0] != TAIL}))
                 row = (number, key, shelf.term, at_ms)
-                self._db.execute("INSERT INTO messages VALUES (?, ?, ?, ?)", row)
+                sql = "INSERT INTO messages (number, key, shelf, at_ms) VALUES (?, ?, ?, ?)"
+                self._db.execute(sql, row)
                 sql = "INSERT INTO words (rowid, terms) VALUES (?, ?)"
                 self._db.execute(sql, (number, f"{shelf.term} {distinct} "))
 
@@ -119,13 +124,15 @@ class ConversationIndex:
             "SELECT number FROM messages WHERE shelf = ? AND at_ms >= ? AND at_ms < ?"
             " ORDER BY at_ms DESC LIMIT ?"
         )
-        found = (self._db.rows(sql, (shelf.term, start_ms, end_ms, DEPTH)) for shelf in shelves)
-        return sorted((number for rows in found for (number,) in rows), reverse=True)[:DEPTH]
+        found = (
+            self._db.rows(sql, (shelf.term, start_ms, end_ms, MATCHES_MAX)) for shelf in shelves
+        )
+        return sorted((number for rows in found for (number,) in rows), reverse=True)[:MATCHES_MAX]
 
     def rank(
-        self, shelves: Collection[Shelf], words: Sequence[Word], also: Sequence[int]
+        self, shelves: Collection[Shelf], words: Sequence[Word], extra: Sequence[int]
     ) -> tuple[list[int], list[int]]:
-        """Return the best matches for `words`, and the messages `also`, both sorted by score.
+        """Return the best matches for `words`, and all of the messages `extra`, each best first.
 
         The candidates come from a cheap estimate, and only the best of them are scored exactly.
         """
@@ -134,8 +141,8 @@ class ConversationIndex:
         weights: dict[Form, float] = {}
         estimates: Counter[int] = Counter()
         for form in dict.fromkeys(form for word in words for form in forms_of(word)):
-            rows = self._db.rows(sql, (f"{form.phrase} AND ({on_shelves})", DEPTH))
-            weights[form] = form.weight * math.log(1 + DEPTH / max(len(rows), 1))
+            rows = self._db.rows(sql, (f"{form.phrase} AND ({on_shelves})", MATCHES_MAX))
+            weights[form] = form.weight * math.log(1 + MATCHES_MAX / max(len(rows), 1))
             for (number,) in rows:
                 estimates[number] += round(100 * weights[form])
         weighted = [[(form.pattern, weights[form]) for form in forms_of(word)] for word in words]
@@ -147,12 +154,12 @@ class ConversationIndex:
                 for forms in weighted
             )
 
-        best = [number for number, _ in estimates.most_common(RESCORED)]
-        scores = {number: (score_of(number), number) for number in {*best, *also}}
-        least = SCORE_SHARE_MIN * max((score for score, _ in scores.values()), default=0)
-        best = [number for number in best if scores[number][0] >= least]
+        best = [number for number, _ in estimates.most_common(RESCORED_MAX)]
+        scores = {number: (score_of(number), number) for number in {*best, *extra}}
+        score_min = SCORE_SHARE_MIN * max((score for score, _ in scores.values()), default=0)
+        best = [number for number in best if scores[number][0] >= score_min]
         by_score = scores.__getitem__
-        return sorted(best, key=by_score, reverse=True), sorted(also, key=by_score, reverse=True)
+        return sorted(best, key=by_score, reverse=True), sorted(extra, key=by_score, reverse=True)
 
     def around(self, number: int) -> tuple[bytes, list[int]]:
         """Return the conversation's key, and the numbers from one message before to two after."""
@@ -179,6 +186,7 @@ def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf 
     # A sender's copy has a different key, as does a conversation with an API client or an agent.
     if shelf not in shelves or key != received_key(device, agent, name) or is_delegated_name(name):
         return None
+    # A scheduled run's own conversation is named after its task, and has text that nobody typed.
     sql = "SELECT 1 FROM conversation_messages WHERE key = ? AND instr(message, ?)"
-    is_scheduled_run = TASK_ID.fullmatch(name) and source.value(sql, (key, _UNTYPED))
+    is_scheduled_run = TASK_ID.fullmatch(name) and source.value(sql, (key, _UNTYPED_JSON))
     return None if is_scheduled_run else shelf

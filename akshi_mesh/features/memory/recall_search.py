@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, tzinfo
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.features.memory.recall_index import (
     ConversationIndex,
@@ -19,6 +19,7 @@ from akshi_mesh.features.memory.recall_index import (
 from sandbox.builtin.documents.query import Word, words_to_find
 from sandbox.builtin.documents.words import terms_of, words_of
 from sandbox.formats.plain_text import truncate
+from sandbox.formats.schedule_words import WEEKDAYS
 from sync.storage.database import Database
 
 PASSAGES_MAX: Final = 4  # of up to 1,000 characters each
@@ -30,7 +31,6 @@ _YESTERDAY: Final = (
     "yesterday gestern hier ayer ieri ontem gisteren igår wczoraj včera dün вчера вчора χθες "
     "أمس אתמול कल kemarin 昨天 昨日 어제 เมื่อวาน"
 )
-_WEEKDAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _ISO_DATE: Final = re.compile(r"2\d{3}-\d\d-\d\d", re.ASCII)
 # A turn is left out if a lost device wrote it into another device's conversation.
 _PASSAGE: Final = """
@@ -38,6 +38,16 @@ _PASSAGE: Final = """
     LEFT JOIN tasks_received AS task ON task.id = task_id
     WHERE key = ?1 AND said.number IN (SELECT value FROM json_each(?2))
     AND (peer IS NULL OR peer IN (SELECT unhex(value) FROM json_each(?3))) ORDER BY said.number"""
+
+
+class _Row(NamedTuple):
+    """A result of `_PASSAGE`."""
+
+    number: int
+    task_id: bytes
+    kind: str
+    at_ms: int
+    message: str
 
 
 def days_in(query: str, today: date) -> tuple[date, date] | None:
@@ -55,7 +65,9 @@ def days_in(query: str, today: date) -> tuple[date, date] | None:
         monday = today - timedelta(today.weekday() + 7)
         return monday, monday + timedelta(6)
     # A weekday means its latest past occurrence, which is 1 to 7 days ago.
-    weekdays = {name: (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(_WEEKDAYS)}
+    weekdays = {
+        name.lower(): (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(WEEKDAYS)
+    }
     days_ago = dict.fromkeys(_YESTERDAY.split(), 1) | weekdays | {"today": 0}
     for name, count in days_ago.items():
         if words.issuperset(words_of(name)):
@@ -77,14 +89,19 @@ class RecallQuery:
     def parse(cls, text: str, zone: tzinfo | None, now_ms: int) -> "RecallQuery":
         return cls(text, [word for word in words_to_find(text) if not word.is_small], zone, now_ms)
 
-    def facts(self, facts: Sequence[str]) -> list[str]:
-        """Return all `facts` that fit, since the right one may share no word with the query."""
+    def select_facts(self, facts: Sequence[str]) -> list[str]:
+        """Return as many of `facts` as fit into `FACTS_CHARS_MAX`, the best matches first.
+
+        Facts without a match are included, since the right one may share no word with the query.
+        """
         chosen = []
         chars_left = FACTS_CHARS_MAX
-        for fact in reversed(sorted(facts, key=self._matches_in)):  # noqa: C413 - newest first
+        newest_first = facts[::-1]  # the sort is stable, so a newer fact wins a tie
+        for fact in sorted(newest_first, key=self._score, reverse=True):
             chars_left -= len(fact)
-            if chars_left >= 0:
-                chosen.append(fact)
+            if chars_left < 0:
+                break
+            chosen.append(fact)
         return chosen
 
     def passages(
@@ -94,36 +111,43 @@ class RecallQuery:
         shelves: Collection[Shelf],
         authors: Collection[bytes],
     ) -> list[dict[str, object]]:
-        """Return the best passages on `shelves`, with only the turns that `authors` sent."""
+        """Return the best passages on `shelves`, with only the turns that `authors` sent.
+
+        A passage is a matching message and its neighbors. If the query names a day or a week,
+        passages from that period come first. No message appears twice.
+        """
         shown: set[int] = set()
         authors_json = json.dumps([key.hex() for key in authors])
 
         def read(hits: Sequence[int]) -> Iterator[dict[str, object]]:
-            for hit in (hit for hit in hits if hit not in shown):
+            for hit in hits:
+                if hit in shown:
+                    continue
                 key, numbers = index.around(hit)
-                new = json.dumps([number for number in numbers if number not in shown])
                 # The text comes from node.db, so the index cannot bring back a deleted message.
-                is_readable = shelf_of(source, key, shelves) is not None
-                rows = source.rows(_PASSAGE, (key, new, authors_json)) if is_readable else []
-                if found := next((row for row in rows if row[0] == hit), None):
+                if shelf_of(source, key, shelves) is None:
+                    continue
+                unseen = json.dumps([number for number in numbers if number not in shown])
+                rows = [_Row(*row) for row in source.rows(_PASSAGE, (key, unseen, authors_json))]
+                if found := next((row for row in rows if row.number == hit), None):
                     shown.update(numbers)
-                    _, hit_task, _, at_ms, _ = found
-                    messages = [
-                        {
-                            "role": "user" if kind in ("task", "reply") else "assistant",
-                            "text": self._excerpt(text_in(message), is_hit=task_id == hit_task),
-                        }
-                        for _, task_id, kind, _, message in rows
-                    ]
-                    when = f"{self._moment(at_ms):%A, %Y-%m-%d %H:%M}"
-                    yield {"date": when, "messages": messages}
+                    yield self._passage(rows, hit=found)
 
         period = self._period_ms()
-        best, of_period = index.rank(
-            shelves, self.words, index.during(shelves, *period) if period else []
-        )
-        passages = list(islice(read(of_period), DAY_PASSAGES_MAX))
+        in_period = index.during(shelves, *period) if period else []
+        best, best_in_period = index.rank(shelves, self.words, in_period)
+        passages = list(islice(read(best_in_period), DAY_PASSAGES_MAX))
         return [*passages, *islice(read(best), PASSAGES_MAX - len(passages))]
+
+    def _passage(self, rows: Sequence[_Row], *, hit: _Row) -> dict[str, object]:
+        messages = [
+            {
+                "role": "user" if row.kind in ("task", "reply") else "assistant",
+                "text": self._excerpt(text_in(row.message), is_hit=row.task_id == hit.task_id),
+            }
+            for row in rows
+        ]
+        return {"date": f"{self._moment(hit.at_ms):%A, %Y-%m-%d %H:%M}", "messages": messages}
 
     def _moment(self, at_ms: int) -> datetime:
         return datetime.fromtimestamp(at_ms / 1_000, self.zone)
@@ -136,7 +160,7 @@ class RecallQuery:
         end = datetime.combine(days[1] + timedelta(1), time(), self.zone)
         return int(start.timestamp() * 1_000), int(end.timestamp() * 1_000)
 
-    def _matches_in(self, text: str) -> float:
+    def _score(self, text: str) -> float:
         terms = terms_of(text)
         return sum(
             max((form.weight for form in forms_of(word) if form.pattern in terms), default=0)
@@ -151,5 +175,5 @@ class RecallQuery:
             return truncate(text, chars)
         # Only the start of each window is scored, so that the words after a match are shown too.
         starts = range(0, len(text), chars // 2)
-        start = max(starts, key=lambda at: self._matches_in(text[at : at + chars * 2 // 3]))
+        start = max(starts, key=lambda at: self._score(text[at : at + chars * 2 // 3]))
         return ("…" if start else "") + truncate(text[start:], chars)

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.features.agents.packages import records
 from akshi_mesh.features.memory.hidden_facts import HiddenFactsNotice
 from akshi_mesh.features.memory.owner import OwnerMemory
 from sync.storage.database import Database
 
-RECORDS = "CREATE TABLE agent_records (agent TEXT, kind TEXT, record TEXT)"
 CHAT = SimpleNamespace(id=b"chat", agent="assistant")
 
 
@@ -23,7 +23,7 @@ def test_notice_waits_for_the_owners_chat_and_is_given_once(task_id):
     )
     store = SimpleNamespace(facts=lambda _task, is_private: ["a fact"])
     hooks = SimpleNamespace(confirm=lambda task, _sentence, _quote: told.append(task))
-    with closing(Database.open(":memory:", schemas=[RECORDS])) as database:
+    with closing(Database.open(":memory:", schemas=[records.TABLE])) as database:
         notice = HiddenFactsNotice(SimpleNamespace(database=database, hooks=hooks), store, owner)
         for task in (SimpleNamespace(id=task_id, agent="assistant"), CHAT, CHAT):
             notice.before_prompt(task)

@@ -136,7 +136,7 @@ async def test_words_are_found_in_any_script_case_and_inflection(world):
 
 
 async def test_old_message_with_a_rare_word_beats_many_with_a_common_one(world, monkeypatch):
-    monkeypatch.setattr(recall_index, "DEPTH", 20)
+    monkeypatch.setattr(recall_index, "MATCHES_MAX", 20)
     world.say("The lease needs notice")
     world.say("A notice about parking")
     for _ in range(30):
