@@ -1,4 +1,4 @@
-"""Describe a schedule's rule in words. No clock or time zone is needed."""
+"""Describe a schedule and its rule in words. No clock or time zone is needed."""
 
 import re
 from collections.abc import Sequence
@@ -30,6 +30,7 @@ CRON_MACROS: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+NOUNS: Final = {"remind": "Reminder", "run": "Scheduled task", "watch": "Watcher"}  # by kind
 SHORTEST_MONTH_DAYS: Final = 28
 LISTED_MAX: Final = 6  # more times or days are easier to read as a cron expression
 _UNITS: Final = {"mo": "month", "w": "week", "d": "day", "h": "hour", "m": "minute", "s": "second"}
@@ -44,6 +45,25 @@ _RULE: Final = re.compile(
 _ENDING: Final = re.compile(
     r"(?P<rule>.{1,220}) until (?P<until>[-0-9]{10}T\d\d:\d\d)(?P<zone> \S+)?"
 )
+_TARGET: Final = re.compile(rf"({'|'.join(NOUNS.values()).lower()}) [\w-]+: (.+)", re.DOTALL)
+
+
+def format_target(kind: str, name: str, text: str) -> str:
+    """Identify a schedule in the `target` of an approval request.
+
+    That field is a single string, which nodes store and exchange, so this format must not change.
+    """
+    return f"{NOUNS[kind].lower()} {name}: {text}"
+
+
+def parse_target(target: str) -> tuple[str, str] | None:
+    """Return the noun and the text in a result of `format_target`, or None for any other string.
+
+    >>> parse_target(format_target("run", "r1", "Water: plants"))
+    ('scheduled task', 'Water: plants')
+    """
+    found = _TARGET.fullmatch(target)
+    return (found[1], found[2]) if found else None
 
 
 def describe_rule(rule: str) -> str:

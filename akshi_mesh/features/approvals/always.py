@@ -14,8 +14,16 @@ import trio
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from akshi_mesh.features.approvals.remote import RemoteApproval
-from akshi_mesh.features.approvals.rules import LABELS, RuleFile, choices_of, explained, rule_of
-from akshi_mesh.features.approvals.views import LIST, ApprovalViews
+from akshi_mesh.features.approvals.rules import (
+    LABELS,
+    SCOPE_SEPARATOR,
+    RuleFile,
+    choices_of,
+    explained,
+    rule_of,
+)
+from akshi_mesh.features.approvals.store import LIST_HINT
+from akshi_mesh.features.approvals.views import ApprovalViews
 from identity.keys import Did
 from sandbox.formats.hints import run_on
 
@@ -45,14 +53,11 @@ class AlwaysAllow:
             if line := self.documents_rule(info):
                 return await trio.to_thread.run_sync(self.rules.of_line, info, line)
             return await trio.to_thread.run_sync(self.rules.default, info)
-        seen = self._offering(info)
+        seen = self._request_with_offer(info)
         if not seen.offer:
             why = "could not create a rule limited to this request's destination"
             raise Denied(why, hint=f"akshi-node approvals always {info['id']} --choice tool")
-        # If a value contains "; ", the offer cannot be split back into rules, so show it unchanged.
-        lines = seen.offer.split("; ")
-        is_split = all(line.startswith("call-tool ") for line in lines)
-        return _offered(info, lines if is_split else [seen.offer])
+        return _peer_rule(info, _rules_in(seen.offer))
 
     async def choices_for(self, id: str) -> list[AlwaysRule]:
         """Return an approval request's "always allow" options, narrowest first. Raises Denied."""
@@ -61,17 +66,19 @@ class AlwaysAllow:
             if line := self.documents_rule(info):
                 return [await trio.to_thread.run_sync(self.rules.of_line, info, line)]
             return await trio.to_thread.run_sync(self.rules.choices, info)
-        found = [_offered(info, lines.split("\n")) for lines in self._offering(info).choices]
+        found = [
+            _peer_rule(info, lines.split("\n")) for lines in self._request_with_offer(info).choices
+        ]
         return found or [await self.rule_for(id)]
 
-    def _offering(self, info: ApprovalInfo) -> RemoteApproval:
+    def _request_with_offer(self, info: ApprovalInfo) -> RemoteApproval:
         """Return a peer's approval request if the peer offered an "always allow" rule for it.
 
         Otherwise raise Denied with the reason.
         """
         peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
-            raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST)
+            raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST_HINT)
         if (seen := self.views.remote.find(peer, info["id"])) and (seen.offer or seen.choices):
             return seen
         # If no rule can cover such a request, these calls raise a more specific error.
@@ -98,13 +105,16 @@ class AlwaysAllow:
         `subject` is the request's hash, and `after` is the rule's configuration line, both as shown
         to the user. `by` is the voting device, by default this node. If the request came from a
         peer, that peer is asked to do both steps.
+
+        Raises:
+            Denied: The request or the rule has changed since it was shown, or there is no rule.
         """
         choices = await self.choices_for(id)
         rule = next((choice for choice in choices if choice.after == after), None)
         rule = rule or await self.rule_for(id)
         info = self.views.find(id)
         if info["hash"] != subject.hex() or info["state"] != "pending":
-            raise Denied("this request has changed, or is no longer pending", hint=LIST)
+            raise Denied("this request has changed, or is no longer pending", hint=LIST_HINT)
         if info["node"] != self._me:
             if after != rule.after:
                 raise Denied(f"{info['name']} now offers a different rule; review it again")
@@ -113,6 +123,7 @@ class AlwaysAllow:
                 peer, info["id"], approves=True, subject=subject, note=note, always=rule.scope
             )
             return rule
+        # Only a rule for [agents.labels] has `lines`. Any other rule extends a capability.
         kind, entries = (LABELS, "\n".join(rule.lines)) if rule.lines else rule_of(info)
         write = partial(self.rules.write, info["agent"], kind, entries, shown=after)
         await trio.to_thread.run_sync(write)
@@ -122,9 +133,25 @@ class AlwaysAllow:
         return rule
 
 
-def _offered(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
+def _rules_in(offer: str) -> list[str]:
+    """Split the default rule that a peer offered into its entries, for display.
+
+    On the wire, an offer is a single string, in which the separator is not escaped. Unless every
+    part is a `call-tool` entry, a value may have been split, so the offer is shown unchanged.
+    """
+    lines = offer.split(SCOPE_SEPARATOR)
+    return lines if all(line.startswith("call-tool ") for line in lines) else [offer]
+
+
+def _peer_rule(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
     """Describe the "always allow" rules `lines` that a peer offered for its approval request."""
-    file = f"runtime.toml on {info['name']}"
-    scope = "; ".join(lines)
-    rule = AlwaysRule(file, info["agent"], "", f"allow {scope}", "", scope)
+    scope = SCOPE_SEPARATOR.join(lines)
+    rule = AlwaysRule(
+        file=f"runtime.toml on {info['name']}",
+        agent=info["agent"],
+        before="",
+        after=f"allow {scope}",
+        asks_from="",
+        scope=scope,
+    )
     return explained(rule, lines, info) if info.get("objection") else rule

@@ -405,7 +405,7 @@ class LocalApprovals:
         This is separate from `consume`, which runs in a transaction that may still be rolled back.
         """
         for id in list(self._used):
-            row = self.table.readable(id)
+            row = self.table.get_if_readable(id)
             if row is not None and row.state is ApprovalState.USED:
                 for listener in self._listeners:
                     listener(row)
@@ -443,7 +443,7 @@ class LocalApprovals:
 
     def _keep(self, approval: Approval) -> Approval:
         """Save an approval request and audit the change. Unless it is pending, wake its task."""
-        self.table.save(approval, asker=self._asker(approval.subject))
+        self.table.save(approval, quota=self._asker(approval.subject))
         self.audit.record(_record(approval))
         if approval.state is not ApprovalState.PENDING:
             # Waking inside the transaction means that a crash cannot separate it from the decision.

@@ -15,7 +15,8 @@ def for_notifications(info: ApprovalInfo) -> Waiting:
     """Describe an approval request for use in a notification.
 
     A notification leaves the node before anything is approved. So if the request may have private
-    data, the summary omits all text that the agent chose.
+    data, `what`, `sentence` and `reason` omit all text that the agent chose. They also do if the
+    request was caused by what the task has read, which `objection` describes.
     """
     words = describe_briefly(info)
     is_public = info.get("is_public") and info["function"] not in WITH_PRIVATE_VALUES
@@ -27,10 +28,10 @@ def for_notifications(info: ApprovalInfo) -> Waiting:
         safe_words = words
         summary = info["summary"]
     return Waiting(
-        info["id"],
-        info["agent"],
-        info["name"],
-        summary,
+        id=info["id"],
+        who=info["agent"],
+        place=info["name"],
+        what=summary,
         is_open=info["state"] == "pending" and info["answer"] is None,
         sentence=safe_words.sentence,
         reason=safe_words.reason,

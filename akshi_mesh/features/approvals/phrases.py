@@ -15,7 +15,7 @@ from akshi_mesh.features.approvals.operations import ALLOW_ONCE, ApprovalInfo
 from akshi_mesh.presentation.exact import SPACE_SIGN, numeric_escape
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
-from sandbox.formats.schedule_words import describe_rule
+from sandbox.formats.schedule_words import describe_rule, parse_target
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import THE_WEB
@@ -24,7 +24,7 @@ from sandbox.rules.tool_lines import plain_name
 Parts = tuple[tuple[str, str], ...]  # (name, value) pairs, escaped by `exact`
 
 WHOLE_CHARS_MAX: Final = 120  # the longest string that a list row shows in full
-RECEIVERS_MAX: Final = 3  # recipients named in a row
+RECIPIENTS_MAX: Final = 3  # recipients named in a row
 # These requests show a private fact, or stored text that the task's label does not cover yet.
 WITH_PRIVATE_VALUES: Final = frozenset(
     {
@@ -41,10 +41,9 @@ _VERBS: Final = (
     "move open post publish read remove rename run save schedule search send set share update "
     "upload write"
 )
-_RECEIVERS: Final = frozenset(
+_RECIPIENTS: Final = frozenset(
     {"attendees", "bcc", "cc", "channel", "participants", "recipient", "recipients", "to"}
 )
-_SCHEDULE: Final = re.compile(r"(reminder|watcher|scheduled task) [\w-]+: (.+)", re.DOTALL)
 _EVERY_RUN: Final = "each run follows this text as if you wrote it, and websites may see it"
 
 
@@ -61,10 +60,11 @@ class Phrase(NamedTuple):
 
 
 class CallWording(NamedTuple):
-    """How to word the calls of one host function.
+    """How to describe the calls of one host function.
 
     Attributes:
-        names: The labels of its arguments. One that is named `when` is put into words.
+        names: The labels of its arguments. One that is named `when` is put into words. An
+            argument with an empty label is a JSON object whose keys label its values.
         outline: A phrase that reveals no argument, for notifications.
         wants: The heading, if it is not `outline`. `{fact}` stands for the argument of that name:
             the heading says "this fact", and a row quotes it. A function builds the whole phrase.
@@ -82,7 +82,7 @@ class CallWording(NamedTuple):
     button: str = ALLOW_ONCE
 
     def phrase(self, info: ApprovalInfo, parts: Parts) -> Phrase:
-        """Word a call. Raises KeyError if it lacks a value that the phrase needs."""
+        """Describe a call. Raises KeyError if it lacks a value that the phrase needs."""
         if callable(self.wants):
             return self.wants(info, parts)
         parts = tuple(
@@ -111,7 +111,7 @@ def is_research(info: ApprovalInfo) -> bool:
     return is_to_web and info["function"] == "a2a.send"
 
 
-def _name(text: str) -> str:
+def _display_name(text: str) -> str:
     """Return a name for a sentence, in quotes if it could be read as more of the sentence."""
     return quoted(text, len(text)) if " " in text else text
 
@@ -123,8 +123,8 @@ def _without(parts: Parts, *stated: tuple[str, str]) -> Parts:
 
 def _fetch(info: ApprovalInfo, parts: Parts) -> Phrase:
     values = dict(parts)
-    host = _name(info["target"].partition("//")[2].partition("/")[0])
-    with suppress(MalformedInput):
+    host = _display_name(info["target"].partition("//")[2].partition("/")[0])
+    with suppress(MalformedInput):  # if the URL is invalid, the target stays visible
         parts = _without(parts, ("target", str(Url.parse(values["url"]))))
     if values.get("method", "GET") != "GET":
         return Phrase("send this request to a web server", f"send a request to {host}", parts)
@@ -147,31 +147,35 @@ def _send(info: ApprovalInfo, parts: Parts) -> Phrase:
     address = f"{info.get('names', {}).get(node, node)}/{agent}"
     if info["name"] == "self":
         address = address.removeprefix("self/")
-    to = f"the agent {_name(address)}" if slash else "an agent that asked it a question"
-    return Phrase(f"send this message to {to}", f"send a message to {to}", parts)
+    recipient = (
+        f"the agent {_display_name(address)}" if slash else "an agent that asked it a question"
+    )
+    return Phrase(f"send this message to {recipient}", f"send a message to {recipient}", parts)
 
 
 def _part_name(path: str) -> str:
+    """Turn a label such as "message 2.text" into "part 2, text"."""
     return re.sub(r"^message (\d+)\.", r"part \1, ", path)
 
 
 def _use_tool(info: ApprovalInfo, parts: Parts) -> Phrase:
-    """Word a tool call, such as "use the tool X of SERVER".
+    """Describe a tool call, such as "use the tool X of SERVER".
 
     If untrusted or private data caused the request and the tool's name starts with a known verb,
     the phrase names the action instead, and a row also its recipients.
     """
     server = dict(parts)["server"]
     tool = dict(parts)["tool"]
-    stated = ("server", server), ("tool", tool), ("target", f"{server}/{tool}")
+    stated = [("server", server), ("tool", tool), ("target", f"{server}/{tool}")]
     parts = tuple(
         # Without the prefix, a space at the start of the name would not show.
         (re.sub("^ ", SPACE_SIGN, name.removeprefix("arguments.")), text)
         for name, text in _without(parts, *stated)
     )
+    # A request has an `objection` if untrusted or private data caused it.
     verb, *nouns = split_identifier(tool).split(" ")
     if not info.get("objection") or verb not in _VERBS.split():
-        wants = f"use the tool {_name(tool)} of {_name(server)}"
+        wants = f"use the tool {_display_name(tool)} of {_display_name(server)}"
         return Phrase(wants, wants, parts)
     short_values = [
         (plain_name(name.partition(" ")[0]), text)
@@ -181,8 +185,10 @@ def _use_tool(info: ApprovalInfo, parts: Parts) -> Phrase:
     values = dict(short_values)
     subject = values.get("path", "").rpartition("/")[2] or values.get("url", "").partition("?")[0]
     action = _action(verb, nouns, is_definite=bool(subject))
-    row = " ".join(filter(None, (action, _name(subject), _receivers(verb, short_values))))
-    return Phrase(f"{action}, using {_name(server)}", f"{row}, using {_name(server)}", parts)
+    row = " ".join(filter(None, (action, _display_name(subject), _recipients(verb, short_values))))
+    return Phrase(
+        f"{action}, using {_display_name(server)}", f"{row}, using {_display_name(server)}", parts
+    )
 
 
 def _action(verb: str, nouns: list[str], *, is_definite: bool) -> str:
@@ -193,25 +199,27 @@ def _action(verb: str, nouns: list[str], *, is_definite: bool) -> str:
     return f"{verb} {'the' if is_definite else indefinite} {nouns[0]}"
 
 
-def _receivers(verb: str, values: list[tuple[str, str]]) -> str:
+def _recipients(verb: str, values: list[tuple[str, str]]) -> str:
     """Name a tool call's recipients, as in "to ann and bob", or return "" if it has none."""
     names = [
-        _name(text) for name, text in values if name in _RECEIVERS and text not in ("null", "[]")
+        _display_name(text)
+        for name, text in values
+        if name in _RECIPIENTS and text not in ("null", "[]")
     ]
     if not names:
         return ""
-    if len(names) > RECEIVERS_MAX:
-        names = [*names[:RECEIVERS_MAX], f"{len(names) - RECEIVERS_MAX} more"]
+    if len(names) > RECIPIENTS_MAX:
+        names = [*names[:RECIPIENTS_MAX], f"{len(names) - RECIPIENTS_MAX} more"]
     return f"{'to' if verb in ('forward', 'post', 'send') else 'for'} {joined(names)}"
 
 
 def tool_outline(info: ApprovalInfo) -> Phrase:
-    """Word a tool call from its target alone."""
+    """Describe a tool call from its target alone."""
     server, _, tool = info["target"].partition("/")
     return _use_tool(info, (("server", server), ("tool", tool)))
 
 
-def _append(_: ApprovalInfo, parts: Parts) -> Phrase:
+def _append_to_journal(_: ApprovalInfo, parts: Parts) -> Phrase:
     values = dict(parts)
     tag = f" with the tag {quoted(values['tag'])}" if values["tag"] else ""
     row = f"write {quoted(values['text'])}{tag} into its journal"
@@ -223,7 +231,7 @@ def _edit_note(_: ApprovalInfo, parts: Parts) -> Phrase:
     note = quoted(values["note"])
     if values["after"]:
         return Phrase("change this note", f"change {note}", parts)
-    parts = ("note", values["note"]), ("remove", values["before"])
+    parts = (("note", values["note"]), ("remove", values["before"]))
     return Phrase("remove this from a note", f"remove text from {note}", parts)
 
 
@@ -231,9 +239,9 @@ def _change_schedule(_: ApprovalInfo, parts: Parts) -> Phrase:
     """Name the schedule that matched. The words that found it go nowhere, so they are left out."""
     values = dict(parts)
     verb = "move" if "when" in values else "cancel"
-    if not (found := _SCHEDULE.fullmatch(values.get("schedule", ""))):
+    if not (found := parse_target(values.get("schedule", ""))):
         return Phrase(f"{verb} a schedule", f"{verb} a schedule", parts)
-    noun, text = found.groups()
+    noun, text = found
     when = (("new time", describe_rule(values["when"])),) if "when" in values else ()
     row = f"{verb} the {noun} {quoted(text)}"
     return Phrase(f"{verb} this {noun}", row, ((noun, text), *when), f"{verb.title()} the {noun}")
@@ -244,14 +252,14 @@ def _pay(info: ApprovalInfo, parts: Parts) -> Phrase:
     price = money(info["price"])
     with suppress(MalformedInput, LookupError, ValueError):  # a peer's request can be malformed
         amount = Money(int(values["amount_micros"]), values["currency"])
-        merged = ("amount_micros", str(amount.micro)), ("currency", amount.currency)
-        parts = ("amount", money(str(amount))), *_without(parts, *merged)
-    wants = f"pay {price} to {_name(info['payee'])}"
+        merged = [("amount_micros", str(amount.micro)), ("currency", amount.currency)]
+        parts = (("amount", money(str(amount))), *_without(parts, *merged))
+    wants = f"pay {price} to {_display_name(info['payee'])}"
     return Phrase(wants, wants, _without(parts, ("amount", price), ("payee", info["payee"])))
 
 
 def _prompt(info: ApprovalInfo, parts: Parts) -> Phrase:
-    wants = f"ask the model {_name(info['target'])}"
+    wants = f"ask the model {_display_name(info['target'])}"
     return Phrase(wants, wants, _without(parts, ("target", info["target"])))
 
 
@@ -264,7 +272,7 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "a2a.send": CallWording(("agent", "message"), "send a message to another agent", _send),
     "a2a.wait": CallWording(("tasks", "limit"), "wait for other agents"),
     "a2a.cancel": CallWording(("task",), "cancel another agent's task"),
-    "journal.append": CallWording(("tag", "text"), "write into its journal", _append),
+    "journal.append": CallWording(("tag", "text"), "write into its journal", _append_to_journal),
     "journal.read": CallWording(("cursor", "limit"), "read its journal"),
     "journal.search": CallWording(("words", "limit"), "search its journal"),
     "database.query": CallWording(("statement", "values"), "read its database"),

@@ -321,7 +321,7 @@ class RemoteApprovals:
             return None
         return self._cache.get((peer, id)) or self._read(peer, id)
 
-    def called(self, prefix: str) -> list[tuple[bytes, str]]:
+    def ids_with_prefix(self, prefix: str) -> list[tuple[bytes, str]]:
         """Return (peer, ID) for up to two approval requests whose ID starts with `prefix`."""
         rows = self.database.rows(
             "SELECT peer, id FROM approvals_seen WHERE id >= ? AND id < ? ORDER BY id",
@@ -530,7 +530,7 @@ class OperatorNotifier:
         if owed and peer not in self.operators():
             owed.clear()
         for id in list(owed):
-            row = self.approvals.table.readable(id)
+            row = self.approvals.table.get_if_readable(id)
             if row is not None and self._can_take(peer, row):
                 if (offer := self.offer(peer, row)) is None:
                     continue  # `send_queued_requests` is called once the offer is ready
@@ -560,7 +560,7 @@ class OperatorNotifier:
         """
         answer = ApprovalAnswer.decode(envelope.body)
         operator = str(Did(peer))
-        before = self.approvals.table.readable(answer.approval)
+        before = self.approvals.table.get_if_readable(answer.approval)
         if before is not None and peer not in self.operators():
             self._refuse_former(peer, before, answer)
             return NO_OPERATOR

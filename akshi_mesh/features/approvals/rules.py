@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 LABELS: Final = "labels"  # used instead of a capability for rules in [agents.labels]
+SCOPE_SEPARATOR: Final = "; "  # between the entries in `AlwaysRule.scope`, which peers receive
 
 
 def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
@@ -301,7 +302,7 @@ def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRul
         raise Denied(why, hint=f"akshi-node agents labels {agent}")
     before = f"allow = {_written(old)}" if "allow" in section else ""
     after = f"allow = {_written(new)}"
-    scope = "; ".join(lines)
+    scope = SCOPE_SEPARATOR.join(lines)
     return AlwaysRule(str(edit.path), agent, before, after, "low", scope, f"agents.{LABELS}")
 
 

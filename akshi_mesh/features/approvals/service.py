@@ -101,7 +101,7 @@ class ApprovalService:
         self.database.create(TABLES)
         self._told = set(self.operators.all())
         self._me = str(self.key.did)
-        stored_ms = max(self.stored_ms, ApprovalStore(self.database).high_ms())
+        stored_ms = max(self.stored_ms, ApprovalStore(self.database).latest_change_ms())
         clock = SteadyClock(self.clock, stored_ms=stored_ms)
         self.local = LocalApprovals(
             self.database,
@@ -120,7 +120,7 @@ class ApprovalService:
             seal=self._signed,
             send=self._send_envelope,
             is_trusted=self.is_trusted,
-            is_own=lambda id: bool(self.local.table.called(id)),
+            is_own=lambda id: bool(self.local.table.ids_with_prefix(id)),
             now_ms=clock.ms,
             settled_ms=self.settled_ms,
         )
@@ -332,7 +332,7 @@ def build(node: NodeContext) -> ApprovalService:
             service.remote.erase(peer, task_id)
 
     node.task_erased.append(erase)
-    service.views.cleaned = node.cleaned
+    service.views.redact = node.cleaned
     service.views.schedule_of = node.hooks.describe_scheduled_run
     service.views.lacks = node.mesh.support.lacks
     node.hooks.public_fact.fill(partial(public_fact, service.local.table))

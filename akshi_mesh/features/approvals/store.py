@@ -1,11 +1,10 @@
 """The database table of this node's own approval requests.
 
 A request is *open* while it is pending, or approved but not yet used. The column `standing` holds
-its `ApprovalState`. The column `agent` names the quota that it counts against, which is usually the
-agent's name; so do the `agent` arguments below.
+its `ApprovalState`. Limits apply per *quota*, which is usually the name of the requesting agent.
+The column `agent` holds the quota, and keeps the name that released databases have.
 """
 
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -13,6 +12,7 @@ from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.approvals import queue
 from sandbox.errors import MalformedApproval
 from sandbox.rules.approvals import MEMORY_MS, Approval, ApprovalState
+from sync.clock import DAY_MS
 from sync.storage.database import Database
 
 SCHEMA: Final = (
@@ -36,13 +36,14 @@ CREATE TABLE IF NOT EXISTS approvals (
     *queue.SCHEMA,
 )
 CLOSED_PER_AGENT_MAX: Final = 256  # closed requests to retain; the audit log has all of them
-CLOSED_MS_MAX: Final = 30 * 24 * 3_600_000
+CLOSED_MS_MAX: Final = 30 * DAY_MS
 THROTTLE_MS: Final = 60_000  # the period over which an agent's withdrawn requests are counted
+LIST_HINT: Final = "akshi-node approvals list"
 
 
 def no_approval(id: str) -> NotFound:
     """Return the error for an approval request ID that is unknown or has been pruned."""
-    return NotFound(f"approval request {id!r} not found", hint="akshi-node approvals list")
+    return NotFound(f"approval request {id!r} not found", hint=LIST_HINT)
 
 
 class ApprovalStore:
@@ -55,19 +56,17 @@ class ApprovalStore:
     def __init__(self, database: Database) -> None:
         self._database = database
 
-    def save(self, approval: Approval, *, asker: str = "") -> None:
-        """Insert or replace the row for `approval`.
-
-        `asker` names the quota that the request counts against, by default that of its agent.
-        """
+    def save(self, approval: Approval, *, quota: str = "") -> None:
+        """Insert or replace the row for `approval`. `quota` defaults to the name of its agent."""
         subject = approval.subject
         self._database.execute(
-            "INSERT OR REPLACE INTO approvals VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT OR REPLACE INTO approvals (id, task_id, number, agent, capability, standing,"
+            " is_open, expires_ms, changed_ms, record) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 approval.id,
                 approval.task_id,
                 approval.number,
-                asker or subject.agent,
+                quota or subject.agent,
                 subject.capability.value,
                 approval.state.value,
                 int(approval.is_open),
@@ -86,16 +85,16 @@ class ApprovalStore:
         found = self._database.value("SELECT record FROM approvals WHERE id = ?", (id,))
         return None if found is None else Approval.decode(found)
 
-    def readable(self, id: str) -> Approval | None:
+    def get_if_readable(self, id: str) -> Approval | None:
         """Return the approval request `id`, or None if it is missing or cannot be decoded."""
         found = self._read("SELECT record FROM approvals WHERE id = ?", (id,))
         return found[0] if found else None
 
-    def called(self, prefix: str) -> list[str]:
+    def ids_with_prefix(self, prefix: str) -> list[str]:
         """Return up to two ids that start with `prefix`, which is enough to detect ambiguity."""
         rows = self._database.rows(
             "SELECT id FROM approvals WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
-            (prefix, prefix + "\x7f"),
+            (prefix, prefix + "\x7f"),  # sorts after every character of an ID
         )
         return [id for (id,) in rows]
 
@@ -108,8 +107,8 @@ class ApprovalStore:
         found = self._database.value(
             "SELECT record FROM approvals WHERE task_id = ? AND number = ?"
             # Withdrawn requests may be future-dated by a wrong clock, so sort them last.
-            " ORDER BY standing = 'withdrawn', changed_ms DESC, is_open DESC LIMIT 1",
-            (task_id, number),
+            " ORDER BY standing = ?, changed_ms DESC, is_open DESC LIMIT 1",
+            (task_id, number, ApprovalState.WITHDRAWN.value),
         )
         return None if found is None else Approval.decode(found)
 
@@ -155,19 +154,19 @@ class ApprovalStore:
         found: int | None = self._database.value(sql)
         return found
 
-    def count_open(self, agent: str) -> int:
+    def count_open(self, quota: str) -> int:
         sql = "SELECT COUNT(*) FROM approvals WHERE agent = ? AND is_open"
-        return int(self._database.value(sql, (agent,)))
+        return int(self._database.value(sql, (quota,)))
 
-    def denied_ms(self, agent: str, capability: str, *, now_ms: int) -> list[int]:
-        """Return the times at which the agent's recent requests for `capability` were denied.
+    def denied_ms(self, quota: str, capability: str, *, now_ms: int) -> list[int]:
+        """Return the times at which the quota's recent requests for `capability` were denied.
 
         Denials from before the latest approved request are omitted.
         """
         rows = self._database.rows(
             "SELECT standing, changed_ms FROM approvals WHERE agent = ?"
             " AND changed_ms > ? AND capability = ? ORDER BY changed_ms DESC",
-            (agent, now_ms - MEMORY_MS, capability),
+            (quota, now_ms - MEMORY_MS, capability),
         )
         denied: list[int] = []
         for state, changed_ms in rows:
@@ -177,26 +176,26 @@ class ApprovalStore:
                 denied.append(changed_ms)
         return denied
 
-    def count_withdrawn(self, agent: str, *, since_ms: int) -> int:
+    def count_withdrawn(self, quota: str, *, since_ms: int) -> int:
         count: int = self._database.value(
             "SELECT COUNT(*) FROM approvals WHERE agent = ? AND NOT is_open AND changed_ms > ?"
             " AND standing = ?",
-            (agent, since_ms, ApprovalState.WITHDRAWN.value),
+            (quota, since_ms, ApprovalState.WITHDRAWN.value),
         )
         return count
 
-    def high_ms(self) -> int:
+    def latest_change_ms(self) -> int:
         """Return the latest modification time in the table, or 0."""
         found: int | None = self._database.value("SELECT MAX(changed_ms) FROM approvals")
         return found or 0
 
-    def prune(self, agent: str, *, now_ms: int) -> None:
-        """Delete the agent's closed requests that exceed the age or count limit."""
+    def prune(self, quota: str, *, now_ms: int) -> None:
+        """Delete the quota's closed requests that exceed the age or count limit."""
         self._database.execute(
             "DELETE FROM approvals WHERE agent = ?1 AND NOT is_open AND (changed_ms < ?2 OR id IN"
             " (SELECT id FROM approvals WHERE agent = ?1 AND NOT is_open"
             " ORDER BY changed_ms DESC LIMIT -1 OFFSET ?3))",
-            (agent, now_ms - CLOSED_MS_MAX, CLOSED_PER_AGENT_MAX),
+            (quota, now_ms - CLOSED_MS_MAX, CLOSED_PER_AGENT_MAX),
         )
 
     def erase(self, task_id: bytes, *, now_ms: int) -> None:
@@ -230,10 +229,10 @@ class ApprovalStore:
                 problems.append(f"approval {id} does not match the id or state in its row")
         return problems
 
-    def _read(self, sql: str, params: Iterable[object]) -> list[Approval]:
+    def _read(self, sql: str, params: tuple[object, ...]) -> list[Approval]:
         """Run a query for approval requests, skipping any row that cannot be decoded."""
         found: list[Approval] = []
-        for (data,) in self._database.rows(sql, tuple(params)):
-            with suppress(MalformedApproval):
+        for (data,) in self._database.rows(sql, params):
+            with suppress(MalformedApproval):  # `check` reports it
                 found.append(Approval.decode(data))
         return found

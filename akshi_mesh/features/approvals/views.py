@@ -7,6 +7,7 @@ request is counted here, and a vote on a peer's request is sent to that peer.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from typing import Final, NamedTuple
 
 import trio
 
@@ -26,7 +27,7 @@ from akshi_mesh.features.approvals.operations import (
 )
 from akshi_mesh.features.approvals.reasons import why_of
 from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
-from akshi_mesh.features.approvals.store import no_approval
+from akshi_mesh.features.approvals.store import LIST_HINT, no_approval
 from identity.errors import Malformed
 from identity.keys import Did
 from sandbox.errors import SandboxError
@@ -37,13 +38,20 @@ from sandbox.rules.permissions import claimed_hops
 from sync.errors import StoreError
 from sync.support import Feature
 
-PREFIX_CHARS_MIN = 8  # `apr-` and four digits
-CLOSED_MAX = 64  # closed local requests included in a full listing
-INFOS_AT_ONCE = 16  # remote requests to convert before yielding to the event loop
-LIST = "akshi-node approvals list"
-# The states of this node's vote, in the field `answer_state`.
-WAITS = "waits for the link"
-COUNTED = "counted"
+PREFIX_CHARS_MIN: Final = 8  # `apr-` and four digits
+CLOSED_MAX: Final = 64  # closed local requests included in a full listing
+INFOS_AT_ONCE: Final = 16  # remote requests to convert before yielding to the event loop
+# The states of this node's vote. They read like prose, but are values in the public API.
+VOTE_QUEUED: Final = "on its way"  # in `ApprovalAnswered.state`, for a peer's request
+VOTE_UNCONFIRMED: Final = "waits for the link"  # in `ApprovalInfo.answer_state`
+VOTE_COUNTED: Final = "counted"  # likewise
+
+
+class _Reported(NamedTuple):
+    """The fields of a request that `changes` last saw, and the cursor that it gave that change."""
+
+    fields: tuple[object, ...]
+    cursor: int
 
 
 @dataclass(eq=False, repr=False)
@@ -59,13 +67,12 @@ class ApprovalViews:
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
     # Whether a peer is known not to support a protocol feature.
     lacks: Callable[[bytes, Feature], bool] = lambda _peer, _feature: False
-    cleaned: Callable[[str], str] = str  # redacts secrets
+    redact: Callable[[str], str] = lambda text: text  # removes the node's secrets
     schedule_of: Callable[[bytes], str] = lambda _task_id: ""  # describes a scheduled task
 
     def __post_init__(self) -> None:
-        # Maps (node, request ID) to the state that `changes` last saw, and that change's cursor.
-        self._numbers: dict[tuple[str, str], tuple[object, int]] = {}
-        self._last = 0  # the highest cursor
+        self._reported: dict[tuple[str, str], _Reported] = {}  # by node and request ID
+        self._cursor = 0  # the highest so far
         # Keeps an older snapshot from being numbered after a newer one.
         self._numbering = trio.Lock()
 
@@ -73,6 +80,7 @@ class ApprovalViews:
         """Return the request with this id or id prefix.
 
         Raises:
+            BadRequest: The id is malformed.
             NotFound: No request matches, or several do.
         """
         peer, full_id = self._resolve(id)
@@ -94,9 +102,10 @@ class ApprovalViews:
     ) -> list[ApprovalAnswered]:
         """Approve or deny the approval requests `ids`, and return a result for each.
 
-        If there is only one ID, a failure is raised instead of being reported in the result.
+        `hashes` has each request's hash, as it was shown to the operator. Only the owner may answer
+        a deployment. If there is only one ID, a failure is raised instead of being returned.
         """
-        if any(len(hash) != HASH_BYTES for hash in hashes):
+        if any(len(subject) != HASH_BYTES for subject in hashes):
             raise BadRequest(f"each hash must be {HASH_BYTES} bytes long")
         answered: list[ApprovalAnswered] = []
         for id, subject in zip(ids, hashes, strict=True):
@@ -129,28 +138,29 @@ class ApprovalViews:
         """
         async with self._numbering:
             infos = await self.infos(closed=True)
-        is_first = not self._last
+        is_first_call = not self._cursor
         now_ms = self.approvals.now_ms()
-        numbers: dict[tuple[str, str], tuple[object, int]] = {}
+        reported: dict[tuple[str, str], _Reported] = {}
         changes: list[tuple[int, ApprovalInfo]] = []
         for info in sorted(infos, key=_closed_first):
             key = (info["node"], info["id"])
             is_pending = info["state"] == "pending"
-            shown = (info["state"], info["votes"], info["answer"], info["answer_state"])
-            before, number = self._numbers.get(key, (None, 0))
-            if shown != before:
+            fields = (info["state"], info["votes"], info["answer"], info["answer_state"])
+            latest = self._reported.get(key)
+            if latest is None or latest.fields != fields:
                 # After a restart, closed requests keep their original time, so they are not
                 # reported as new.
-                is_old = is_first and not is_pending
+                is_old = is_first_call and not is_pending
                 at_ms = min(info["changed_ms"], now_ms) if is_old else now_ms
-                number = self._last = max(at_ms, self._last + 1)
-            numbers[key] = shown, number
-            is_wanted = is_pending if after is None else number > after
+                self._cursor = max(at_ms, self._cursor + 1)
+                latest = _Reported(fields, self._cursor)
+            reported[key] = latest
+            is_wanted = is_pending if after is None else latest.cursor > after
             if is_wanted:
-                changes.append((number, info))
-        self._numbers = numbers
+                changes.append((latest.cursor, info))
+        self._reported = reported
         changes.sort(key=lambda change: change[0])
-        return [ApprovalChange(str(number), info) for number, info in changes], self._last
+        return [ApprovalChange(str(cursor), info) for cursor, info in changes], self._cursor
 
     def _answer(self, id: str, subject: bytes, *, approves: bool, note: str) -> str:
         """Vote on a local or remote request, and return its new state."""
@@ -160,16 +170,18 @@ class ApprovalViews:
                 full_id, str(self.me), approves=approves, subject=subject, note=note
             )
             return row.state.value
+        # A peer of an earlier release may not understand the note that chooses a fact's kind.
         needed = {NOT_PRIVATE: Feature.PUBLIC_FACTS, PRIVATE: Feature.PRIVATE_FACTS}.get(note)
         if approves and needed and self.lacks(peer, needed):
             raise Denied(f"{self.name_of(peer)} cannot {needed.ability}; upgrade it")
         self.remote.answer(peer, full_id, approves=approves, subject=subject, note=note)
-        return "on its way"
+        return VOTE_QUEUED
 
     async def read_prompt(self, id: str, offset: int) -> bytes:
-        """Return a piece of the prompt that a pending request summarizes.
+        """Return the chunk at `offset` of the prompt that a pending request summarizes.
 
         Raises:
+            BadRequest: The id is malformed, or the offset is negative.
             NotFound: There is no such request, or this node does not have its prompt.
         """
         peer, full_id = self._resolve(id)
@@ -181,7 +193,7 @@ class ApprovalViews:
         if offset < 0:
             raise BadRequest("expected an offset of 0 or more bytes")
         if (prompts := self.approvals.prompts) is not None:
-            with suppress(OSError, ValueError, OverflowError):
+            with suppress(OSError, ValueError, OverflowError):  # no such file or offset
                 return await trio.to_thread.run_sync(prompts.read, full_id, offset)
         raise NotFound(
             f"the whole prompt of {full_id} is not stored; it is only kept while the request is "
@@ -192,35 +204,41 @@ class ApprovalViews:
         """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
 
         Raises:
+            BadRequest: The id is malformed.
             NotFound: No request matches, or several do.
         """
-        who, _, prefix = text.rpartition("/")
+        node, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
             raise BadRequest(
                 f"invalid approval id {text[:80]!r}: expected apr- and at least 4 digits"
             )
         found: list[tuple[bytes | None, str]] = []
-        peer = self._peer(who) if who else None
-        if not who or peer == self.me.public_key:
-            found += [(None, id) for id in self.approvals.table.called(prefix)]
-        if not who or peer != self.me.public_key:
-            found += [match for match in self.remote.called(prefix) if peer in (None, match[0])]
+        peer = self._peer(node) if node else None
+        if not node or peer == self.me.public_key:
+            found += [(None, id) for id in self.approvals.table.ids_with_prefix(prefix)]
+        if not node or peer != self.me.public_key:
+            found += [
+                match for match in self.remote.ids_with_prefix(prefix) if peer in (None, match[0])
+            ]
         if not found:
             raise no_approval(text)
         if len(found) > 1:
             names = ", ".join(
                 f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
             )
-            raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST)
+            raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST_HINT)
         return found[0]
 
-    def _peer(self, who: str) -> bytes:
-        if who in ("self", str(self.me)):
+    def _peer(self, node: str) -> bytes:
+        if node in ("self", str(self.me)):
             return self.me.public_key
-        return self.key_of(who)
+        return self.key_of(node)
 
     async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
-        """Return the local and remote requests, in order of expiry."""
+        """Return the local and remote requests, in order of expiry.
+
+        With `closed`, the latest `CLOSED_MAX` closed local requests are included.
+        """
         rows = self.approvals.table.open()
         if closed:
             rows += self.approvals.table.closed(limit=CLOSED_MAX)
@@ -237,17 +255,17 @@ class ApprovalViews:
         info = self._info(row, node=self.me.public_key)
         info["client"] = self.client_of(row.task_id)
         if row.is_open and (schedule := self.schedule_of(row.task_id)):
-            info["schedule"] = self.cleaned(schedule)
+            info["schedule"] = self.redact(schedule)
         if own_vote is not None:
             info["answer"] = _decision(own_vote.approves)
-            info["answer_state"] = COUNTED
+            info["answer_state"] = VOTE_COUNTED
         return info
 
     def _remote_info(self, seen: RemoteApproval) -> ApprovalInfo:
         info = self._info(seen.approval, node=seen.peer)
         if seen.approves is not None:
             info["answer"] = _decision(seen.approves)
-            info["answer_state"] = WAITS if seen.waits else COUNTED
+            info["answer_state"] = VOTE_UNCONFIRMED if seen.waits else VOTE_COUNTED
         info["answer_state"] = seen.refusal or info["answer_state"]
         return info
 
@@ -257,7 +275,7 @@ class ApprovalViews:
         row = with_reason_fields(row.at(self.approvals.now_ms()))
         # Redaction comes first, because a display's escapes can disguise a secret. The gate keeps
         # secrets out of a request, unless it is older than the secret or comes from another node.
-        request = self.cleaned(row.shown.decode(errors="replace"))
+        request = self.redact(row.shown.decode(errors="replace"))
         summary = PromptSummary.of(request)
         return {
             "id": row.id,
@@ -269,8 +287,8 @@ class ApprovalViews:
             "always": row.always,
             "is_public": row.is_public,
             "hash": subject.hash.hex(),
-            "summary": self.cleaned(row.summary),
-            "target": self.cleaned(row.target),
+            "summary": self.redact(row.summary),
+            "target": self.redact(row.target),
             "tier": risk.tier.value,
             "score": risk.score,
             "fields": [f"{part.field}: {part}" for part in risk.fields],

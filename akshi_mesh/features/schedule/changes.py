@@ -16,7 +16,6 @@ from akshi_mesh.features.schedule.conversational import parse_conversational
 from akshi_mesh.features.schedule.moments import Once, describe_moment
 from akshi_mesh.features.schedule.port import (
     LISTED_MAX,
-    NOUNS,
     PENDING_MAX,
     AgentSchedules,
     confirmation,
@@ -26,7 +25,7 @@ from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
-from sandbox.formats.schedule_words import describe_rule
+from sandbox.formats.schedule_words import NOUNS, describe_rule, format_target
 from sandbox.ports import TaskRun
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
@@ -250,7 +249,7 @@ def _target(schedule: StoredSchedule, *, is_snooze: bool) -> str:
     """
     if is_snooze:
         return f"{REMINDER}{schedule.name}, snoozed"
-    return f"{NOUNS[schedule.kind].lower()} {schedule.name}: {_quoted(schedule.text)}"
+    return format_target(schedule.kind, schedule.name, _quoted(schedule.text))
 
 
 def _quoted(text: str) -> str:

@@ -27,7 +27,7 @@ from identity.trust import Scope
 from sandbox.capabilities.assistant.schedules import RunTerms, ScheduleRequest
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
-from sandbox.formats.schedule_words import describe_rule
+from sandbox.formats.schedule_words import NOUNS, describe_rule
 from sandbox.ports import PermissionsPort, TaskRun
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
@@ -40,7 +40,6 @@ ADDED_PER_HOUR_MAX: Final = 60
 INTERVAL_MS_MIN: Final = 5 * 60_000
 LISTED_MAX: Final = 50
 _HOUR_MS: Final = 3_600_000
-NOUNS: Final = {"remind": "Reminder", "run": "Scheduled task", "watch": "Watcher"}
 _NOWHERE: Final = (
     "Warn the user: notifications are off on this node, so unless another device has them, they"
     " only see it by opening this conversation. To turn them on: akshi-node notify set --ntfy URL"

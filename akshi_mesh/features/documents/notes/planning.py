@@ -50,7 +50,7 @@ class Planner:
     open_to_others: Collection[str] | None = None
 
     def file(self, root: str, path: str) -> FolderFile:
-        """Return the file at `path` in `root`, which refuses to be in the home or a workspace."""
+        """Return the file at `path` in `root`, with the home and the workspaces protected."""
         protected = [self.home, *(spec.workspace for spec in self.agents if spec.workspace)]
         return FolderFile(root, path, list(map(os.path.realpath, protected)))
 

@@ -263,7 +263,7 @@ async def test_ask_on_full_disk_is_refused_as_unavailable(
 ) -> None:
     approvals = world.approvals()
 
-    def full(_: Approval, *, asker: str) -> None:
+    def full(_: Approval, *, quota: str) -> None:
         raise StoreFull("node.db", "disk full")
 
     monkeypatch.setattr(approvals.table, "save", full)
@@ -342,7 +342,7 @@ async def test_late_approval_does_not_count_after_a_disk_error(
         nursery.cancel_scope.cancel()
 
 
-def full_disk(_: Approval, *, asker: str) -> None:
+def full_disk(_: Approval, *, quota: str) -> None:
     raise StoreFull("node.db", "disk full")
 
 

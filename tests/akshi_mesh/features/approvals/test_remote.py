@@ -117,7 +117,7 @@ def test_requests_of_untrusted_node_are_hidden(net: Net, alice: Site) -> None:
     send_notice(net, one)
     alice.trusted.remove(MALLORY.public_key)
     assert alice.service.remote.all() == []
-    assert alice.service.remote.called("apr-") == []
+    assert alice.service.remote.ids_with_prefix("apr-") == []
     with pytest.raises(NotFound):
         alice.service.remote.answer(
             MALLORY.public_key, one.id, approves=True, subject=one.subject.hash, note=""
