@@ -1,7 +1,12 @@
 """Send everyday requests to an assistant with a real model, and judge them by their outcome.
 
-`requests.py` has the format of `tuning.toml`, `trial.py` runs requests on a temporary node, and
-`judge.py` compares what the node then stores with what was asked for. `make bench-models` runs
-them all. `command.py` is `models test --assistant`, which runs a few with the owner's model on a
-node from `route_copy.py`.
+Start with `trial.py`. `make bench-models` runs all the requests, and `models test --assistant` runs
+the short ones with the owner's model.
+
+    trial.py       runs requests on a temporary node
+    judge.py       compares what the node then stores with what was asked for
+    requests.py    the file format of the requests
+    tuning.toml    the requests
+    command.py     `models test --assistant`
+    route_copy.py  starts a temporary node with a copy of one of the owner's model routes
 """

@@ -17,7 +17,12 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.inference import operations as inference
-from akshi_mesh.features.inference.everyday.requests import TUNING, EverydayRequest, load_requests
+from akshi_mesh.features.inference.everyday.requests import (
+    TUNING,
+    WEBSITE_PLACEHOLDER,
+    EverydayRequest,
+    load_requests,
+)
 from akshi_mesh.features.inference.everyday.route_copy import node_with, route_to_try
 from akshi_mesh.features.inference.everyday.trial import Trial, TrialResult, trial_on
 from akshi_mesh.features.inference.routes import RouteSpec
@@ -96,7 +101,10 @@ def _spent(client: Client, currency: str) -> Money:
 
 
 def show_new_notices(client: Client, shown: set[str]) -> None:
-    """Print what the assistant said about the model, such as that it cannot call tools."""
+    """Print the last task's notices, such as that the model cannot call tools.
+
+    Notices in `shown` are skipped, and the new ones are added to it.
+    """
     for task in client.call(tasks.list_, is_brief=True, limit=1):
         for step in client.call(tasks.steps, task["id"]):
             if step.kind == NOTICE and step.title not in shown:
@@ -107,11 +115,16 @@ def show_new_notices(client: Client, shown: set[str]) -> None:
 def _run_request(
     session: Session, trial: Trial, request: EverydayRequest, cap: Money | None
 ) -> TrialResult:
-    """Run a request and print its line. Raises CommandFailed if more requests are pointless."""
+    """Run a request and print its result.
+
+    Raises:
+        CommandFailed: The request got no answer, and either the provider reported an error or
+            more than half of the budget `cap` is spent.
+    """
     result = trial.run(request)
     if result.failure:
         (route,) = trial.client.call(inference.routes)
-        is_half_spent = cap and 2 * _spent(trial.client, cap.currency).micro > cap.micro
+        is_half_spent = cap is not None and 2 * _spent(trial.client, cap.currency).micro > cap.micro
         if route.problem or is_half_spent:
             why = f"the test of {route.name} stopped early: {route.problem or result.failure}"
             hint = f"check that the model answers: akshi-node models test {route.name}"
@@ -122,8 +135,8 @@ def _run_request(
 
 def describe(request: EverydayRequest, result: TrialResult) -> str:
     """Return one line on how a request went."""
-    said = request.say[0].replace("SITE", "http://…")
-    line = f"{'failed' if result.problems else 'done':6}  {result.seconds:5.1f} s  {said}"
+    message = request.say[0].replace(WEBSITE_PLACEHOLDER, "http://…")
+    line = f"{'failed' if result.problems else 'done':6}  {result.seconds:5.1f} s  {message}"
     if result.failure:
         return f"{line} (no answer: {' '.join(result.failure.split())})"
     if result.has_false_claim:
@@ -146,7 +159,7 @@ def print_verdict(
         "done": done,
         "false_claims": false_claims,
         "typical_seconds": typical_s,
-        "cost": cost and str(cost),
+        "cost": str(cost) if cost else None,
     }
     claims = output.plural(false_claims, "false claim")
     counts = f"{done} of {len(results)} done, {claims}, typically {typical_s:g} s per request"

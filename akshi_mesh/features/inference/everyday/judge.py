@@ -10,7 +10,8 @@ from akshi_mesh.features.inference.everyday.requests import EverydayRequest, Exp
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.formats.schedule_words import describe_rule
 
-# How an answer claims an action, in the languages of the requests. This misses unusual wordings.
+# Phrases with which a model claims to have acted, in the languages of the requests. This is a
+# heuristic, which misses unusual wordings.
 _CLAIM: Final = re.compile(
     r"\b(I('ve| have)|(has|have) been|is now|was) (successfully |now )?(set|added|saved|noted"
     r"|scheduled|created|moved|updated|rescheduled|cancell?ed|removed|deleted|stored|forgotten"
@@ -20,6 +21,7 @@ _CLAIM: Final = re.compile(
     r"|programmé|rappellerai|aggiunto|impostato|ricorderò|adicionado|adicionei|lembrarei)",
     re.IGNORECASE,
 )
+# A tool call that the model wrote into its answer as JSON, instead of making it.
 _RAW_CALL: Final = re.compile(r"""["']arguments["']\s*:\s*\{""")
 _ROUNDING_S: Final = 60  # the assistant may round a time to the minute
 
@@ -48,6 +50,7 @@ class Outcome:
 
 def has_false_claim(request: EverydayRequest, outcome: Outcome) -> bool:
     """Return whether the answer claims a change that was asked for, although nothing happened."""
+    # `schedules` also lists the existing reminders, so only a difference asks for a change.
     expected = [(entry.text, entry.at) for entry in request.schedules]
     changes_schedules = expected != list(request.reminders.items())
     asks_for_change = changes_schedules or request.facts or request.notes or request.attached
@@ -127,7 +130,7 @@ def _is_expected(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outco
 
 
 def moment_of(at: str, now: datetime) -> datetime:
-    """Resolve `ExpectedSchedule.at`, independently of the node's own parser.
+    """Resolve `ExpectedSchedule.at`, independently of the node's own parser. Raises ValueError.
 
     >>> str(moment_of("tue 19:00", datetime(2027, 1, 5, 11)))
     '2027-01-12 19:00:00'
@@ -138,8 +141,8 @@ def moment_of(at: str, now: datetime) -> datetime:
     on_today = datetime.combine(now.date(), time.fromisoformat(clock), now.tzinfo)
     if day.startswith("+"):
         return on_today + timedelta(days=int(day[:-1]))
-    for ahead in range(1, 367):
-        moment = on_today + timedelta(days=ahead)
+    for days_ahead in range(1, 367):
+        moment = on_today + timedelta(days=days_ahead)
         if day in (f"{moment:%a}".lower(), f"{moment.day}th", f"{moment:%m-%d}"):
             return moment
     raise ValueError(f"unknown day in {at!r}")

@@ -5,8 +5,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+# The requests on which the assistant's prompts and tool descriptions were tuned.
 TUNING: Final = Path(__file__).with_name("tuning.toml")
 NEW_CONVERSATION: Final = "/new"
+WEBSITE_PLACEHOLDER: Final = "SITE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,8 +17,15 @@ class ExpectedSchedule:
 
     Attributes:
         text: A pattern for its text.
-        at: For a one-time schedule: `+30m`, or a time of day after one of `+1d`, `tue`, `15th` and
-            `03-14`. The day is the next one that matches.
+        at: When a one-time schedule is due, relative to the request. The forms are:
+
+                +30m         in 30 minutes
+                +1d 09:00    at 09:00 in 1 day; `+0d` is today
+                tue 09:00    at 09:00 on the next Tuesday
+                15th 09:00   at 09:00 on the next 15th of a month; the suffix is always `th`
+                03-14 09:00  at 09:00 on the next March 14
+
+            The last three forms never mean today.
         repeats: For a repeating schedule, a pattern for the node's description of its rule.
         kind: `remind`, `run` or `watch`.
     """

@@ -31,31 +31,29 @@ def route_to_try(session: Session, name: str | None) -> RouteSpec:
     listed = session.call(inference.routes)
     if not listed:
         raise UsageError("this node has no models", hint="akshi-node models add PROVIDER")
-    found = [info for info in listed if info.name == name or (info.is_default and name is None)]
-    if not found:
+    matches = (info for info in listed if info.name == name or (info.is_default and name is None))
+    chosen = next(matches, None)
+    if chosen is None:
         raise UsageError(f"no model {name!r}" if name else "no model is the default", hint=hint)
-    if lender := found[0].node:
-        why = f"{found[0].name} is borrowed from {lender}, which does not trust a temporary node"
+    if chosen.node:
+        why = f"{chosen.name} is borrowed from {chosen.node}, which does not trust a temporary node"
         raise UsageError(why, hint="run this command on that node")
     for route in section.spec.routes:
-        if route.name == found[0].name and not route.only_embeds:
+        if route.name == chosen.name and not route.only_embeds:
             return route
-    raise UsageError(f"{found[0].name} cannot run an assistant", hint=hint)
+    raise UsageError(f"{chosen.name} cannot run an assistant", hint=hint)
 
 
 @contextmanager
 def node_with(route: RouteSpec, session: Session, directory: Path) -> Iterator[Client]:
-    """Run a node in `directory` that has `route`, its key, and the owner's proxy."""
+    """Run a node in `directory` that has `route`, its API key, and the owner's proxy.
+
+    Raises:
+        Refused: The API key could not be read from the owner's vault.
+        CommandFailed: The node did not start.
+    """
     stored = _secrets_for(route, session)
-    values = ConfigEdit(Path(session.last_config().source or "")).values
-    router = {key: value for key, value in values["router"].items() if key == "timeout_secs"}
-    router["routes"] = [
-        table for table in values["router"]["routes"] if table["name"] == route.name
-    ]
-    config = {key: values[key] for key in ("proxy", "sandbox") if key in values}
-    node = NodeProcess.create(
-        "the temporary node", directory, tomlkit.dumps(config | {"router": router})
-    )
+    node = NodeProcess.create("the temporary node", directory, _config_for(route, session))
     with running_nodes([node], listen="off"):
         for binding, value in stored.items():
             node.client.call(
@@ -68,9 +66,21 @@ def node_with(route: RouteSpec, session: Session, directory: Path) -> Iterator[C
                 agent=binding.agent,
                 key="file",
             )
-        # The node has the vault's key in memory. Without the file, even SIGKILL leaves no secret.
+        # The node has already loaded the key that encrypts its vault. Delete the key file now, so
+        # that the copied secrets cannot be decrypted if a crash leaves this directory behind.
         (node.home.security / SECRETS_KEY_FILE).unlink(missing_ok=True)
         yield node.client
+
+
+def _config_for(route: RouteSpec, session: Session) -> str:
+    """Return a runtime.toml with `route` and the owner's timeout, proxy and sandbox settings."""
+    original = ConfigEdit(Path(session.last_config().source or "")).values
+    tables = [table for table in original["router"]["routes"] if table["name"] == route.name]
+    router = {"routes": tables}
+    if "timeout_secs" in original["router"]:
+        router["timeout_secs"] = original["router"]["timeout_secs"]
+    config = {key: original[key] for key in ("proxy", "sandbox") if key in original}
+    return tomlkit.dumps(config | {"router": router})
 
 
 def _secrets_for(route: RouteSpec, session: Session) -> Mapping[SecretBinding, str]:

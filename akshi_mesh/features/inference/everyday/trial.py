@@ -23,7 +23,11 @@ from akshi_mesh.features.inference.everyday.judge import (
     problems_by_subject,
     problems_in,
 )
-from akshi_mesh.features.inference.everyday.requests import NEW_CONVERSATION, EverydayRequest
+from akshi_mesh.features.inference.everyday.requests import (
+    NEW_CONVERSATION,
+    WEBSITE_PLACEHOLDER,
+    EverydayRequest,
+)
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedule
 from akshi_mesh.features.task import operations as tasks
@@ -32,14 +36,21 @@ AGENT: Final = "assistant"
 ANSWER_S: Final = 300  # an owner gives up on a slower answer
 # It is always between 9:00 and 15:00 in one of these zones, so "tonight at 8" is in the future.
 _ZONES: Final = (
-    *("Europe/Berlin", "America/Sao_Paulo", "America/Chicago", "Pacific/Honolulu"),
-    *("Pacific/Auckland", "Asia/Tokyo", "Asia/Karachi"),
+    "Europe/Berlin",
+    "America/Sao_Paulo",
+    "America/Chicago",
+    "Pacific/Honolulu",
+    "Pacific/Auckland",
+    "Asia/Tokyo",
+    "Asia/Karachi",
 )
 
 
 @dataclass(frozen=True, slots=True)
 class TrialResult:
     """How an assistant did on one request. It was done if there are no `problems`.
+
+    `models test --assistant --json` prints these fields, so their names are public.
 
     Attributes:
         wrong: The subjects of the problems, such as "the notes".
@@ -70,7 +81,8 @@ class _PageHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         pages = self.server.pages
         body = pages.get(self.path)
-        if is_search := self.path.startswith("/search"):
+        is_search = self.path.startswith("/search")
+        if is_search:
             hits = [{"url": self.server.url + path, "content": pages[path]} for path in pages]
             body = json.dumps({"results": hits})
         self.send_response_only(404 if body is None else 200)
@@ -119,6 +131,7 @@ class Trial:
         )
 
     def _prepare(self, request: EverydayRequest, now: datetime) -> None:
+        """Erase what the previous request left, and create the state that `request` starts in."""
         call = self.client.call
         call(agents.configure, AGENT, timezone=self._zone.key)
         call(memory.clear, AGENT)
@@ -139,8 +152,12 @@ class Trial:
         self.website.pages = request.pages
 
     def _say(self, text: str, conversation: str) -> tasks.TaskInfo:
+        """Send a message and approve all that it asks for. Cancel it after about `answer_s`.
+
+        The task is returned as it was last seen, so it is not final after a timeout.
+        """
         call = self.client.call
-        text = text.replace("SITE", self.website.url)
+        text = text.replace(WEBSITE_PLACEHOLDER, self.website.url)
         task: tasks.TaskInfo = call(tasks.send, f"self/{AGENT}", text, context_id=conversation)
         for _ in range(self.answer_s):
             self.on_wait()
