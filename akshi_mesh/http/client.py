@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import asynccontextmanager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Final, Self
+from typing import Final, Literal, Self
 
 import h11
 import trio
@@ -80,6 +80,11 @@ Headers = Sequence[tuple[str, str]]
 
 class CertificateRejected(RequestFailed):
     """The server's TLS certificate could not be verified."""
+
+
+def connection_problem(failure: RequestFailed) -> Literal["certificate", "connection"]:
+    """Classify the failure of a request that was never sent."""
+    return "certificate" if isinstance(failure, CertificateRejected) else "connection"
 
 
 class _NoTunnel(RequestFailed):

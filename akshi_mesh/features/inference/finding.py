@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import trio
@@ -16,7 +16,7 @@ from sandbox.errors import MalformedInput, PortRefused
 from sandbox.models import traits
 from sandbox.rules.endpoint import Url
 
-ANSWER_S: Final = 5.0  # a server reads these answers from its disk, on a machine that may be busy
+TIMEOUT_S: Final = 5.0  # per request; a server reads from its disk, on a machine that may be busy
 MODELS_MAX: Final = 32  # per server; Ollama lists the latest downloads first
 # Models of two and three billion parameters failed most everyday requests; see `make bench-models`.
 SMALL_BILLIONS: Final = 4
@@ -82,36 +82,42 @@ def find_keys(environ: Mapping[str, str]) -> ModelSearch:
     """Return the providers whose API keys are in the environment. Nothing is sent."""
     found = ModelSearch()
     for provider in SUGGESTED:
-        prefix = provider.upper()
-        names = [*_PREFERRED_KEYS.get(provider, ()), f"{prefix}_API_KEY"]
+        names = [*_PREFERRED_KEYS.get(provider, ()), f"{provider.upper()}_API_KEY"]
         variable = next((name for name in names if environ.get(name, "").strip()), None)
         if variable is None:
             continue
-        # As in the providers' SDKs, this variable means that the key belongs to another server.
-        url_variable = f"{prefix}_BASE_URL"
-        url = environ.get(url_variable, "").rstrip("/") or PROVIDERS[provider].base_url
-        if provider == "gemini" and environ.get(GOOGLE_URL):
-            url_variable = GOOGLE_URL
-            url = f"{environ[GOOGLE_URL].rstrip('/')}/v1beta/openai"
-        if provider == "anthropic":
-            url = f"{str(url).removesuffix('/v1')}/v1"
+        url, url_variable = _base_url(provider, environ)
         try:
-            host = Url.parse(str(url)).host
+            host = Url.parse(url).host
         except MalformedInput:
             found.notes.append(f"{variable} was left out: {url_variable} is not a URL")
             continue
-        found.models.append(FoundModel(provider, str(url), remote_host=host, key_variable=variable))
+        found.models.append(FoundModel(provider, url, remote_host=host, key_variable=variable))
     return found
 
 
+def _base_url(provider: ProviderName, environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return the base URL for `provider`'s key, and the environment variable that overrides it.
+
+    As in the providers' SDKs, that variable means that the key belongs to another server.
+    """
+    if provider == "gemini" and environ.get(GOOGLE_URL):
+        return f"{environ[GOOGLE_URL].rstrip('/')}/v1beta/openai", GOOGLE_URL
+    variable = f"{provider.upper()}_BASE_URL"
+    url = environ.get(variable, "").rstrip("/") or str(PROVIDERS[provider].base_url)
+    if provider == "anthropic":  # its SDK's base URL has no version
+        url = f"{url.removesuffix('/v1')}/v1"
+    return url, variable
+
+
 async def _find_ollama(found: ModelSearch, url: str) -> None:
-    _, listing = await _get(f"{url}/api/tags")
+    _, listing = await _try_request(f"{url}/api/tags")
     entries = _entries(listing, "models", "name")
     without_tools = []
     for entry in entries:
         name = entry["name"]
-        _, shown = await _get(f"{url}/api/show", {"model": name})
-        capabilities = shown.get("capabilities")
+        _, details = await _try_request(f"{url}/api/show", {"model": name})
+        capabilities = details.get("capabilities")
         if not isinstance(capabilities, list):  # an old Ollama does not report them
             capabilities = [] if is_embedding_model(name) else ["tools"]
         if "tools" not in capabilities:
@@ -120,9 +126,16 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
             found.models.append(FoundModel("ollama", url, name, remote_host))
         else:
             is_thinking = "thinking" in capabilities
-            context = traits.read_shown(shown).context_tokens or 0
-            model = FoundModel("ollama", url, name, context_tokens=context, is_thinking=is_thinking)
-            found.models.append(replace(model, is_small=_is_small(entry)))
+            context = traits.read_shown(details).context_tokens or 0
+            model = FoundModel(
+                "ollama",
+                url,
+                name,
+                context_tokens=context,
+                is_thinking=is_thinking,
+                is_small=_is_small(entry),
+            )
+            found.models.append(model)
     if without_tools:
         names = ", ".join(without_tools)
         found.notes.append(f"the assistant needs tool calling, which Ollama lacks for {names}")
@@ -131,7 +144,7 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
 
 
 async def _find_llama_cpp(found: ModelSearch, url: str) -> None:
-    status, listing = await _get(f"{url}/models")
+    status, listing = await _try_request(f"{url}/models")
     if traits.is_llama_cpp(listing):  # many other programs use its port
         found.models += [
             FoundModel("llama.cpp", url, entry["id"], is_small=_is_small(entry))
@@ -154,9 +167,12 @@ def _is_small(entry: Mapping[str, Any]) -> bool:
     return False
 
 
-async def _get(url: str, body: object = None) -> tuple[int, dict[str, Any]]:
-    """Return the status and JSON object of a response, or (0, {}) if there is none."""
-    with suppress(PortRefused, MalformedInput), trio.move_on_after(ANSWER_S):
+async def _try_request(url: str, body: object = None) -> tuple[int, dict[str, Any]]:
+    """Return the status and JSON object of a response. A `body` makes the request a POST.
+
+    Return (0, {}) after any failure, because most machines do not run these servers.
+    """
+    with suppress(PortRefused, MalformedInput), trio.move_on_after(TIMEOUT_S):
         status, answer = await get_json(Url.parse(url), {}, body)
         if isinstance(answer, dict):
             return status, answer
@@ -164,7 +180,7 @@ async def _get(url: str, body: object = None) -> tuple[int, dict[str, Any]]:
 
 
 def _entries(listing: Mapping[str, Any], key: str, name_key: str) -> list[dict[str, Any]]:
-    """Return the objects in the list `listing[key]` that have a printable name."""
+    """Return those of the first MODELS_MAX objects in `listing[key]` that have a printable name."""
     entries = listing.get(key)
     return [
         entry

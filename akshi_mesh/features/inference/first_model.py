@@ -36,13 +36,14 @@ _SMALL_MODELS: Final = (
 
 def offer_first_model(session: Session) -> None:
     """Make sure that the node has a default chat model. Raises UsageError if none was added."""
-    if _default(session) is None and command_hooks().has_other_devices(session):
+    if _default_chat_route(session) is None and command_hooks().has_other_devices(session):
         command_hooks().offer_models(session)
-    route = _default(session)
-    if route is not None and (route.node is None or _answers(session, route)):
+    route = _default_chat_route(session)
+    if route is not None and (route.node is None or _is_responding(session, route)):
         return
     with_keys = finding.find_keys(os.environ)
     on_servers = trio.run(finding.find_servers, _ollama_url(), os.environ)
+    # Local models come first, because Enter picks the first model if it is local.
     models = sorted(on_servers.models + with_keys.models, key=lambda found: bool(found.remote_host))
     if all(found.remote_host for found in models):
         for note in on_servers.notes + with_keys.notes:
@@ -52,8 +53,9 @@ def offer_first_model(session: Session) -> None:
         output.hint(f"for daily use, choose a larger one, such as: ollama pull {RECOMMENDED}")
     unused_keys = [found.key_variable for found in with_keys.models]
     while models and (chosen := _choose(models)):
+        is_picked = len(models) > 1  # `_choose` only asks if there is a choice
         models.remove(chosen)
-        if _is_accepted(chosen, is_picked=bool(models)):
+        if _is_accepted(chosen, is_picked=is_picked):
             if _add(session, chosen):
                 return
             unused_keys = [name for name in unused_keys if name != chosen.key_variable]
@@ -75,12 +77,12 @@ def _hint_sources(unused_keys: Sequence[str]) -> None:
         output.note(_SMALL_MODELS)
 
 
-def _default(session: Session) -> RouteInfo | None:
+def _default_chat_route(session: Session) -> RouteInfo | None:
     defaults = (route for route in session.call(operations.routes) if route.is_default)
     return next((route for route in defaults if not is_embedding_model(route.model)), None)
 
 
-def _answers(session: Session, route: RouteInfo) -> bool:
+def _is_responding(session: Session, route: RouteInfo) -> bool:
     """Test a peer's model, since a peer also lists the models that this node has no budget for."""
     with output.progress(f"testing {route.name}"):
         (test,) = session.call(operations.check, route.name)
@@ -90,15 +92,15 @@ def _answers(session: Session, route: RouteInfo) -> bool:
 
 
 def _ollama_url() -> str | None:
-    """Return Ollama's address. One on another machine is not contacted without consent."""
+    """Return Ollama's address, or None if it is invalid, or is remote and the user declines it."""
     try:
         url = ollama.host_url(os.environ.get("OLLAMA_HOST", ""))
-        is_here = is_loopback(Url.parse(url))
+        is_local = is_loopback(Url.parse(url))
     except (ValueError, MalformedInput):
         output.note("Ollama was left out: OLLAMA_HOST is not a valid address")
         return None
     question = f"Use the Ollama at {url} (OLLAMA_HOST)? That machine can read your conversations"
-    return url if is_here or click.confirm(escape_text(question), err=True) else None
+    return url if is_local or click.confirm(escape_text(question), err=True) else None
 
 
 def _describe(found: FoundModel) -> str:
@@ -111,6 +113,7 @@ def _describe(found: FoundModel) -> str:
 
 
 def _choose(models: Sequence[FoundModel]) -> FoundModel | None:
+    """Let the user pick one of `models`, or None. A single model is returned without asking."""
     if len(models) == 1:
         return models[0]
     rows = [(str(number), _describe(found)) for number, found in enumerate(models, start=1)]

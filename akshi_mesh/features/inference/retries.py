@@ -1,8 +1,9 @@
 """Send one prompt to a provider, retry where that is safe, and explain a final failure.
 
-A request is only retried if the provider has certainly not processed it: after a failed connection,
-after status 429, 503 or 529, or in another format if the first was rejected. Any other failure
-after the first byte is sent has the code `unknown`, since the provider may charge for it.
+A request is only retried if the provider has certainly not charged for it. It is repeated as it is
+after a failed connection, or after status 429, 503 or 529. If the provider rejected it, it may be
+retried with a workaround, with a lower token limit or in another format. A failure that may have
+been charged for has the code `unknown`.
 
 Agents only see the error messages of local models and peers. A remote provider might echo part of
 an API key, which redaction would miss. The owner sees all messages.
@@ -11,12 +12,13 @@ an API key, which redaction would miss. The owner sees all messages.
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import Final
 
 import structlog
 import trio
 
-from akshi_mesh.features.inference.answers import Clean
+from akshi_mesh.features.inference.answers import Redact
 from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, PromptContext
 from akshi_mesh.features.inference.limits import lower_limit
 from akshi_mesh.features.inference.passing import may_rebuild_request
@@ -24,7 +26,7 @@ from akshi_mesh.features.inference.route_state import RouteState
 from akshi_mesh.features.inference.routes import RESPONSES
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.timeouts import SILENCE_S
-from akshi_mesh.http.client import CertificateRejected, RequestContext
+from akshi_mesh.http.client import RequestContext, connection_problem
 from sandbox.capabilities.inference.route import Route
 from sandbox.errors import ActFailed, FaultCode, ModelRefused, PortRefused, RequestFailed
 from sandbox.formats.original import Original
@@ -43,11 +45,9 @@ log = structlog.get_logger()
 
 PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
 LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
-WORDS_CHARS_MAX: Final = 300
+MESSAGE_CHARS_MAX: Final = 300  # of a provider's error message
 HTTP_WRONG_KEY: Final = 401  # the message echoes part of the key, so it is never shown
-HTTP_FORBIDDEN: Final = 403
 HTTP_LOADING: Final = 503  # llama.cpp returns this until the model is loaded
-HTTP_SERVER_ERROR: Final = 500
 # The prompt itself is invalid, usually because it is too long. Other prompts may still work.
 _INVALID_PROMPT: Final = {400, 413, 422}
 _RETRYABLE: Final = {429, 503, 529}  # 529: Anthropic is overloaded
@@ -58,7 +58,7 @@ class ProviderUnreachable(ActFailed):
 
     def __init__(self, why: str, failure: RequestFailed) -> None:
         super().__init__(FaultCode.UNAVAILABLE, why)
-        self.cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
+        self.cause = connection_problem(failure)
 
 
 @dataclass(eq=False, repr=False)
@@ -68,7 +68,7 @@ class RetryLoop:
     context: PromptContext  # replaced when a retry changes the token limit or the format
     state: RouteState
     side: SideProcess
-    clean: Clean
+    redact: Redact
     original: Original | None  # the request of an API client, if the prompt came from one
 
     def __post_init__(self) -> None:
@@ -95,15 +95,17 @@ class RetryLoop:
                 await exchange.run()
             except ProviderRefused as refused:
                 status = refused.refusal.facts.status
-                # A server error may come after billable work. Any other rejection is free.
-                sent.has_left = status >= HTTP_SERVER_ERROR and status not in _RETRYABLE
+                # A server error may come after billable work. Any other rejection is free, so it
+                # counts as if the request had never left this node.
+                is_server_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR
+                sent.has_left = is_server_error and status not in _RETRYABLE
                 if not sent.has_left and (workaround := exchange.workaround_for(refused.refusal)):
                     workarounds.add(workaround)
                     continue
-                if other := self._retry_context(refused.refusal):
-                    self.context = other
+                if retry := self._retry_context(refused.refusal):
+                    self.context = retry
                     sent.has_left = False
-                    record_limit(self.original, other.route)
+                    record_limit(self.original, retry.route)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
                     raise await self._failure(refused.refusal) from None
@@ -134,6 +136,7 @@ class RetryLoop:
         return replace(context, passage=None, route=self._first_route)
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
+        """Return the response and remember its workarounds. Raises ActFailed if it is truncated."""
         spec = self._spec
         sent = self.context.sent
         if exchange.received.is_complete:
@@ -154,8 +157,10 @@ class RetryLoop:
             return None
         is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
         pause_s = LOADING_PAUSE_S if is_loading else next(self._pauses, None)
-        wanted_s = facts.retry_after_s or 0.0
-        return None if pause_s is None or wanted_s > max(left_s, 0) else max(pause_s, wanted_s)
+        retry_after_s = facts.retry_after_s or 0.0
+        if pause_s is None or retry_after_s > max(left_s, 0):
+            return None
+        return max(pause_s, retry_after_s)
 
     async def _connection_failure(self, failure: RequestFailed) -> ActFailed:
         """Report a request that could not be sent, and return the error for the agent."""
@@ -177,18 +182,11 @@ class RetryLoop:
             f"{outcome} ({error_codes})" if error_codes else outcome,
             "" if facts.status == HTTP_WRONG_KEY else refusal.words,
         )
-        is_unexplained = facts.status in _INVALID_PROMPT and not facts.code
-        shown = message  # the part of the provider's message that the agent may see
-        if not spec.is_local and is_unexplained and (reason := safe_reason(message)):
-            shown = f"{reason} ({error_codes})" if error_codes else reason
-        elif not spec.is_local or facts.status == HTTP_FORBIDDEN or not message:
-            shown = error_codes
-        elif refusal.is_code_quoted or facts.param or facts.code == TOO_LONG:
-            shown += f" ({error_codes})"
         if facts.status == HTTP_LOADING and spec.is_local:
             why = f"model {spec.name}: it is still being loaded, or overloaded"
         else:
-            why = f"the provider of model {spec.name} {outcome}" + (f": {shown}" if shown else "")
+            detail = self._detail_for_agent(refusal, message, error_codes)
+            why = f"the provider of model {spec.name} {outcome}" + (f": {detail}" if detail else "")
         if self._has_no_responses_api(refusal) and self.original is not None:
             why = f"{self.original.problem}, and model {spec.name} does not support this API"
             return ActFailed(FaultCode.INVALID, why)
@@ -199,6 +197,20 @@ class RetryLoop:
             facts = replace(facts, words=redact_possible_keys(message))
         return ModelRefused(code, why, facts)
 
+    def _detail_for_agent(self, refusal: ErrorBody, message: str, error_codes: str) -> str:
+        """Return the part of the provider's `message` and `error_codes` that the agent may see."""
+        facts = refusal.facts
+        if not self._spec.is_local:
+            is_unexplained = facts.status in _INVALID_PROMPT and not facts.code
+            if is_unexplained and (reason := safe_reason(message)):
+                return f"{reason} ({error_codes})" if error_codes else reason
+            return error_codes
+        if facts.status == HTTPStatus.FORBIDDEN or not message:
+            return error_codes
+        if refusal.is_code_quoted or facts.param or facts.code == TOO_LONG:
+            return f"{message} ({error_codes})"
+        return message
+
     def _has_no_responses_api(self, refusal: ErrorBody) -> bool:
         """Return whether the server has no endpoint for a forwarded Responses API request."""
         passage = self.context.passage
@@ -207,10 +219,10 @@ class RetryLoop:
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 
     async def _report_failure(self, what: str, message: str) -> str:
-        """Record a failure for the owner. Return the provider's `message`, redacted and cut."""
+        """Record a failure for the owner, and return `message` redacted and truncated."""
         try:
             # Truncate after redacting, so that no partial secret remains.
-            message = (await self.clean(message))[:WORDS_CHARS_MAX]
+            message = (await self.redact(message))[:MESSAGE_CHARS_MAX]
         except PortRefused:  # withhold the message, but keep the original error code
             message = ""
         self.state.report(f"{what}: {message}" if message else what)

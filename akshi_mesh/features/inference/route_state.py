@@ -1,4 +1,4 @@
-"""What the node learns about a model while it runs, and when it stops sending prompts to one."""
+"""The runtime state of a model route, and the circuit breaker for a failing provider."""
 
 import secrets
 from dataclasses import dataclass, field
@@ -22,7 +22,7 @@ PAUSE_S: Final = 30.0
 class Breaker:
     """A circuit breaker that pauses an agent's requests to a provider after repeated failures.
 
-    closed ──5 failures in a row──▶ open ──30 s──▶ one trial ──success──▶ closed
+    closed ──5 failures in a row──▶ open ──30 s──▶ one probe ──success──▶ closed
                                      ▲─────failure─────┘
     """
 
@@ -32,18 +32,18 @@ class Breaker:
         self.last_failure: ActFailed | None = None
         self.outage_id = ""  # identifies the failures since the last success
 
-    def is_open(self, now_s: float) -> bool:
-        """Return whether the circuit breaker blocks a request made at `now_s`.
+    def try_acquire(self, now_s: float) -> bool:
+        """Return whether a request may be sent at `now_s`.
 
-        After the breaker trips, it lets one trial request through every PAUSE_S seconds. Calling
-        this method consumes that trial, so call it only before sending a request.
+        An open breaker lets one request through every PAUSE_S seconds, as a probe. This method uses
+        up that probe, so call it only right before sending a request.
         """
         if self._failures < FAILURES_MAX:
-            return False
-        if now_s < self._open_until:
             return True
-        self._open_until = now_s + PAUSE_S  # other requests wait for the result of the trial
-        return False
+        if now_s < self._open_until:
+            return False
+        self._open_until = now_s + PAUSE_S  # other requests are refused while the probe runs
+        return True
 
     @property
     def has_failed(self) -> bool:
@@ -54,10 +54,10 @@ class Breaker:
         """Whether the circuit breaker has tripped, so the next request it allows is a probe."""
         return self._failures >= FAILURES_MAX
 
-    def end_trial(self) -> None:
+    def end_probe(self) -> None:
         """Let the next request through the circuit breaker without waiting for another pause.
 
-        Call this when a trial request has ended without a failure that counts against the provider.
+        Call this when a probe has ended without a failure that counts against the provider.
         """
         self._open_until = 0.0
 

@@ -17,7 +17,7 @@ from typing import Final
 import structlog
 import trio
 
-from akshi_mesh.features.inference.answers import Clean, redacted_answer
+from akshi_mesh.features.inference.answers import Redact, redacted_answer
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
@@ -277,11 +277,11 @@ class Router:
             if found is not None:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt contains the secret {found}")
         breaker = self._breakers[agent, route.name]
-        if breaker.is_open(trio.current_time()):
+        if not breaker.try_acquire(trio.current_time()):
             self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             raise _paused(route.name, breaker.last_failure)
         began_s = trio.current_time()
-        is_trial = breaker.is_probing
+        is_probe = breaker.is_probing
         takeover = self._takeover(agent, route.name)
         try:
             answer = await self.ask(agent, state, route, prompt, still_allowed)
@@ -291,11 +291,11 @@ class Router:
                 if failure.code is FaultCode.UNAVAILABLE:
                     self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
                 breaker.failed(trio.current_time(), failure)
-                is_trial = False
+                is_probe = False
             raise
         finally:
-            if is_trial:
-                breaker.end_trial()
+            if is_probe:
+                breaker.end_probe()
         breaker.succeeded()
         now_s = trio.current_time()
         self._latencies[route.name] = (now_s - began_s, now_s)
@@ -327,7 +327,7 @@ class Router:
             stretch_ms=STRETCH_MS,
             takes_idle_time=lambda: state.turns.borrowed_tokens > IDLE_TIME_PROMPTS_MIN,
         )
-        clean = partial(self._without_secrets, agent, state.spec)
+        redact = partial(self._without_secrets, agent, state.spec)
         sent = RequestContext(allowed)
         halt = _Halt(allowed)
         received = None
@@ -341,11 +341,11 @@ class Router:
                     context = self._context(agent, state, route, prompt, sent)
                     if state.spec.node:
                         borrowed = BorrowedPrompt(context, prompt, self.open_stream)
-                        received = await _ask_peer(borrowed, state, clean)
+                        received = await _ask_peer(borrowed, state, redact)
                         route = borrowed.route
                         record_limit(prompt.original, route)
                     else:
-                        retries = RetryLoop(context, state, self.side, clean, prompt.original)
+                        retries = RetryLoop(context, state, self.side, redact, prompt.original)
                         received = await retries.run()
                         route = retries.route
         if received is None:
@@ -357,7 +357,7 @@ class Router:
                 if borrowed
                 else state.billing.cost(state.spec, route, received.counts)
             )
-            return await redacted_answer(route, prompt, received, cost, clean)
+            return await redacted_answer(route, prompt, received, cost, redact)
 
     def _context(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
@@ -379,8 +379,8 @@ class Router:
             and prompt.original
             and (passed := passed_to(spec, prompt, state.workarounds))
         ):
-            clean = partial(self._without_secrets, agent, spec)
-            passage = PassedExchange(passed, prompt.original, on_piece, redactors, clean)
+            redact = partial(self._without_secrets, agent, spec)
+            passage = PassedExchange(passed, prompt.original, on_piece, redactors, redact)
         prompt = adapted(prompt, family_of(spec.provider, spec.dialect, spec.like or spec.model))
         prompt, images = without_images(prompt, randomness.token_bytes(NONCE_BYTES))
         effort = prompt.reasoning_effort or spec.reasoning_effort
@@ -408,7 +408,7 @@ class Router:
         return data.decode()
 
 
-async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -> PartialAnswer:
+async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, redact: Redact) -> PartialAnswer:
     """Send a prompt to a peer's model, and return the response.
 
     On failure, redact secrets from the error, record it for the owner, and re-raise it.
@@ -417,7 +417,7 @@ async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, clean: Clean) -
         return await borrowed.run()
     except ActFailed as failure:
         with refusals_as_unknown():
-            failure.why = await clean(failure.why)
+            failure.why = await redact(failure.why)
         state.report(failure.why)
         raise
 

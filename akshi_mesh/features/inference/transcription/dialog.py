@@ -1,6 +1,5 @@
 """`models add --transcription`: complete the route's settings, ask for its key, and add it."""
 
-import re
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple
 
@@ -42,24 +41,7 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
             hint="set its price per minute with --price",
         )
     url, service = _server(new)
-    route: dict[str, Any] = {
-        "base_url": str(url),
-        "model": new.model or (service.model if service else _USUAL_MODEL),
-    }
-    if service and route["model"] == service.model:
-        price = price or service.price_per_minute
-    if price is None and (budget or service or not is_loopback(url)):
-        why = f"the price of {route['model']} is not known, and its budget needs it"
-        raise UsageError(why, hint="add --price 0.006USD (per minute of audio; or 0.00USD)")
-    per_minute = Money.parse_written(written_price(price or "0"))
-    if price is not None:
-        route["price_per_minute"] = str(per_minute)
-    if per_minute.micro or budget:
-        route["budget"] = written_price(budget or _DAILY_BUDGET + per_minute.currency)
-    if not per_minute.micro and service is None:
-        route["timeout_secs"] = _OWN_SERVER_TIMEOUT_S
-    if new.key_env:
-        route["api_key"] = f"${{{new.key_env}}}"
+    route, per_minute = _route_table(new, url, service, price=price, budget=budget)
     proposed = ProposedRoute(
         {"name": TRANSCRIPTION},
         needs_key=service is not None,
@@ -72,6 +54,7 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
         test = session.call(
             operations.add_transcription, route, key, replace=new.replace, test=not new.no_test
         )
+    # The test may have found that the server uses whisper.cpp's path.
     saved = session.last_config().section(RouterConfig).transcription
     if saved and saved.path != TRANSCRIPTION_PATH:
         route |= {"base_url": str(saved.base_url), "path": saved.path}
@@ -81,7 +64,8 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
         lines.append(f"a minute of audio costs {per_minute}; it may spend {route['budget']} a day")
     if test is not None:
         lines.append(f"it responded in {test.seconds:g} s")
-        lines += [test.text] if test.ok else []
+        if test.ok:
+            lines.append(test.text)
     result = {"name": TRANSCRIPTION, **route, "test": asdict(test) if test else None}
     session.answer(result, text=lines)
     if test is not None and not test.ok:
@@ -93,10 +77,48 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
         output.note(f"the node reads {route['api_key']} from the environment in which it started")
 
 
+def _route_table(
+    new: NewRoute,
+    url: Url,
+    service: _HostedService | None,
+    *,
+    price: str | None,
+    budget: str | None,
+) -> tuple[dict[str, Any], Money]:
+    """Return the `[router.transcription]` table with its defaults, and the price per minute.
+
+    Raises UsageError if the price is unknown, unless the server is local and has no budget.
+    """
+    route: dict[str, Any] = {
+        "base_url": str(url),
+        "model": new.model or (service.model if service else _USUAL_MODEL),
+    }
+    if service and route["model"] == service.model:
+        price = price or service.price_per_minute
+    if price is None and (budget or service or not is_loopback(url)):
+        why = f"the price of {route['model']} is not known, and its budget needs it"
+        raise UsageError(why, hint="add --price 0.006USD (per minute of audio; or 0.00USD)")
+    per_minute = Money.parse_written(written_price(price or "0"))
+    if price is not None:
+        route["price_per_minute"] = str(per_minute)
+    is_paid = per_minute.micro > 0
+    if is_paid or budget:
+        route["budget"] = written_price(budget or _DAILY_BUDGET + per_minute.currency)
+    if not is_paid and service is None:
+        route["timeout_secs"] = _OWN_SERVER_TIMEOUT_S
+    if new.key_env:
+        route["api_key"] = f"${{{new.key_env}}}"
+    return route, per_minute
+
+
 def _server(new: NewRoute) -> tuple[Url, _HostedService | None]:
-    """Return the base URL, and the hosted service that it belongs to, if any."""
+    """Return the base URL, and the hosted service that it belongs to, if any.
+
+    `new.provider` is the name of a hosted service, or the address of a server.
+    """
     service = _HOSTED.get(new.provider.lower())
-    if service is None and (new.url or not re.search("[.:]", new.provider)):
+    is_address = "." in new.provider or ":" in new.provider
+    if service is None and (new.url or not is_address):
         raise UsageError(f"--transcription expects a server's URL, or one of {', '.join(_HOSTED)}")
     url = typed_url(new.url or (service.base_url if service else new.provider))
     if url.query:

@@ -3,9 +3,10 @@
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -18,7 +19,6 @@ from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.providers import PROVIDERS
 from akshi_mesh.features.inference.routes import is_loopback
 from akshi_mesh.features.inference.transcription.request import (
-    TEST_HINT,
     TranscriptionFailed,
     request_transcript,
 )
@@ -40,6 +40,12 @@ WHISPER_CPP_PATH: Final = "/inference"
 _KEY_HEADER: Final = PROVIDERS["openai"].key_header
 
 
+class _TestRun(NamedTuple):
+    result: RouteTest
+    has_transcript: bool  # a truncated transcript counts, although its result is not `ok`
+    hint: str = ""  # how to fix a missing transcript
+
+
 @dataclass(frozen=True, slots=True)
 class TranscriptionEditor:
     """Manages `[router.transcription]` in the file that `editor` edits."""
@@ -47,6 +53,7 @@ class TranscriptionEditor:
     editor: RouteEditor
 
     def listed(self) -> list[RouteInfo]:
+        """Return the route as `models list` shows it, or an empty list if there is none."""
         route = self.editor.trials.section.transcription
         if route is None:
             return []
@@ -70,31 +77,31 @@ class TranscriptionEditor:
 
     async def test(self, route: TranscriptionConfig) -> RouteTest:
         """Send the sample to `route`. Like a test prompt, it counts against no budget."""
-        test, _ = await self._run_test(route, key=None)
-        return test
+        return (await self._run_test(route, key=None)).result
 
-    async def _run_test(self, route: TranscriptionConfig, key: str | None) -> tuple[RouteTest, str]:
-        """Return the result of a test, and a hint if the server returned no transcript."""
+    async def _run_test(self, route: TranscriptionConfig, key: str | None) -> _TestRun:
+        """Send the sample to `route`, with the API key `key` instead of the stored one if given."""
         trials = self.editor.trials
         vault = trials.connect()
         if key is not None:
             vault = OneKey(key, *_KEY_HEADER)
         if route.is_paid and trials.is_halted():
-            return RouteTest(TRANSCRIPTION, ok=False, seconds=0.0, why=KILL_SWITCH), _RESUME
+            halted = RouteTest(TRANSCRIPTION, ok=False, seconds=0.0, why=KILL_SWITCH)
+            return _TestRun(halted, has_transcript=False, hint=_RESUME)
         audio = await trio.Path(SAMPLE).read_bytes()
         if route.language:  # the sample is in English, whatever the owner speaks
             route = dataclasses.replace(route, language="en")
         began_s = trio.current_time()
         failure = None
         try:
-            heard = await request_transcript(route, vault, audio, RequestContext())
+            transcript = await request_transcript(route, vault, audio, RequestContext())
         except TranscriptionFailed as failed:
             failure = failed
         except PortRefused as refusal:
             failure = TranscriptionFailed(refusal.why)
         seconds = round(trio.current_time() - began_s, 2)
         if failure is None:
-            return _judge_transcript(heard.text, seconds), ""
+            return _TestRun(_judge_transcript(transcript.text, seconds), has_transcript=True)
         test = RouteTest(
             TRANSCRIPTION,
             ok=False,
@@ -103,7 +110,31 @@ class TranscriptionEditor:
             status=failure.status,
             unreachable=failure.unreachable,
         )
-        return test, failure_hint(test, route.url) if failure.hint == TEST_HINT else failure.hint
+        hint = failure.specific_hint or failure_hint(test, route.url)
+        return _TestRun(test, has_transcript=False, hint=hint)
+
+    async def _find_working_table(
+        self, table: Mapping[str, Any], key: str | None
+    ) -> tuple[Mapping[str, Any], RouteTest]:
+        """Test `table`, and then whisper.cpp's path if the server does not have OpenAI's.
+
+        Return the table that produced a transcript, and its test. Raises CommandFailed if none did.
+        """
+        route = read_table(TranscriptionConfig, table, key)
+        run = await self._run_test(route, key)
+        if run.result.status == HTTPStatus.NOT_FOUND and "path" not in table:
+            root = str(route.base_url).removesuffix(WHISPER_CPP_PATH).removesuffix("/v1")
+            other_table = {**table, "base_url": root, "path": WHISPER_CPP_PATH}
+            other_route = read_table(TranscriptionConfig, other_table, key)
+            other_run = await self._run_test(other_route, key)
+            if other_run.result.status != HTTPStatus.NOT_FOUND:
+                table = other_table
+                route = other_route
+                run = other_run
+        if not run.has_transcript:
+            why = f"{route.model} at {route.url}: {run.result.why}; nothing was changed"
+            raise CommandFailed(why, hint=run.hint)
+        return table, run.result
 
     async def add(
         self, table: Mapping[str, Any], key: str | None, *, replace: bool, test: bool
@@ -112,6 +143,7 @@ class TranscriptionEditor:
 
         If the server has whisper.cpp's path instead of OpenAI's, that path is saved. A server that
         drops the end of a long recording is saved too, although the returned test is not `ok`.
+        Without `test`, nothing is sent and the result is None.
 
         Raises:
             BadRequest: the route or the key is invalid, or there already is a route.
@@ -119,35 +151,19 @@ class TranscriptionEditor:
         """
         route = read_table(TranscriptionConfig, table, key)
 
-        def apply_to(edit: ConfigEdit) -> None:
-            if edit.get(TABLE) is not None and not replace:
-                raise BadRequest(
-                    "this node already has a transcription route", hint="add --replace"
-                )
-            edit.set(TABLE, table)
-            edit.check()
-
         def write() -> ConfigEdit:
             with changing(self.editor.path) as edit:
-                apply_to(edit)
+                _set_table(edit, table, replace=replace)
             return edit
 
         # Validate the edit first, because the test may cost money.
-        await trio.to_thread.run_sync(lambda: apply_to(ConfigEdit(self.editor.path)))
-        result, hint = await self._run_test(route, key) if test else (None, "")
-        if result and result.status == HTTPStatus.NOT_FOUND and "path" not in table:
-            root = str(route.base_url).removesuffix(WHISPER_CPP_PATH).removesuffix("/v1")
-            other_table = {**table, "base_url": root, "path": WHISPER_CPP_PATH}
-            other = read_table(TranscriptionConfig, other_table, key)
-            other_result, other_hint = await self._run_test(other, key)
-            if other_result.status != HTTPStatus.NOT_FOUND:
-                table = other_table
-                route = other
-                result = other_result
-                hint = other_hint
-        if result and hint:  # the server returned no transcript
-            why = f"{route.model} at {route.url}: {result.why}; nothing was changed"
-            raise CommandFailed(why, hint=hint)
+        draft = await trio.to_thread.run_sync(ConfigEdit, self.editor.path)
+        await trio.to_thread.run_sync(partial(_set_table, draft, table, replace=replace))
+        result = None
+        if test:
+            table, result = await self._find_working_table(table, key)
+            route = read_table(TranscriptionConfig, table, key)
+        # Cancellation must not leave the route in the file without its key.
         with trio.CancelScope(shield=True):
             edit = await trio.to_thread.run_sync(write)
             if key is not None and route.api_key is None:
@@ -167,6 +183,13 @@ class TranscriptionEditor:
         await self.editor.reload()
         await self.editor.delete_key(TRANSCRIPTION)
         return f"{TRANSCRIPTION} was removed"
+
+
+def _set_table(edit: ConfigEdit, table: Mapping[str, Any], *, replace: bool) -> None:
+    if edit.get(TABLE) is not None and not replace:
+        raise BadRequest("this node already has a transcription route", hint="add --replace")
+    edit.set(TABLE, table)
+    edit.check()
 
 
 def _judge_transcript(transcript: str, seconds: float) -> RouteTest:

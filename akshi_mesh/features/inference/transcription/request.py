@@ -10,7 +10,7 @@ import trio
 
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.inference.config import TranscriptionConfig
-from akshi_mesh.http.client import CertificateRejected, RequestContext, post
+from akshi_mesh.http.client import RequestContext, connection_problem, post
 from akshi_mesh.http.fetcher import without_secrets
 from sandbox.errors import MalformedInput, RequestFailed
 from sandbox.formats import long_json
@@ -20,7 +20,7 @@ from sandbox.ports import SecretsPort
 
 RESPONSE_BYTES_MAX: Final = 1 << 20  # `verbose_json` takes about 5 kB per minute
 WHY_CHARS_MAX: Final = 200
-TEST_HINT: Final = "on the node, run: akshi-node models test transcription"
+_TEST_HINT: Final = "on the node, run: akshi-node models test transcription"
 # Servers choose a decoder by the file name, but a messenger's names are unreliable: Telegram calls
 # Ogg files `.oga`, which not every server accepts. So the name is derived from the first bytes.
 _SIGNATURES: Final = (
@@ -45,19 +45,21 @@ class TranscriptionFailed(CommandFailed):
     """The server returned no transcript.
 
     Attributes:
+        specific_hint: the fix for this failure, if known. Otherwise `hint` suggests a test.
         status: the HTTP status, if it responded.
         unreachable: "certificate" or "connection", if nothing was sent.
     """
 
     def __init__(
-        self, why: str, *, hint: str = TEST_HINT, status: int | None = None, unreachable: str = ""
+        self, why: str, *, hint: str | None = None, status: int | None = None, unreachable: str = ""
     ) -> None:
-        super().__init__(why, hint=hint)
+        super().__init__(why, hint=hint or _TEST_HINT)
+        self.specific_hint = hint
         self.status = status
         self.unreachable = unreachable
 
 
-class HeardText(NamedTuple):
+class Transcript(NamedTuple):
     """A server's response. `duration_s` is the recording's length, if the server reported it."""
 
     text: str
@@ -66,16 +68,16 @@ class HeardText(NamedTuple):
 
 async def request_transcript(
     route: TranscriptionConfig, vault: SecretsPort, audio: bytes, context: RequestContext
-) -> HeardText:
+) -> Transcript:
     """Transcribe `audio`. The request is never repeated.
 
     Raises:
-        TranscriptionFailed: `context` tells whether anything was sent.
+        TranscriptionFailed: there is no transcript. `context` records whether anything was sent.
         PortRefused: the API key cannot be used.
     """
     extension, media_type = _format_of(audio)
     boundary = secrets.token_hex(16)
-    body = _form(route, boundary, f"audio.{extension}", media_type, audio)
+    body = _multipart_body(route, boundary, f"audio.{extension}", media_type, audio)
     headers = [("Content-Type", f"multipart/form-data; boundary={boundary}")]
     headers += [(key.header, key.value) for key in vault.injections(route.user, route.url, "POST")]
     try:
@@ -93,9 +95,9 @@ async def request_transcript(
         hint = "if it is only slow, raise timeout_secs under [router.transcription]"
         raise TranscriptionFailed(why, hint=hint) from None
     except RequestFailed as failure:
-        cause = "certificate" if isinstance(failure, CertificateRejected) else "connection"
+        unreachable = "" if context.has_left else connection_problem(failure)
         why = f"the request to the transcription server failed: {failure.why}"
-        raise TranscriptionFailed(why, unreachable="" if context.has_left else cause) from failure
+        raise TranscriptionFailed(why, unreachable=unreachable) from failure
     with LoopShare().charged():
         data = await without_secrets(vault.redactor(route.user, route.url), data)
         try:
@@ -105,9 +107,10 @@ async def request_transcript(
     if not isinstance(response, dict):
         response = {}
     if status == HTTPStatus.OK and isinstance(response.get("text"), str):
-        return HeardText(response["text"].encode(errors="replace").decode(), _duration(response))
+        text = response["text"].encode(errors="replace").decode()  # JSON allows lone surrogates
+        return Transcript(text, _duration(response))
     why = f"the transcription server returned no transcript (HTTP {status}){_reason(response)}"
-    hint = _FORMAT_HINTS.get(extension, TEST_HINT) if status in _UNDECODABLE else TEST_HINT
+    hint = _FORMAT_HINTS.get(extension) if status in _UNDECODABLE else None
     raise TranscriptionFailed(why, hint=hint, status=status)
 
 
@@ -120,7 +123,7 @@ def _format_of(audio: bytes) -> tuple[str, str]:
     raise TranscriptionFailed("the recording is not in a known audio format", hint=hint)
 
 
-def _form(
+def _multipart_body(
     route: TranscriptionConfig, boundary: str, name: str, media_type: str, audio: bytes
 ) -> bytes:
     # Whisper reports the billed duration in `verbose_json`, which OpenAI's other models reject.
@@ -136,8 +139,10 @@ def _form(
 
 
 def _duration(response: dict[str, Any]) -> float | None:
+    """Return the billed duration in seconds, or else the recording's, or None."""
     usage = response.get("usage")
-    for seconds in (isinstance(usage, dict) and usage.get("seconds"), response.get("duration")):
+    billed_s = usage.get("seconds") if isinstance(usage, dict) else None
+    for seconds in (billed_s, response.get("duration")):
         if isinstance(seconds, int | float) and 0 < seconds < math.inf:
             return seconds
     return None

@@ -42,9 +42,11 @@ async def transcribe(node: "NodeContext", route: TranscriptionConfig, audio: byt
 
 
 async def _transcribe_paid(node: "NodeContext", route: TranscriptionConfig, audio: bytes) -> str:
+    """Reserve the cost of the longest possible duration, transcribe, and settle the actual cost."""
     spend = node.ports.spend
     if spend is None:
         raise TranscriptionFailed("this installation cannot enforce the transcription budget")
+    # The ledger identifies a payment by a task ID and a call number, but there is no task here.
     payment = secrets.token_bytes(32)
     longest_s = max(await trio.to_thread.run_sync(longest_duration_s, audio), BILLED_S_MIN)
     cost = Cost(_price(route, longest_s), INFERENCE, route.url.origin)
@@ -56,8 +58,10 @@ async def _transcribe_paid(node: "NodeContext", route: TranscriptionConfig, audi
     except BaseException as failure:
         status = failure.status if isinstance(failure, TranscriptionFailed) else None
         is_rejected = HTTPStatus.BAD_REQUEST <= (status or 0) < HTTPStatus.INTERNAL_SERVER_ERROR
-        settle = spend.lose if context.has_left and not is_rejected else spend.release
-        settle(task_id=payment, number=0)
+        if context.has_left and not is_rejected:  # the provider may have charged for it
+            spend.lose(task_id=payment, number=0)
+        else:
+            spend.release(task_id=payment, number=0)
         raise
     # The duration is capped, so that one bogus response cannot exhaust the node's budget.
     billed_s = min(transcript.duration_s or longest_s, PLAUSIBLE_FACTOR * longest_s)
