@@ -168,14 +168,11 @@ class TrustedNodes(Protocol):
     def replace(self, store: TrustStore) -> None:
         """Durably replace the whole trust store. Raises StorageUnavailable."""
 
-    def precede(
-        self, listener: Callable[[TrustStore, TrustStore], None], *, is_check: bool = False
-    ) -> None:
-        """Register `listener` to be called with the old and new trust store before each change.
+    def before_write(self, listener: Callable[[TrustStore, TrustStore], None]) -> None:
+        """Call `listener` with the old and new store before each change. It may raise to abort."""
 
-        The listener can abort the change by raising. Listeners registered with `is_check` run
-        first.
-        """
+    def add_check(self, check: Callable[[TrustStore, TrustStore], None]) -> None:
+        """Like `before_write`, but `check` runs first and must not have side effects."""
 
     def check(self, store: TrustStore) -> None:
         """Run the registered checks on `store` without saving it. Raises if one refuses it."""

@@ -396,7 +396,7 @@ def build(node: NodeContext) -> DevicesService:
     service = DevicesService(node)
     node.router.on_message[DEVICES] = service.exchange.receive
     node.observers.append(service.exchange)
-    node.trust.precede(service.entries.refuse_removed, is_check=True)
+    node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)
     node.trust.former_devices.fill(service.entries.former_devices)
     node.trust.limiting_devices.fill(service.entries.limits.chain)

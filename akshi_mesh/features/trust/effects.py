@@ -76,7 +76,7 @@ class TrustEffects:
         self._configured: tuple[PeerAddress, ...] = ()
         self._limited_of: tuple[TrustStore, list[Trusted]] = TrustStore(), []
         self._asked_ms = 0
-        self.trust.precede(self._accept_forks)
+        self.trust.before_write(self._accept_forks)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

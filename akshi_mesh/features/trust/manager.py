@@ -1,7 +1,9 @@
 """Decide which nodes are trusted and what they may do, and save changes to the trust file.
 
 A node gets permissions from three sources: its entry in the trust file, a signed grant that it has
-presented, and the rules for its tags if it is a fleet member.
+presented, and the rules for its tags if it is a fleet member. Each source lists `Right`s (which
+agents, models and journals the node may use) and a `Scope` (the capabilities and the budget that
+agents have while they work for that node). A `TagLine` is the rule for one tag.
 """
 
 import shlex
@@ -74,8 +76,8 @@ class TrustManager:
     Expiry is checked against the latest time seen so far, so a small backward clock step does not
     revive expired trust. Only the correction of a clock that was far ahead does.
 
-    `act` is the kind of permission: "a2a" for an agent, or "inference" for a model. With
-    "inference", the `agent` argument is the name of the model.
+    `act` is the kind of permission, as in `Right`: "a2a" for an agent, or "inference" for a model.
+    Where a method takes an `act`, its `target` is the name of that agent or model.
     """
 
     members: "MemberBook"  # set after construction, because it refers back to this manager
@@ -90,12 +92,12 @@ class TrustManager:
     ) -> None:
         self._home = home
         self._clock_ms = now_ms
-        self._high_ms = stored_ms  # the latest time seen so far, even before a restart
+        self._latest_ms = stored_ms  # the latest time seen so far, even before a restart
         self.grants = grants
         self._store = load_trust(home)
         self._listeners: list[Listener] = []
         self._checks: list[Listener] = []
-        self._preceding: list[Listener] = []
+        self._before_write: list[Listener] = []
         self.reserve: DiskReserve | None = None  # space to save a change on a full disk
         # Returns the key and name of each device that was removed from the owner's group.
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
@@ -111,10 +113,10 @@ class TrustManager:
         now_ms = self.now_ms()
         trusted = self._entry(public_key, now_ms)
         if grant := self._presented_grant(public_key, now_ms):
-            trusted = _joined(trusted, public_key, grant.last, grant.until_ms)
+            trusted = _with_permissions(trusted, public_key, grant.last, grant.until_ms)
         if member := self._member(public_key):
-            line = _merge_rules(self._tag_rules(public_key))
-            trusted = _joined(trusted, public_key, line, member.until_ms)
+            rule = _merge_rules(self._tag_rules(public_key))
+            trusted = _with_permissions(trusted, public_key, rule, member.until_ms)
         return trusted
 
     def _entry(self, key: bytes, now_ms: int) -> Trusted | None:
@@ -128,17 +130,17 @@ class TrustManager:
         return self.members.get(key) if self._store.fleets else None
 
     def _tag_rules(
-        self, key: bytes, agent: str | None = None, act: str = "a2a"
+        self, key: bytes, target: str | None = None, act: str = "a2a"
     ) -> tuple[TagLine, ...]:
         """Return the permission rules that apply to a fleet member through its tags.
 
-        With `agent`, return only the rules that allow tasks to that agent.
+        With `target`, return only the rules that cover that agent or model.
         """
         member = self._member(key)
         if member is None:
             return ()
         lines = self._store.fleets[member.fleet].lines_for(member.tags)
-        return tuple(line for line in lines if agent is None or line.covers(act, agent))
+        return tuple(line for line in lines if target is None or line.covers(act, target))
 
     def may_dial(self, public_key: bytes) -> bool:
         """Return whether a node is trusted, or could still prove to be a fleet member."""
@@ -187,16 +189,18 @@ class TrustManager:
         """
         member = self._member(public_key)
         rules = self._tag_rules(public_key, agent) if agent is not None else ()
-        entry_allows = self._allowing(public_key, agent).entry is not None
+        entry_allows = self._sources_allowing(public_key, agent).entry is not None
         prefers_entry = entry_allows or (self.has_entry(public_key) and not rules)
         if member is None or prefers_entry:
             return f"akshi-node trust add {Did(public_key)}"
-        # "*" sorts first, so `max` prefers a specific tag to the rule for all members.
-        allowing = [line.tag for line in rules] if agent else []
-        tag = max(allowing) if allowing else min(member.tags, default=EVERY_MEMBER)
-        return self.command_of(self._store.fleets[member.fleet], tag)
+        if agent and rules:
+            # "*" sorts first, so `max` prefers a specific tag to the rule for all members.
+            tag = max(rule.tag for rule in rules)
+        else:
+            tag = min(member.tags, default=EVERY_MEMBER)
+        return self.command_for_tag(self._store.fleets[member.fleet], tag)
 
-    def command_of(self, fleet: Fleet, tag: str) -> str:
+    def command_for_tag(self, fleet: Fleet, tag: str) -> str:
         """Return the start of the `trust add` command that gives permissions to a fleet's `tag`.
 
         The command is shown to peers, so it never uses the owner's private name for the fleet.
@@ -205,24 +209,24 @@ class TrustManager:
         is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
         return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
 
-    def shared_amount(
-        self, public_key: bytes, agent: str, act: str = "a2a"
+    def shared_budget(
+        self, public_key: bytes, target: str, act: str = "a2a"
     ) -> tuple[Fleet, TagLine] | None:
-        """Return the fleet and tag rule whose shared budget pays for a member's use of `agent`.
+        """Return the fleet and tag rule whose shared budget pays for a member's use of `target`.
 
         Return None if the node is not a fleet member, has no budget, or uses its own budget.
         """
         member = self._member(public_key)
-        scope = self.scope(public_key, agent, act)
+        scope = self.scope(public_key, target, act)
         if member is None or scope is None or scope.spend is None:
             return None
-        entry, grant = self._allowing(public_key, agent, act)
+        entry, grant = self._sources_allowing(public_key, target, act)
         own_sources = (entry, grant and grant.last)
         if any(source and source.scope.spend == scope.spend for source in own_sources):
             return None
         line = next(
             rule
-            for rule in self._tag_rules(public_key, agent, act)
+            for rule in self._tag_rules(public_key, target, act)
             if rule.scope.spend == scope.spend
         )
         return self._store.fleets[member.fleet], line
@@ -245,55 +249,55 @@ class TrustManager:
             raise NotFound(f"no trusted node is named {who!r}", hint="akshi-node trust list")
         return trusted.public_key
 
-    def scope(self, public_key: bytes, agent: str | None = None, act: str = "a2a") -> Scope | None:
-        """Return the capability scope for a node's tasks to `agent`, or None if it may send none.
+    def scope(self, public_key: bytes, target: str | None = None, act: str = "a2a") -> Scope | None:
+        """Return the capability scope for a node's use of `target`, or None if it may not use it.
 
         A trust entry, grant or tag rule only contributes its scope to the agents that it allows
         itself. Combining them therefore never gives an agent a capability that no single source
-        allows for it. If `agent` is None, all sources count.
+        allows for it. If `target` is None, all sources count.
         """
-        entry, grant = self._allowing(public_key, agent, act)
+        entry, grant = self._sources_allowing(public_key, target, act)
         scopes = [source.scope for source in (entry, grant and grant.last) if source]
-        lines = self._tag_rules(public_key, agent, act)
-        if lines or (agent is None and self._member(public_key)):
+        lines = self._tag_rules(public_key, target, act)
+        if lines or (target is None and self._member(public_key)):
             scopes.append(_merge_rules(lines).scope)
         return reduce(Scope.join, scopes) if scopes else None
 
     def budget_delegations(
-        self, public_key: bytes, agent: str, act: str = "a2a"
+        self, public_key: bytes, target: str, act: str = "a2a"
     ) -> tuple[GrantHop, ...]:
-        """Return the delegations through which a node got its budget for using `agent`.
+        """Return the delegations through which a node got its budget for using `target`.
 
         A budget can be passed on through a chain of signed grants. The result is that chain without
         its last link, which is the grant to the node itself. It is empty if the budget was not
         delegated.
         """
-        entry, grant = self._allowing(public_key, agent, act)
+        entry, grant = self._sources_allowing(public_key, target, act)
         if grant is None or grant.last.scope.spend is None:
             return ()
         if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
             return ()  # its trust entry has at least that budget
-        if self.shared_amount(public_key, agent, act):
+        if self.shared_budget(public_key, target, act):
             return ()  # its fleet tag has a larger budget
         return grant.links[:-1]
 
     def entry_allows(self, public_key: bytes, agent: str) -> bool:
         """Return whether the trust file lets a node send tasks to `agent`."""
-        entry = self._allowing(public_key, agent).entry
+        entry = self._sources_allowing(public_key, agent).entry
         return bool(entry or self._tag_rules(public_key, agent))
 
-    def _allowing(self, key: bytes, agent: str | None, act: str = "a2a") -> _OwnSources:
-        """Return a node's (trust entry, grant). Each is None unless it allows tasks to `agent`.
+    def _sources_allowing(self, key: bytes, target: str | None, act: str = "a2a") -> _OwnSources:
+        """Return a node's (trust entry, grant). Each is None unless it covers `target`.
 
-        If `agent` is None, any valid entry or grant is returned.
+        If `target` is None, any valid entry or grant is returned.
         """
         now_ms = self.now_ms()
         entry = self._entry(key, now_ms)
         grant = self._presented_grant(key, now_ms)
-        if agent is not None:
-            if entry and not _allows(entry.rights, agent, act):
+        if target is not None:
+            if entry and not _allows(entry.rights, target, act):
                 entry = None
-            if grant and not _allows(grant.last.rights, agent, act):
+            if grant and not _allows(grant.last.rights, target, act):
                 grant = None
         return _OwnSources(entry, grant)
 
@@ -314,8 +318,8 @@ class TrustManager:
 
     def now_ms(self) -> int:
         """Return the time used for expiry checks, which ignores small backward clock steps."""
-        self._high_ms = latest_ms(self._clock_ms(), self._high_ms)
-        return self._high_ms
+        self._latest_ms = latest_ms(self._clock_ms(), self._latest_ms)
+        return self._latest_ms
 
     def _presented_grant(self, public_key: bytes, now_ms: int) -> Grant | None:
         if self.grants is None or public_key not in self.grants.shown:
@@ -335,10 +339,11 @@ class TrustManager:
         return entry is not None and entry.approves
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool:
+        """Return whether any of a node's permissions, even a wildcard, allows `act` on `target`."""
         trusted = self.lookup(public_key)
         return trusted is not None and trusted.covers(act, target)
 
-    def names(self, public_key: bytes, right: Right) -> bool:
+    def is_granted_by_name(self, public_key: bytes, right: Right) -> bool:
         """Return whether the owner explicitly gave a node `right`, rather than via a wildcard.
 
         For a delegated grant, every link in the chain must list `right` exactly. Otherwise the
@@ -354,7 +359,7 @@ class TrustManager:
 
     def named_rights(self) -> Iterator[Right]:
         """Yield every explicitly given permission, even if its holder has not connected yet."""
-        return self._rights_with(self._store)
+        return self._rights_including(self._store)
 
     def honoured_grants(self) -> Iterable[Grant]:
         """Return the valid grants that give access to this node."""
@@ -363,9 +368,9 @@ class TrustManager:
     def is_open_to_others(self, agent: str) -> bool:
         """Return whether any node but the owner's devices may send tasks to `agent`."""
         others = (entry for entry in self._store if not entry.approves)
-        return any(right.covers("a2a", agent) for right in self._rights_with(others))
+        return any(right.covers("a2a", agent) for right in self._rights_including(others))
 
-    def _rights_with(self, entries: Iterable[Trusted]) -> Iterator[Right]:
+    def _rights_including(self, entries: Iterable[Trusted]) -> Iterator[Right]:
         """Yield the permissions of `entries`, and those of all fleet tags and valid grants."""
         lines = (line for fleet in self._store.fleets.values() for line in fleet.lines)
         hops = (grant.links[0] for grant in self.honoured_grants())
@@ -374,15 +379,19 @@ class TrustManager:
             yield from source.rights
 
     def listen(self, listener: Listener) -> None:
+        """Register `listener` to be called after each change has taken effect."""
         self._listeners.append(listener)
 
-    def precede(self, listener: Listener, *, is_check: bool = False) -> None:
-        """Register `listener` to be called before each trust change is written.
+    def before_write(self, listener: Listener) -> None:
+        """Register `listener` to be called before each change is written. It may raise to abort."""
+        self._before_write.append(listener)
 
-        If it raises, the change is aborted. With `is_check`, it runs before the other listeners,
-        which may have side effects such as writing the audit log.
+    def add_check(self, check: Listener) -> None:
+        """Register `check`, which has no side effects and raises to refuse a change.
+
+        Checks run before the `before_write` listeners, which may write to the audit log.
         """
-        (self._checks if is_check else self._preceding).append(listener)
+        self._checks.append(check)
 
     def check(self, store: TrustStore) -> None:
         """Run the registered checks on `store` without saving it. Raises if one refuses it."""
@@ -394,12 +403,13 @@ class TrustManager:
 
         Raises:
             StoreFull, StoreReadOnly, StoreUnreadable: the write failed, and nothing was changed.
+            Exception: whatever a check or a `before_write` listener raises.
         """
         if store == self._store:
             return
         before = self._store
         self.check(store)
-        for listener in self._preceding:
+        for listener in self._before_write:
             listener(before, store)
         try:
             self._save(store)
@@ -408,9 +418,9 @@ class TrustManager:
                 raise
             with self.reserve.lent():
                 self._save(store)
-        self._adopt(store)
+        self._apply(store)
 
-    def _adopt(self, store: TrustStore) -> None:
+    def _apply(self, store: TrustStore) -> None:
         before = self._store
         self._store = store
         for listener in self._listeners:
@@ -438,7 +448,7 @@ class TrustManager:
         try:
             self.replace(after)
         except StorageUnavailable:
-            self._adopt(after)
+            self._apply(after)
             raise
         return True
 
@@ -452,7 +462,7 @@ def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
     )
 
 
-def _joined(
+def _with_permissions(
     trusted: Trusted | None, key: bytes, more: GrantHop | TagLine, until_ms: int
 ) -> Trusted:
     """Add the permissions in `more` to `trusted`, or to a new entry that lasts until `until_ms`."""

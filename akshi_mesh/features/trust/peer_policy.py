@@ -19,7 +19,10 @@ if TYPE_CHECKING:  # commands on a stopped node do not need these modules
 
 
 class PeerPolicy:
-    """Decides which peers may send tasks (`TaskPolicy`) and share journals (`Policy`)."""
+    """Decides which peers may send tasks (`TaskPolicy`) and share journals (`Policy`).
+
+    Those two protocols, in `sync`, document the methods that have no docstring here.
+    """
 
     def __init__(
         self,
@@ -45,7 +48,8 @@ class PeerPolicy:
     def may_task(self, peer: bytes, agent: str) -> str | None:
         """Return None if `peer` may send tasks to `agent`, or else the reason for refusing them.
 
-        Permissions are checked first, so that the names of agents stay private.
+        Permissions are checked first, so that the names of agents stay private. The reason is
+        sent to the peer, which recognizes a missing permission by the prefix REFUSED_RIGHT.
         """
         if peer != self._me and not self._trust.covers(peer, "a2a", agent):
             command = f"{self._trust.command_for(peer)} --allow a2a:{agent}"
@@ -101,4 +105,6 @@ class PeerPolicy:
         """
         if journal in self._mesh:
             return self._trust.covers(peer, act, journal)
-        return journal not in self._local and self._trust.names(peer, Right(act, journal))
+        return journal not in self._local and self._trust.is_granted_by_name(
+            peer, Right(act, journal)
+        )

@@ -153,11 +153,11 @@ class WorkPermissions:
             sponsor = permissions_of(str(Did(key)), self._trust.scope(key) or NOTHING)
             hint = f"akshi-node trust add {sponsor.who}"
             yield Permissions(sponsor.who, its.caps, sponsor.spend_per_day, hint)
-        if shared := self._trust.shared_amount(_key(did), agent, act):
+        if shared := self._trust.shared_budget(_key(did), agent, act):
             fleet, line = shared
             who = f"the tag {line.tag} of {fleet.did}"
             yield Permissions(
-                who, its.caps, its.spend_per_day, self._trust.command_of(fleet, line.tag)
+                who, its.caps, its.spend_per_day, self._trust.command_for_tag(fleet, line.tag)
             )
         for link in self._trust.budget_delegations(_key(did), agent, act):
             giver = str(Did(link.holder))

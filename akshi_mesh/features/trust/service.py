@@ -458,8 +458,8 @@ def build(
     )
     service.reserve = node.reserve
     service.members = _book(node, service, network=lambda: node.network)
-    service.precede(partial(_withdraw_of_removed, node, grants.withdraw_key))
-    service.precede(noting(node.audit))
+    service.before_write(partial(_withdraw_of_removed, node, grants.withdraw_key))
+    service.before_write(noting(node.audit))
     return service
 
 
@@ -496,9 +496,9 @@ def build_offline(node: "StoppedNode") -> TrustService:
     )
     service.reserve = node.reserve
     service.members = _book(node, service, network=lambda: node.config.mesh.network)
-    service.precede(partial(_withdraw_of_removed, node, withdraw))
-    service.precede(note)
-    service.precede(accept_forks)
+    service.before_write(partial(_withdraw_of_removed, node, withdraw))
+    service.before_write(note)
+    service.before_write(accept_forks)
     return service
 
 

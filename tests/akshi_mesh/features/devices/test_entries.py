@@ -63,7 +63,7 @@ class Server:
             reserved_names=lambda: ["auditor"],
             announce=self.announced.append,
         )
-        self.trust.precede(self.entries.refuse_removed, is_check=True)
+        self.trust.add_check(self.entries.refuse_removed)
         self.entries.apply()
 
     def receive(self, make, *names, **fields):

@@ -42,12 +42,12 @@ class InvitingNode:
         )
         reserve = DiskReserve(home / "reserve")
 
-        def precede(before: TrustStore, after: TrustStore) -> None:
+        def withdraw_removed(before: TrustStore, after: TrustStore) -> None:
             for trusted in before:
                 if after.get(trusted.public_key) is None:
                     forget_peer(self.database, trusted.public_key, reserve)
 
-        self.trust.precede(precede)
+        self.trust.before_write(withdraw_removed)
         draws = itertools.count(seed[0] << 8)
         self.invite = InviteService(
             self.database,

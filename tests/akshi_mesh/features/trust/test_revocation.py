@@ -94,7 +94,7 @@ def test_revocation_holds_although_the_trust_file_cannot_be_written(
     """Otherwise, the reporting peer would be blocked, and each retry would add a record."""
     book.replace(book.store.add(LOST))
     asked: list[object] = []
-    book.precede(lambda *change: asked.append(change))
+    book.before_write(lambda *change: asked.append(change))
 
     def refuses(home: Path, _: object) -> None:
         raise KeyFileError(str(home), "lets others in") if why is None else OSError(why, "no")

@@ -26,7 +26,7 @@ def log() -> SmallLog:
 def book(tmp_path: Path, log: SmallLog) -> TrustManager:
     create_node_key(tmp_path)
     book = TrustManager(tmp_path, now_ms=lambda: 0)
-    book.precede(noting(log.log))
+    book.before_write(noting(log.log))
     return book
 
 
