@@ -12,7 +12,10 @@ NOT_HASHED: Final = {"hashed": False}
 
 
 def fingerprint(spec: object) -> bytes:
-    """Serialize a dataclass deterministically, with the names of its class and its fields."""
+    """Serialize a dataclass deterministically, with the names of its class and its fields.
+
+    Renaming the class or a field therefore invalidates the approval requests that are pending.
+    """
     return with_stable_paths(_canonical(spec)).encode()
 
 

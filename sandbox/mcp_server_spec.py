@@ -71,7 +71,8 @@ def variable_error(name: str, value: str) -> str | None:
 class McpServerSpec:
     """The configuration of one MCP server, with its permissions and limits.
 
-    Every list is an allowlist: if empty, nothing is allowed.
+    Every list is an allowlist: if empty, nothing is allowed. The constructor raises MalformedInput
+    for an invalid value.
 
     Attributes:
         argv: The program (a name or absolute path) and its arguments. Empty if `url` is set.
@@ -150,7 +151,7 @@ class McpServerSpec:
             matches(pattern, tool) for pattern in self.tools
         )
 
-    def names(self, tool: str) -> bool:
+    def lists_exactly(self, tool: str) -> bool:
         """Return whether the `tools` allowlist names `tool` exactly, rather than by a wildcard."""
         return tool in self.tools
 
@@ -232,10 +233,10 @@ def download_error(spec: McpServerSpec) -> str | None:
     runner = next((words for words in PACKAGE_RUNNERS if command[: len(words)] == words), None)
     if runner is None:
         return None
-    shown = " ".join(runner)
+    runner_name = " ".join(runner)
     return (
-        f"{shown} downloads its package at each start, and the jail has no network; install it"
-        f" once: akshi-node mcp add {spec.name} --agent AGENT --replace -- {shown} …"
+        f"{runner_name} downloads its package at each start, and the jail has no network; install"
+        f" it once: akshi-node mcp add {spec.name} --agent AGENT --replace -- {runner_name} …"
     )
 
 

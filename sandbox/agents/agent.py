@@ -33,7 +33,7 @@ from sandbox.agents.replay import Replayed, rerun
 from sandbox.agents.task_context import AgentContext, Usage
 from sandbox.agents.trace import Trace
 from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
-from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession
+from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.audit import AuditEvent
 from sandbox.errors import (
@@ -164,7 +164,7 @@ class AgentAudit:
         self._ports.log.note("agent.violation", agent=self._name, task=name, why=why)
         self._stop(f"violation: a worker broke the rules of its jail ({why})")
 
-    def killed(self, ending: Ending, task: TaskRun) -> None:
+    def killed(self, ending: KillReason, task: TaskRun) -> None:
         # The worker is already dead, so a failure to record that changes nothing.
         with contextlib.suppress(AuditUnavailable):
             detail = f"the node killed the worker: {ending}"
@@ -403,7 +403,7 @@ class Agent:
         self._node_stops = self._node_stops or node_stops
         for delay in self._delayed.values():  # the node may exit before the next batch
             delay.cancel()
-        self._end_sessions(Ending.NODE_STOPS if node_stops else Ending.AGENT_STOPPED)
+        self._end_sessions(KillReason.NODE_STOPS if node_stops else KillReason.AGENT_STOPPED)
 
     def bar(self, why: str) -> None:
         """Like `stop`, but also refuse to start or compile the agent until the node restarts."""
@@ -419,7 +419,7 @@ class Agent:
         self._held_hint = hint
         self._lacks_code = False
         self._retry_at_s = math.inf
-        self._end_sessions(Ending.RESTARTED)
+        self._end_sessions(KillReason.RESTARTED)
 
     def _refuse(self, problem: ModuleProblem) -> None:
         self.module_problem = problem
@@ -484,7 +484,7 @@ class Agent:
         Running tasks start over, and reuse the stored results of their earlier host calls.
         """
         self._pool.kill_idle_workers()
-        self._end_sessions(Ending.RESTARTED)
+        self._end_sessions(KillReason.RESTARTED)
 
     async def restart_in_order(self, on_restart: Callable[[], None]) -> None:
         """Restart the agent once its in-flight external calls have finished.
@@ -568,7 +568,7 @@ class Agent:
         finally:
             self._pool.give_back(lease, is_reusable=False)
 
-    def _end_sessions(self, ending: Ending) -> None:
+    def _end_sessions(self, ending: KillReason) -> None:
         for session in list(self.sessions.values()):
             session.end(ending)
         self._pool.kill_idle_workers()
@@ -651,7 +651,7 @@ class Agent:
                 self.usage.add_fuel(session.fuel_used)
             if isinstance(outcome, WorkerBroken | AttemptInterrupted):
                 session.attempt.drop_staged_sql()
-                if session.ending is Ending.RESTARTED:
+                if session.kill_reason is KillReason.RESTARTED:
                     # The owner requested the restart, so it does not use up an attempt.
                     continue
             if not isinstance(outcome, WorkerBroken):
@@ -801,8 +801,8 @@ class Agent:
             outcome, AttemptInterrupted | AttemptParked
         ):
             self._records.withdraw(task)
-        if session.ending in (Ending.TIMEOUT, Ending.CANCELLED):
-            self._records.killed(session.ending, task)
+        if session.kill_reason in (KillReason.TIMEOUT, KillReason.CANCELLED):
+            self._records.killed(session.kill_reason, task)
 
     def _not_run(self, why: str) -> Outcome:
         return AttemptInterrupted(why) if self._node_stops else AttemptFailed("agent-stopped", why)

@@ -214,7 +214,7 @@ class WorkerLease:
         if self.slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
         self._node.kept.discard(self._id)
-        self._give_back(is_reusable=self.session.is_reusable and self.session.ending is None)
+        self._give_back(is_reusable=self.session.is_reusable and self.session.kill_reason is None)
 
     # --- for the calls of the task ----------------------------------------------------------------
 

@@ -58,7 +58,7 @@ _FAILURE_CODES = {
 }
 
 
-class Ending(StrEnum):
+class KillReason(StrEnum):
     """Why the node killed a worker during a task."""
 
     TIMEOUT = "timeout"
@@ -86,12 +86,14 @@ class CallAnswerer(Protocol):
     def accept(self, call: Call) -> None:
         """Register a started call in arrival order, before `answer` runs concurrently."""
 
-    async def answer(self, call: Call) -> Answer: ...
+    async def answer(self, call: Call) -> Answer:
+        """Perform a host call, and return its result for the guest."""
 
     def taken(self, number: int) -> None:
         """Record that the guest has collected the result of a started call."""
 
-    def abandon(self) -> None: ...
+    def abandon(self) -> None:
+        """Cancel the host calls that are in progress."""
 
 
 AnswererT = TypeVar("AnswererT", bound=CallAnswerer)
@@ -99,7 +101,7 @@ AnswererT = TypeVar("AnswererT", bound=CallAnswerer)
 
 @dataclass(slots=True)
 class _StartedCall:
-    is_outside: bool  # the call has an effect outside the node
+    is_external: bool  # the call has an effect outside the node
     has_ended: trio.Event = field(default_factory=trio.Event)
     answer: Answer = ""
 
@@ -110,27 +112,27 @@ class WorkerSession(Generic[AnswererT]):
 
     worker: Worker
     attempt: AnswererT
-    ending: Ending | None = None  # set if the node killed the worker
+    kill_reason: KillReason | None = None  # set if the node killed the worker
     fuel_used: int = 0
     is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
     _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
     _failure: Exception | None = None  # the first exception from any call
     # Only set for a native agent, whose started calls send their results concurrently.
-    _sending: trio.Lock | None = None
+    _send_lock: trio.Lock | None = None
 
     def park(self) -> None:
         """Suspend the task by cancelling its pending host calls without responding to them.
 
         The task's next attempt makes those calls again.
         """
-        assert self.nursery is not None, "a call is open"
+        assert self.nursery is not None, "a task is only parked during a host call"
         self.nursery.cancel_scope.cancel()
 
-    def end(self, why: Ending) -> None:
+    def end(self, why: KillReason) -> None:
         """Kill the worker process, and record `why` unless a reason is already recorded."""
-        if self.ending is None:
-            self.ending = why
+        if self.kill_reason is None:
+            self.kill_reason = why
         self.worker.kill()
         self.attempt.abandon()
 
@@ -140,8 +142,10 @@ class WorkerSession(Generic[AnswererT]):
 
     def expire(self) -> None:
         """Kill the worker at its deadline. Called from the deadline thread, before `abandon`."""
-        if self.ending is None:
-            self.ending = Ending.CANCELLED if self.attempt.is_cancelled else Ending.TIMEOUT
+        if self.kill_reason is None:
+            self.kill_reason = (
+                KillReason.CANCELLED if self.attempt.is_cancelled else KillReason.TIMEOUT
+            )
         self.worker.kill()
 
     def abandon(self) -> None:
@@ -182,8 +186,9 @@ class WorkerSession(Generic[AnswererT]):
         # This value survives only if `park` cancels the nursery.
         outcome: Outcome | WorkerBroken = AttemptParked()
         if context.spec.command:
-            self._sending = trio.Lock()
-        async with trio.open_nursery() as self.nursery:
+            self._send_lock = trio.Lock()
+        async with trio.open_nursery() as nursery:
+            self.nursery = nursery
             try:
                 outcome = self._outcome_of(await self._serve_calls(frame))
             except Exception as failure:  # re-raised once the started calls have finished
@@ -203,7 +208,7 @@ class WorkerSession(Generic[AnswererT]):
         This lets the task's next attempt reuse their results. Calling `end` interrupts the calls.
         """
         for started in self._started.values():
-            if started.is_outside:
+            if started.is_external:
                 await started.has_ended.wait()
 
     async def _serve_calls(self, frame: Frame) -> Frame:
@@ -218,7 +223,7 @@ class WorkerSession(Generic[AnswererT]):
                 answer = await self._answer(frame)
                 # `task.next` returns the number of a finished call, whose result must arrive first.
                 if frame.function == "task.next" and isinstance(answer, str) and answer:
-                    await self._hand_over(int(answer))
+                    await self._send_result(int(answer))
                 await self._send(AnswerFrame(frame.number, answer))
             frame = await self.worker.receive()
         return frame
@@ -252,16 +257,16 @@ class WorkerSession(Generic[AnswererT]):
             )
         self.attempt.accept(call)
         function = function_of(call)
-        is_outside = function is not None and function.effect is Effect.OUTSIDE
-        self._started[call.number] = started = _StartedCall(is_outside)
+        is_external = function is not None and function.effect is Effect.OUTSIDE
+        self._started[call.number] = started = _StartedCall(is_external)
         self.nursery.start_soon(self._answer_started, call, started)
 
     async def _answer_started(self, call: Call, started: _StartedCall) -> None:
         try:
             started.answer = await self._answer(call)
             started.has_ended.set()
-            if self._sending is not None:
-                await self._hand_over(call.number)
+            if self._send_lock is not None:
+                await self._send_result(call.number)
         except Exception as failure:
             # A native agent may finish its task without waiting for this result.
             if not isinstance(failure, WorkerLost):
@@ -270,7 +275,7 @@ class WorkerSession(Generic[AnswererT]):
                 self.attempt.abandon()
             started.has_ended.set()
 
-    async def _hand_over(self, number: int) -> None:
+    async def _send_result(self, number: int) -> None:
         """Send the guest the result of its asynchronous host call `number`, waiting if necessary.
 
         A wait is only needed during replay, when the stored result of `task.next` reports a call as
@@ -290,10 +295,10 @@ class WorkerSession(Generic[AnswererT]):
         await self._send(AnswerFrame(number, started.answer))
 
     async def _send(self, frame: AnswerFrame) -> None:
-        if self._sending is None:
+        if self._send_lock is None:
             await self.worker.send(frame)
         else:
-            async with self._sending:
+            async with self._send_lock:
                 await self.worker.send(frame)
 
     async def _answer(self, call: Call) -> Answer:
@@ -308,18 +313,18 @@ class WorkerSession(Generic[AnswererT]):
 
     def _outcome_of_kill(self) -> Outcome | None:
         """Return the task's outcome if the node itself killed the worker, or else None."""
-        match self.ending:
+        match self.kill_reason:
             case None:
                 return None
-            case Ending.CANCELLED:
+            case KillReason.CANCELLED:
                 return AttemptCancelled()
-            case Ending.NODE_STOPS:
+            case KillReason.NODE_STOPS:
                 return AttemptInterrupted("the node is stopping")
-            case Ending.RESTARTED:
+            case KillReason.RESTARTED:
                 return AttemptInterrupted("the agent was restarted")
-            case Ending.AGENT_STOPPED:
+            case KillReason.AGENT_STOPPED:
                 return AttemptFailed("agent-stopped", "the agent was stopped")
-            case Ending.TIMEOUT:
+            case KillReason.TIMEOUT:
                 context = self.attempt.agent_context
                 if self.attempt.task.expires_ms <= context.host_context.wall_ms():
                     return AttemptFailed("timeout", "the task expired before it had a result")
@@ -349,7 +354,9 @@ def task_json(task: TaskRun, *, by_owner: bool = False) -> str:
 
     `by_owner` tells a built-in agent that the task came from this node or its owner.
     """
-    sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
+    # The object is assembled as text, because the message is already JSON and may be large.
+    sender = guest_json.write(task.sender)
+    principal = guest_json.write(task.principal or task.sender)
     head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
     if by_owner:
         head += ',"by_owner":true'

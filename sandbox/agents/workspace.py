@@ -19,7 +19,7 @@ from identity.trust import Capability
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.job_mark import ACTED, PROMPTED, RESUMES_MAX, STOPPED, mark_of, resumes_in
 from sandbox.agents.task_context import TaskContext
-from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession
+from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.formats.hints import run_on
@@ -129,7 +129,7 @@ async def outcome_in_workspace(
             if not context.is_abandoned:
                 raise
         if context.is_abandoned:
-            session.end(Ending.CANCELLED if context.is_cancelled else Ending.TIMEOUT)
+            session.end(KillReason.CANCELLED if context.is_cancelled else KillReason.TIMEOUT)
             return await session.outcome(limits)  # reports the first reason passed to `end`
         _begin(context, workspace, resumes)
         if resumes:
@@ -189,7 +189,7 @@ async def _while_allowed(
             set_idle(any(call.needs_others for call in context.calls.values()))
             with trio.move_on_after(POLL_S):
                 await alarm.wait()
-        session.end(Ending.AGENT_STOPPED)
+        session.end(KillReason.AGENT_STOPPED)
         _record(context, AuditEvent.KILLED, refused.code, refused.why)
 
     with context.ports.acts.job(context.agent.name, f"task {context.task.id.hex()[:8]}") as idle:

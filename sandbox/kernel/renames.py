@@ -25,7 +25,10 @@ _rename = getattr(_libc, "renameat2" if libc.LINUX else "renameatx_np", None)
 
 
 def exchange(directory: int, source: str, target: str) -> None:
-    """Swap two files atomically. Without file system support, `source` replaces `target`."""
+    """Swap two files atomically. Raises OSError.
+
+    Without file system support, `source` replaces `target`, whose old contents are then lost.
+    """
     if not _try_rename(directory, source, target, _EXCHANGE):
         os.rename(source, target, src_dir_fd=directory, dst_dir_fd=directory)
 
@@ -41,7 +44,11 @@ def rename_new(directory: int, source: str, target: str) -> None:
 
 
 def is_open_for_writing(descriptor: int) -> bool:
-    """Return whether any process is known to have this file open for writing."""
+    """Return whether any process is known to have this file open for writing.
+
+    `descriptor` must be open for reading only. The result is False wherever the kernel cannot tell:
+    on macOS, on NFS or SMB, and for a file that belongs to another user.
+    """
     if not libc.LINUX:
         return False
     try:

@@ -37,7 +37,10 @@ def with_accepted_schemas(prompt: Prompt, model: str, host: str) -> Prompt:
 
 
 def _rewritten(schema: Any, rewrite: Rewrite) -> Any:
-    """Return a copy of `schema` with `rewrite` applied to each subschema. Never raises."""
+    """Return a copy of `schema` with `rewrite` applied to it and its subschemas. Never raises.
+
+    Only the keywords below are searched for subschemas. Any others are copied unchanged.
+    """
     if isinstance(schema, list):
         return [_rewritten(option, rewrite) for option in schema]
     if not isinstance(schema, dict):
@@ -65,7 +68,7 @@ def _for_gemini(schema: dict[str, Any]) -> None:
     choices = schema.get("enum")
     if "type" not in schema or not isinstance(choices, list):
         return
-    # Gemini accepts only non-empty strings in an enum.
+    # Gemini rejects an enum that has an empty string, a number or a boolean.
     if any(choice == "" or isinstance(choice, int | float) for choice in choices):
         del schema["enum"]
         listed = f"one of {', '.join(map(guest_json.write, choices))}"

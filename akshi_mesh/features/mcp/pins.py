@@ -240,7 +240,7 @@ class Pins:
                 if not spec.allows(name):
                     continue
                 row = known.get(name)
-                may_pin = is_first_sight or (spec.names(name) and row is None)
+                may_pin = is_first_sight or (spec.lists_exactly(name) and row is None)
                 if may_pin or (row is not None and row.pinned == definition.text):
                     self._settle(agent, spec.name, definition, is_new=row is None)
                     usable[name] = definition

@@ -74,7 +74,7 @@ def answer(task: akshi.Task) -> str:
     tools += grants.tools()
     page = WatchedPage(task, tools) if grants.is_watcher and profile.has_fixed_prompt else None
     if page and page.is_unchanged:
-        return page.ending()
+        return page.digest_suffix()
     notes = ""
     for name in servers:
         try:
@@ -119,7 +119,7 @@ def answer(task: akshi.Task) -> str:
         why = f"the assistant has no answer after {unfinished.used}: {_REMEDIES[unfinished.limit]}"
         raise akshi.Unfinished(why) from unfinished
     notes = f"{grants.missing_sources(text)}{notes}"
-    notes += page.ending(text + notes) if page else ""
+    notes += page.digest_suffix(text + notes) if page else ""
     if notes:
         akshi.task.write(notes)
     return text + notes

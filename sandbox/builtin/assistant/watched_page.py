@@ -15,6 +15,7 @@ from akshi_assistant.tools.release_0_6 import PART_CHARS
 from akshi_assistant.tools.reminders import WATCHED_PAGE
 from akshi_attachments import marked
 
+# The node's scheduler recognizes these two markers; the specification defines them.
 _QUIET = "NOTHING_TO_REPORT"
 _DIGEST = "Page digest: "
 
@@ -31,7 +32,7 @@ class WatchedPage:
         self.task = task
         self.is_unchanged = False
         self._digest = ""
-        text = _read(task.parts[0].get("text", ""), tools)
+        text = _read_page(task.parts[0].get("text", ""), tools)
         if not text:
             return
         # Only the first part of a long page was read, so its digest could miss a change.
@@ -43,16 +44,20 @@ class WatchedPage:
         page = f"\nYou have just read that page:\n{marked('read_page', text)}"
         self.task = replace(task, parts=[*parts, {"text": page}])
 
-    def ending(self, answer: str = _QUIET) -> str:
-        """Return the digest lines to append to `answer`, or "" unless it reports nothing."""
+    def digest_suffix(self, answer: str = _QUIET) -> str:
+        """Return the digest lines to append to `answer` if it has nothing to report, or else ""."""
         last_line = answer.strip().rpartition("\n")[2]
         is_quiet = last_line.strip("*`'\". ") == _QUIET  # models add emphasis and quotes
         return f"\n{self._digest}\n{_QUIET}" if self._digest and is_quiet else ""
 
 
-def _read(request: str, tools: Sequence[Tool]) -> str:
+def _read_page(request: str, tools: Sequence[Tool]) -> str:
     """Return the text of the page that `request` names, or "" to leave it to the model."""
-    url = request.partition(f"\n{WATCHED_PAGE}")[2].partition("\n")[0]
+    from akshi_assistant.tools import web  # slow to import, and only a watcher needs it here
+
+    # A schedule only stores text, so the tool that created the watcher put the URL on a line of it.
+    _, _, rest = request.partition(f"\n{WATCHED_PAGE}")
+    url, _, _ = rest.partition("\n")
     reader = next((tool for tool in tools if tool.name == "read_page"), None)
     if reader is None or not url.startswith(("http://", "https://")):
         return ""
@@ -62,8 +67,6 @@ def _read(request: str, tools: Sequence[Tool]) -> str:
         if fault.code in ("cancelled", "approval-denied"):  # the model would only ask again
             raise
         return ""
-    except (NotCalled, ValueError):
+    except (NotCalled, ValueError):  # the model gets this error if it calls the tool itself
         return ""
-    # The tool also reports HTTP errors and redirects as text, which must not count as the page.
-    is_page = isinstance(text, str) and not text.startswith(("Not read:", "The page has moved"))
-    return str(text) if is_page else ""
+    return text if isinstance(text, str) and web.is_page_text(text) else ""

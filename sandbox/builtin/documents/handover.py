@@ -1,7 +1,7 @@
 """Find and attach whole files for the owner's devices. See docs/reference/documents.md."""
 
 from itertools import chain
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import akshi
 
@@ -15,7 +15,7 @@ from sandbox.builtin.documents.search import search
 
 
 class FileRequest(NamedTuple):
-    action: str  # "send" or "find"
+    action: Literal["send", "find"]
     text: str  # a file name for "send", or a query for "find"
 
 
@@ -55,6 +55,7 @@ def _find(query: str, paths: list[str], corpus: Documents) -> akshi.Parts:
 
     words = names.words_of(query)
     scores = {path: names.score(words, path) for path in paths}
+    # The excerpt of each file is from its first matching passage.
     found = dict.fromkeys(names.ranked(scores, words), "")
     for passage in search(corpus, query).passages:
         found[passage.path] = found.get(passage.path) or names.excerpt(words, passage.text)

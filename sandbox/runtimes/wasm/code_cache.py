@@ -1,9 +1,12 @@
 """An on-disk cache of compiled code, which detects corrupt and forged files.
 
 The cache contains machine code, and wasmtime does not detect corruption in it (it missed 143 of 151
-bit flips). Each file therefore starts with a MAC over its contents and name, using a key that only
-the node has. The file is read once, and the worker receives exactly the verified bytes. Precompiled
-code from anyone else is never accepted.
+bit flips). Each file therefore starts with a MAC over its contents and name. The file is read once,
+and the worker receives exactly the verified bytes.
+
+A node's own cache has a key that only that node knows, so its files cannot be forged. The cache of
+the Python runtime that a user's nodes share has a public key. There, the MAC only detects
+corruption, and file ownership prevents forgery.
 """
 
 import contextlib
@@ -63,9 +66,10 @@ class CodeCache:
         return mac.digest()
 
     def has(self, digest: bytes) -> bool:
+        """Return whether there is a file for `digest`, without verifying it."""
         return os.path.exists(self._file(digest))  # noqa: PTH110 - Path.exists can raise
 
-    def recall(self, digest: bytes) -> bytes | None:
+    def load(self, digest: bytes) -> bytes | None:
         """Return the code compiled from the input `digest`, or None if it is missing or invalid."""
         file = self._file(digest)
         try:
@@ -83,7 +87,7 @@ class CodeCache:
         log.warning("aot.forged", file=file.name, why="the MAC does not match; compiling again")
         return None
 
-    def remember(self, digest: bytes, code: bytes) -> None:
+    def store(self, digest: bytes, code: bytes) -> None:
         """Store the code compiled from the input `digest`. A failure is only logged."""
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -99,7 +103,7 @@ class CodeCache:
         """Hold a cross-process lock during the block, so that only one process compiles at a time.
 
         The block runs without the lock if the code for `digest` is already cached, gets cached
-        during the wait, or the wait exceeds LOCK_WAIT_S_MAX.
+        during the wait, or the wait exceeds LOCK_WAIT_S_MAX, and if the directory is unusable.
         """
         with contextlib.ExitStack() as held:
             try:
@@ -137,12 +141,12 @@ def engine_id() -> bytes:
         *(part.read_bytes() for part in sorted(settings.WASI_PARTS.glob("*.wasm"))),
         platform.system(),
         platform.machine(),
-        _processor_features(),
+        _cpu_features(),
     )
     return hashlib.sha256(repr(inputs).encode()).digest()
 
 
-def _processor_features() -> str:
+def _cpu_features() -> str:
     """Return the CPU's feature flags, so that code compiled for another CPU is never loaded."""
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()

@@ -1,4 +1,4 @@
-"""Compiles WebAssembly components to machine code, and Python agents to bytecode.
+"""Compile WebAssembly components to machine code, and Python agents to bytecode.
 
 The input is untrusted, so each compilation runs in its own jailed process, with limits on time and
 memory. The results are cached in a `CodeCache`.
@@ -122,7 +122,7 @@ class Compiler:
         """Compile the WebAssembly component `wasm`, or load it from the cache.
 
         The `allowed` WebAssembly features are only enabled if compilation fails without them.
-        `path` is only used in error messages.
+        `path` is only used in error messages. Raises the same errors as `compiled`.
         """
         features = frozenset[str]()
         while True:
@@ -157,8 +157,8 @@ class Compiler:
         """
         runtime = code.parts["runtime"]
         machine_code = await self._python_runtime(runtime)
-        sdk = await self._bundle(runtime, code.parts["sdk"], self._shared, path)
-        own = await self._bundle(runtime, code.parts["own"], self._cache, path)
+        sdk = await self._bytecode(runtime, code.parts["sdk"], self._shared, path)
+        own = await self._bytecode(runtime, code.parts["own"], self._cache, path)
         return machine_code, await Memfile.written(b"\n".join((sdk, own)))
 
     def should_precompile(self) -> bool:
@@ -166,16 +166,16 @@ class Compiler:
 
         That is worthwhile if it is not cached yet and the machine has enough memory.
         """
-        has_room = machine_memory.total_bytes() >= COMPILING_MACHINE_BYTES
-        return has_room and not self._shared.has(runtime_digest())
+        has_enough_memory = machine_memory.total_bytes() >= COMPILING_MACHINE_BYTES
+        return has_enough_memory and not self._shared.has(runtime_digest())
 
     async def precompile(self) -> None:
         """Compile and cache the Python runtime and SDK before any agent needs them."""
         parts = await trio.to_thread.run_sync(shared_parts)
         await self._python_runtime(parts["runtime"], in_background=True)
-        await self._bundle(parts["runtime"], parts["sdk"], self._shared, RUNTIME)
+        await self._bytecode(parts["runtime"], parts["sdk"], self._shared, RUNTIME)
 
-    async def _bundle(
+    async def _bytecode(
         self, runtime: CodePart, modules: CodePart, cache: CodeCache, path: Path
     ) -> bytes:
         """Compile the Python source `modules` to bytecode, or load the bytecode from `cache`.
@@ -246,10 +246,10 @@ class Compiler:
         """Return the cached code for `digest`, or call `make` and cache its result."""
         # Background work skips the lock, so that it never delays an agent's own compilation.
         async with contextlib.nullcontext() if in_background else self._one_at_a_time:
-            code = await trio.to_thread.run_sync(cache.recall, digest)
+            code = await trio.to_thread.run_sync(cache.load, digest)
             if code is None:
                 code = await make()
-                await trio.to_thread.run_sync(cache.remember, digest, code)
+                await trio.to_thread.run_sync(cache.store, digest, code)
         return code
 
     async def _compile(
@@ -275,7 +275,7 @@ class Compiler:
                 try:
                     return await _receive_code(child, path)
                 except WorkerLost as lost:
-                    raise InvalidAgent(str(path), why=await _why_ended(child, path)) from lost
+                    raise InvalidAgent(str(path), why=await _explain_exit(child, path)) from lost
                 except ProtocolBroken as malformed:
                     raise InvalidAgent(str(path), why=str(malformed)) from malformed
         raise InvalidAgent(
@@ -300,7 +300,7 @@ def read_wasm(path: Path) -> tuple[bytes, bytes]:
     return wasm, hashlib.sha256(wasm).digest()
 
 
-async def _why_ended(child: WorkerProcess, path: Path) -> str:
+async def _explain_exit(child: WorkerProcess, path: Path) -> str:
     """Wait for a compiler process that closed its channel too early, and explain its exit."""
     was_ended_by_node = child.is_killed
     child.kill()

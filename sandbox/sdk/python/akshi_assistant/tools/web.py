@@ -46,6 +46,9 @@ _CONTENT_CHARS_MIN = 1_000  # with less content than this, the model probably ne
 # The reader returns a page as Markdown. docs/spec/reader.md specifies these headings, which follow
 # the page's main content.
 _END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"
+# `read_page` reports redirects and HTTP errors to the model as text with these prefixes.
+_MOVED = "The page has moved"
+_NOT_READ = "Not read:"
 _RESEARCH = (
     "Search the web, only for current information that you cannot know. Any website may see the "
     "question, so leave out private details. Cite the sources."
@@ -95,7 +98,7 @@ class LinkedPageReader(PageReader):
         if url not in self._files:
             response = self._fetch(url)
             if moved := _moved_to(response):
-                return f"The page has moved to {moved}"
+                return f"{_MOVED} to {moved}"
             if not 200 <= response.status < 300:
                 return _error_of(response)
             self._files[url] = file_of(response)
@@ -124,6 +127,11 @@ class LinkedPageReader(PageReader):
 
 # Deriving a tool from a signature is slow, so a task only does that if its model reads a page.
 _READ_PAGE = LinkedPageReader().tool()
+
+
+def is_page_text(result: str) -> bool:
+    """Return whether a result of `read_page` is the page, rather than a redirect or an error."""
+    return not result.startswith((_MOVED, _NOT_READ))
 
 
 def _moved_to(response: Response) -> str:
@@ -155,7 +163,7 @@ def _page_part(text: str, part: int) -> str:
 
 def _error_of(response: Response) -> str:
     """Describe an HTTP error for the model, with the start of the error page."""
-    failure = f"Not read: the server answered with HTTP {response.status}."
+    failure = f"{_NOT_READ} the server answered with HTTP {response.status}."
     text = _page_text(response.url, file_of(response)).text if response.body else ""
     more = "…" if len(text) > ERROR_CHARS_MAX else ""
     return f"{failure} It said:\n{text[:ERROR_CHARS_MAX]}{more}" if text else failure
