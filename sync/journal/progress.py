@@ -1,5 +1,8 @@
 """Track which journal entries a peer has confirmed, to tell the owner how far behind it is.
 
+A journal consists of append-only logs. Peers compare a *digest* of their logs' sizes, and exchange
+one `Row` for each log if the digests differ.
+
 Only a peer's own messages count, so entries that were pushed to it stay unconfirmed until the next
 comparison. A peer can claim anything, and no decision depends on these values.
 """
@@ -34,7 +37,7 @@ class PeerProgress:
     """The size of each log on one peer, as far as the peer has confirmed it."""
 
     compared_ms: int | None = None
-    asked_at: float | None = None  # when this node last requested a confirmation
+    asked_at: float | None = None  # the monotonic time of this node's last confirmation request
     last_unconfirmed: int = 0  # entries that were unconfirmed at this node's last digest
     _sizes: dict[bytes, int] = field(default_factory=dict)  # by log ID
     _asked_digest: bytes = b""

@@ -1,11 +1,14 @@
-"""Writes and signs the journal entries of this node and its agents.
+"""Write and sign the journal entries of this node and its agents.
 
 A task's entries stay private ("staged") until the task succeeds. New entries are then signed
 ("sealed") in batches, with one signature per batch:
 
-    stage ─▶ staged ──commit_staged──▶ released ─┐
-               └──drop_staged──▶ deleted         ├─▶ unsealed ──seal──▶ in the log, signed
-    append ──────────────────────────────────────┘
+    stage ─▶ staged ──commit_staged──▶ committed ──seal──┐
+               └──drop_staged──▶ deleted                 ├─▶ in the log, signed
+    append ─▶ unsealed ────────────────────────────seal──┘
+
+`JournalEngine.flush` calls `seal`, which takes all appended entries but only a bounded number of
+committed ones. An author starts a new log (an "epoch") for a journal in each run of the node.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -34,7 +37,7 @@ from sync.journal.store import Batch, JournalStore, Log, Staged
 from sync.merkle import leaf_hash
 from sync.messages import Randomness
 
-STAGED_BYTES_MAX: Final = 16 << 20  # staged entries per task
+STAGED_BYTES_MAX: Final = 16 << 20  # staged text per task, counted in characters
 RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 _Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
@@ -78,9 +81,10 @@ class JournalWriter:
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
     ) -> str:
-        """Store an entry; the next `flush` signs it and adds it to the journal.
+        """Store an entry; the next `seal` signs it and adds it to the journal.
 
-        To see the entry in the view immediately, call `flush` in the same transaction.
+        To see the entry in the view immediately, call `JournalEngine.flush` in the same
+        transaction.
 
         Returns:
             The entry's id.
@@ -146,7 +150,7 @@ class JournalWriter:
         # Encode the entry now, so that one that is too large is refused while the task still runs.
         encoded = _entry(staged, task_id, self.clock.tick(now.wall_ms)).encode()
         self._check_epochs(journal, author)
-        self._claim(task_id, staged, encoded)
+        self._claim_quotas(task_id, staged, encoded)
         self._staging_tasks().add(task_id)
         return self.store.stage(task_id, number, staged).nonce.hex()
 
@@ -156,7 +160,7 @@ class JournalWriter:
             self._staging = self.store.staging_tasks()
         return self._staging
 
-    def _claim(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
+    def _claim_quotas(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
         if not self._staged_bytes.claim(task_id, len(staged.text)):
             raise JournalError(
                 f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
@@ -181,7 +185,7 @@ class JournalWriter:
     def commit_staged(self, task_id: bytes) -> list[str]:
         """Queue a task's staged entries for signing, in order, and return their IDs.
 
-        Each flush signs a bounded batch, and `has_more` indicates that another flush is needed.
+        Each `seal` signs a bounded batch, and `has_more` indicates that another call is needed.
         """
         self._staged_bytes.forget(task_id)
         if task_id not in self._staging_tasks():
@@ -217,7 +221,7 @@ class JournalWriter:
         self.may_have_unsealed = True
 
     def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries.
+        """Sign the new entries. If some remain for the next call, set `has_more`.
 
         For each batch, yield the updated log and the message to send to peers.
         """
@@ -259,10 +263,7 @@ class JournalWriter:
             )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the log to which `author` appends `journal` entries, creating it on first use.
-
-        An author starts a new log each time that the node starts.
-        """
+        """Return the log to which `author` appends `journal` entries, creating it on first use."""
         log = self.store.own_log(journal, author, self._run)
         if log is not None:
             return log
@@ -275,8 +276,8 @@ class JournalWriter:
     def _seal_batch(self, log: Log, entries: list[_Unsealed], now: Moment) -> tuple[Log, Entries]:
         author = self._authors(log.name.author)
         assert author is not None, "only local authors can append"
-        data = [data for _, data in entries]
-        leaves = [leaf_hash(entry) for entry in data]
+        data = [encoded for _, encoded in entries]
+        leaves = [leaf_hash(encoded) for encoded in data]
         frontier = log.frontier.extended(leaves)
         checkpoint = Checkpoint(log.name, frontier.size, frontier.root, log.previous)
         statement = checkpoint.sealed(author, now)

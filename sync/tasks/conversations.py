@@ -8,7 +8,7 @@ The sender and the receiver each store their own rows (see `Side`), so a local t
 conversation's key includes its caller, so knowing a context id grants no access, except among the
 owner's devices (`own_devices.py`). Conversations outlive their tasks, within age and size limits.
 """
-# ruff: noqa: S608 - only constants from this file are interpolated into SQL
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 import enum
 import hashlib
@@ -21,7 +21,7 @@ from sync.clock import DAY_MS
 from sync.hook import Hook
 from sync.sql import SqlConnection
 from sync.tasks.device_context import DeviceContext
-from sync.tasks.dropped_turns import DroppedTurns
+from sync.tasks.dropped_turns import IS_HISTORY_SQL, PEER_ACCOUNT_PREFIX, DroppedTurns
 
 SCHEMA: Final = (
     """
@@ -254,7 +254,7 @@ def account_of_client(client: str | None) -> str:
 
 
 def account_of_peer(sponsor: bytes) -> str:
-    return f"from {sponsor.hex()}"
+    return PEER_ACCOUNT_PREFIX + sponsor.hex()
 
 
 def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | None) -> Conversation:
@@ -408,7 +408,7 @@ class ConversationTable:
 
     def histories_of(self, agent: str) -> list[bytes]:
         """Return the keys of the conversations that a local agent has, on the receiving side."""
-        sql = "SELECT key FROM conversations WHERE agent = ? AND account GLOB 'from *'"
+        sql = f"SELECT key FROM conversations WHERE agent = ? AND {IS_HISTORY_SQL}"
         return [key for (key,) in self._db.rows(sql, (agent,))]
 
     def close(self, account: str) -> None:

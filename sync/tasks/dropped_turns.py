@@ -1,10 +1,14 @@
 """Remember the tasks whose messages have left a conversation, until their content is erased.
 
+A *turn* is one task of a conversation, with its messages.
+
 Erasing a conversation also erases each task's result and signed receipt. That needs the task IDs,
 which would be lost when old messages are trimmed from one of the owner's conversations. This table
 keeps those IDs, and marks them as *due* for erasure when the conversation is deleted or expires.
 Rows are written in the transaction that deletes the messages, so a crash loses none.
 """
+
+# ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 from typing import Final, NamedTuple
 
@@ -24,6 +28,10 @@ SCHEMA: Final = (
     """,
     "CREATE INDEX IF NOT EXISTS dropped_turns_due ON dropped_turns (key, task_id) WHERE is_due",
 )
+# A conversation's `account` is the storage quota that it counts against. Only an agent's history,
+# which is the receiver's copy of a conversation, counts against a peer. This prefix is stored.
+PEER_ACCOUNT_PREFIX: Final = "from "
+IS_HISTORY_SQL: Final = f"account GLOB '{PEER_ACCOUNT_PREFIX}*'"
 _BATCH_ROWS: Final = 256  # bounds the time that one batch of erasures blocks the event loop
 _LAST_NUMBER: Final = (1 << 63) - 1  # the largest integer in SQLite
 
@@ -49,10 +57,9 @@ class DroppedTurns:
 
     def add(self, key: bytes, *, through: int = _LAST_NUMBER) -> None:
         """List the tasks of a conversation's messages, up to the message number `through`."""
-        # Only the receiver's copy of a conversation has an account that starts with "from".
         self._db.execute(
             "INSERT OR IGNORE INTO dropped_turns"
-            " SELECT key, task_id, peer, iif(account GLOB 'from *', agent, ''), 0"
+            f" SELECT key, task_id, peer, iif({IS_HISTORY_SQL}, agent, ''), 0"
             " FROM conversation_messages JOIN conversations USING (key)"
             " WHERE key = ? AND number <= ?",
             (key, through),
@@ -75,7 +82,7 @@ class DroppedTurns:
             self.on_due()
 
     def due(self, *, after: DroppedTurn | None = None) -> list[DroppedTurn]:
-        """Return the next batch of turns to erase."""
+        """Return the next batch of turns to erase. Pass the last turn of a batch as `after`."""
         cursor = (after.key, after.task_id) if after else (b"", b"")
         rows = self._db.rows(
             "SELECT key, task_id, peer, agent FROM dropped_turns"
