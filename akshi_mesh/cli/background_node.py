@@ -35,12 +35,13 @@ def start_node(session: Session, *, listen: str | None, is_quiet: bool) -> bool:
     A `listen` address is also saved for later starts. The child process prints its own errors.
     `is_quiet` discards its standard output.
     """
-    import subprocess
+    import subprocess  # imported lazily, because most commands start no process
 
     argv = ["run", "--detach", "--home", str(session.home.path)]
     if session.config_path is not None:
         argv += ["--config", str(session.config_path)]
-    argv += ["--listen", listen, "--keep"] if listen else []
+    if listen:
+        argv += ["--listen", listen, "--keep"]
     # -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
     command = [sys.executable, "-P", "-m", "akshi_mesh", *argv]
     stdout = subprocess.DEVNULL if is_quiet else None

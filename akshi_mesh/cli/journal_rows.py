@@ -5,14 +5,20 @@ from akshi_mesh.api.shapes import JournalInfo
 
 def scope_of(journal: JournalInfo) -> str:
     """Return the configured scope, or "shared" for a local journal that a peer may sync anyway."""
-    return "shared" if journal["scope"] == "local" and shares_of(journal) else journal["scope"]
+    is_shared_anyway = journal["scope"] == "local" and _shared_with(journal)
+    return "shared" if is_shared_anyway else journal["scope"]
 
 
 def shares_of(journal: JournalInfo) -> str:
     """Return a phrase such as "with own devices, bob (read-only)", or "" if there is no share."""
+    names = _shared_with(journal)
+    return f"with {', '.join(names)}" if names else ""
+
+
+def _shared_with(journal: JournalInfo) -> list[str]:
+    """Return the names of the journal's shares, or else of the connected peers that sync it."""
     names = [
         f"{share['name']} (read-only)" if share["read_only"] else share["name"]
         for share in journal.get("shares", ())  # missing if the node still runs an older release
     ]
-    names = names or journal["shared_with"]  # the connected peers that sync it
-    return f"with {', '.join(names)}" if names else ""
+    return names or journal["shared_with"]

@@ -11,18 +11,20 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
-from typing import IO, ClassVar, Self
+from typing import IO, ClassVar, Literal, Self
 
 from akshi_mesh.api.shapes import NodeStatus
+from akshi_mesh.cli.output import PROGRAM
 from akshi_mesh.client import Client
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.process.home import Home
-from identity.files import create_node_key
+from identity.files import NODE_KEY, create_node_key
 
 READY_S = 120.0  # Generous, because the first start compiles the agents.
 STOP_S = 3.0
 SECOND_SIGNAL_S = 0.5  # A second SIGTERM makes a node stop waiting for calls in progress.
 LOG_LINES_KEPT = 40
+_LOOP_BLOCKED_EVENT = "loop.held"  # See docs/reference/events.md.
 # -I: ignore the current directory, the environment and the user's packages.
 COMMAND = (sys.executable, "-I", "-m", "akshi_mesh")
 # With PR_SET_PDEATHSIG, the kernel terminates a node when the thread that launched it exits. This
@@ -38,7 +40,10 @@ if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has already exited.
 
 @dataclass(slots=True)
 class NodeProcess:
-    """Runs one node as a subprocess, and keeps its most recent log lines."""
+    """Runs one node as a subprocess, and keeps its most recent log lines.
+
+    `testnet` exports this class, so the names of its attributes are public.
+    """
 
     stop_s: ClassVar[float] = STOP_S  # Grace period before SIGKILL.
 
@@ -61,9 +66,9 @@ class NodeProcess:
         """
         home = Home(directory.absolute())
         home.create()
-        if not (home.security / "node_key.pem").exists():
+        if not (home.security / NODE_KEY).exists():
             create_node_key(home.path)
-        home.api_token()
+        home.api_token()  # Creates the token if there is none.
         home.config_path.write_text(config, encoding="utf-8")
         return cls(name, home, home.config_path)
 
@@ -161,7 +166,7 @@ class NodeProcess:
             for line in stream:
                 text = line.decode(errors="replace").rstrip()
                 self.stderr_lines.append(text)
-                if "loop.held" in text:
+                if _LOOP_BLOCKED_EVENT in text:
                     self.held.append(text)
                 if self.on_log is not None:
                     self.on_log(text)
@@ -172,7 +177,10 @@ class NodeProcess:
 def running_nodes(
     nodes: Sequence[NodeProcess], *, listen: str, on_step: Callable[[str], None] = lambda _: None
 ) -> Iterator[None]:
-    """Start the nodes; stop them at the end of the block, even after an error."""
+    """Start the nodes; stop them at the end of the block, even after an error.
+
+    `on_step` receives progress messages. Raises CommandFailed if a node does not start.
+    """
     try:
         for node in nodes:
             node.launch(listen=listen)
@@ -201,12 +209,12 @@ def ended_by_signals() -> Iterator[None]:
         if number == signal.SIGTERM or signal.getsignal(number) is not signal.SIG_IGN
     ]
 
-    def end(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - fixed signature
+    def interrupt(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - fixed signature
         for later in handled:
             signal.signal(later, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    before = {number: signal.signal(number, end) for number in handled}
+    before = {number: signal.signal(number, interrupt) for number in handled}
     try:
         yield
     finally:
@@ -237,12 +245,17 @@ def leash() -> tuple[str, ...]:
 def node_failure(node: NodeProcess, what: str) -> CommandFailed:
     """Build an error from a failed node's stderr. `what` is a phrase like "did not start"."""
     last = node.stderr_lines[-1] if node.stderr_lines else "no error output"
-    why = _first_line(node.stderr_lines, "error") or last
+    why = _first_message(node.stderr_lines, "error") or last
     # The node's own hint already includes --home.
-    return CommandFailed(f"{node.name} {what}: {why}", hint=_first_line(node.stderr_lines, "hint"))
+    return CommandFailed(
+        f"{node.name} {what}: {why}", hint=_first_message(node.stderr_lines, "hint")
+    )
 
 
-def _first_line(lines: Sequence[str], kind: str) -> str:
-    """Return the first message of `kind` ("error" or "hint") in `lines`, or an empty string."""
-    prefix = f"akshi-node: {kind}: "
+def _first_message(lines: Sequence[str], kind: Literal["error", "hint"]) -> str:
+    """Return the first message of `kind` in `lines`, or an empty string.
+
+    A node that fails to start has no API yet, so its stderr is the only source of the error.
+    """
+    prefix = f"{PROGRAM}: {kind}: "
     return next((line.removeprefix(prefix) for line in lines if line.startswith(prefix)), "")

@@ -15,6 +15,10 @@ def read_recovery_key(group: str | None) -> SigningKey:
     """Ask for the recovery code, or read it from standard input, and return its key.
 
     `group` is the DID that the key must have, or None if any code is accepted.
+
+    Raises:
+        Malformed: The code is mistyped.
+        UsageError: The code belongs to another group.
     """
     key = recovery_key(_read_code())
     if group is not None and str(key.did) != group:

@@ -6,12 +6,13 @@ implements `Posts`. A *notice* reports an event outside any conversation, such a
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Final, Literal, Protocol
 
 from sandbox.rules.labels import Label
 from sync.tasks.device_context import DeviceContext
 
 Reason = Literal["reminder", "scheduled", "result", "failure", "changes"]
+POSTS_PER_QUERY: Final = 50  # up to 2.4 MB of text
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

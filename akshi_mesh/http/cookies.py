@@ -21,7 +21,7 @@ class CookieJar:
     def __init__(self) -> None:
         self._pairs: dict[str, dict[str, str]] = {}  # by origin and name
 
-    def keep(self, url: Url, headers: Headers) -> None:
+    def store(self, url: Url, headers: Headers) -> None:
         """Store the cookies in a response from `url`, unless they are invalid or over a limit."""
         pairs = self._pairs.setdefault(url.origin, {})
         cookies = [value for name, value in headers if name.lower() == "set-cookie"]

@@ -203,7 +203,7 @@ class Fetcher:
                 return await self._redacted_response(request, sending.url, answer)
             # A cookie from a server that gets a secret could stand in for that secret.
             if request.as_page and not self._secrets.has_secret_for(sending.url):
-                cookies.keep(sending.url, answer.raw)
+                cookies.store(sending.url, answer.raw)
             sending = following
         raise unusable(f"a redirect beyond the limit of {HOPS_MAX}")
 

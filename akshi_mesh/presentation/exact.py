@@ -28,7 +28,7 @@ _OUTER_NEWLINE: Final = re.compile(r"\A\n|\n\Z")
 _SHAPING_CONTROL: Final = re.compile(
     r"[\u180b-\u180f\u200c\u200d\u202f\u20e3\ufe0f\U000e0020-\U000e007f]"
 )
-_UNSEEN: Final = re.compile(
+_INVISIBLE: Final = re.compile(
     r"[\u034f\u17b4\u17b5\ufe00-\ufe0e\U000e0100-\U000e01ef"  # default-ignorable marks
     r"\u2d7f\u303f\ufffc\U00013441\U00013442\U00016fe4\U0001d159"  # fonts may draw nothing
     r"\u030a\u0333\u033f]"  # Telegram deletes these marks
@@ -69,7 +69,7 @@ def mark_outer_newlines(text: str) -> str:
 
 
 def revealed(text: str, *, lines: bool = False) -> str:
-    """Escape each character that does not change how `text` looks; `lines` keeps newlines.
+    """Escape each invisible character in `text`; `lines` keeps newlines.
 
     Spaces and backslashes stay as they are, so applying this twice changes nothing.
     """
@@ -96,42 +96,43 @@ def _escape_characters(text: str, *, lines: bool) -> str:
     """Escape what is invisible anywhere, what NFC would change, and marks that could hide."""
     # A text may use either spelling of the nukta letters, but mixing them would carry data.
     allows_nukta_letters = not _NUKTA.search(text)
-    shown = []
-    stack = ""  # the last base character and its combining marks; empty after an escape
+    output = []
+    cluster = ""  # the last base character and its combining marks; empty after an escape
     marks = ""  # the marks that are drawn on the last spacing character, or are part of it
     for character in text:
         if character == "\n" and lines:
-            shown.append(character)
-            stack = ""
+            output.append(character)
+            cluster = ""
             continue
-        if _SHAPING_CONTROL.match(character):
-            shown.append(character if stack else numeric_escape(character))
+        if _SHAPING_CONTROL.match(character):  # `revealed` decides later, unless it has no base
+            output.append(character if cluster else numeric_escape(character))
             continue
         category = unicodedata.category(character)
         is_overlay = category in {"Mn", "Me"}
         spelling = character
         if allows_nukta_letters and _NUKTA_LETTER.match(character):
             spelling = unicodedata.normalize("NFC", character)
-        has_no_base = category.startswith("M") and not stack
+        has_no_base = category.startswith("M") and not cluster
         # A repeated mark may be drawn on top of itself, and too many would cover other lines.
         may_be_hidden = is_overlay and (character in marks or len(marks) >= MARKS_MAX)
-        is_normalized = unicodedata.is_normalized("NFC", stack + spelling)
-        if _is_never_shown(character) or has_no_base or may_be_hidden or not is_normalized:
-            shown.append(numeric_escape(character))
-            stack = ""
+        is_normalized = unicodedata.is_normalized("NFC", cluster + spelling)
+        if _is_always_escaped(character) or has_no_base or may_be_hidden or not is_normalized:
+            output.append(numeric_escape(character))
+            cluster = ""
             continue
-        shown.append(character)
+        output.append(character)
         marks = marks + character if is_overlay else unicodedata.normalize("NFD", character)[1:]
+        is_combining = unicodedata.combining(character) != 0
         # The slice bounds the work for a long run of spacing marks that combine.
-        stack = stack[-MARKS_MAX - 2 :] + spelling if unicodedata.combining(character) else spelling
-    return "".join(shown)
+        cluster = cluster[-MARKS_MAX - 2 :] + spelling if is_combining else spelling
+    return "".join(output)
 
 
 @lru_cache(maxsize=4_096)
-def _is_never_shown(character: str) -> bool:
-    if unicodedata.category(character) == "Cn":
+def _is_always_escaped(character: str) -> bool:
+    if unicodedata.category(character) == "Cn":  # unassigned, according to Python
         import regex  # its tables are newer than Python's, and take a while to load
 
         # This property covers no reserved code point, so the character is a real emoji.
         return not regex.match(r"\p{Emoji_Presentation}", character)
-    return is_harmful(character) or is_blank(character) or bool(_UNSEEN.match(character))
+    return is_harmful(character) or is_blank(character) or bool(_INVISIBLE.match(character))

@@ -24,7 +24,7 @@ def escape_prose(text: str, *, lines: bool = False) -> str:
     """Return `text` with dangerous characters escaped; `lines` keeps newlines and tabs."""
     if escape_text(text, lines=lines) == text:
         return text
-    pieces = _needed().split(text)  # the matches are at odd indexes, and stay unescaped
+    pieces = _kept_characters().split(text)  # the matches are at odd indexes, and stay unescaped
     pieces[::2] = [escape_text(piece, lines=lines) for piece in pieces[::2]]
     return "".join(pieces)
 
@@ -49,7 +49,7 @@ def with_visible_direction(text: str) -> str:
 
 
 @cache
-def _needed() -> "regex.Pattern[str]":
+def _kept_characters() -> "regex.Pattern[str]":
     """Match the characters that prose needs, although `escape_text` would escape them."""
     # The tables of `regex` are newer than Python's, and take a while to load.
     import regex

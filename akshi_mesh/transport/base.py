@@ -16,12 +16,15 @@ import trio
 
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import DialFailed
+from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.wire import RecordReader, RecordWriter
 
 # Marks a first message as a request to a fleet's registrar (docs/spec/registrar.md).
 REGISTRAR_PREFIX: Final = b"akshi registrar1"
 
 Messages: TypeAlias = Sequence[tuple[int, bytes]]  # (type, body) pairs
+# The code for a peer's problem, or "" for none. The API reports it as `PeerInfo.cause`.
+LinkCause = Literal["", "silent", "refused", "unanswered", "address", "disk", "clock", "other"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +32,7 @@ class Connection:
     """A stream to an authenticated peer, with the ciphers for both directions."""
 
     peer: bytes
-    address: str  # for display
+    address: str  # the other end's address, or THROUGH and the relaying peer or broker
     stream: trio.abc.Stream
     writer: RecordWriter
     reader: RecordReader
@@ -37,6 +40,11 @@ class Connection:
     # This end's IP address, if it could disappear when the network changes. None for loopback.
     own_host: str | None = None
     on_broken: Callable[[], None] | None = None  # called after a network error or timeout
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the connection is direct, rather than relayed by a peer or a broker."""
+        return not self.address.startswith(THROUGH)
 
 
 class Transport(Protocol):
@@ -246,5 +254,5 @@ class LinkInfo:
     next_try_s: float | None = None  # the time until the next dial, if one is planned
     is_direct_over_iroh: bool = False  # packets currently bypass the iroh relay in `address`
     failure: DialFailed | None = None  # the error behind `last_failure`, if the transport found it
-    cause: str = ""  # a code for the problem, which `Links.explain` may set
+    cause: LinkCause = ""  # set by `Links.explain`
     remedy: str | None = None  # the likeliest fix, if `hint` has several

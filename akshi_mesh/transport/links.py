@@ -55,7 +55,7 @@ from akshi_mesh.transport.interfaces import is_gone
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
 from akshi_mesh.transport.listener import PeerListener
-from akshi_mesh.transport.live_link import UPKEEP, LiveLink, is_use
+from akshi_mesh.transport.live_link import MAINTENANCE_TYPES, LiveLink, is_activity
 from akshi_mesh.transport.reconnect_policy import (
     BOTH_DIALLED_S,
     REPLACED,
@@ -422,10 +422,10 @@ class Links:
 
         If it is not connected, any message other than background sync traffic also triggers a dial.
         """
-        if peer not in self._current and message_type not in UPKEEP:
+        if peer not in self._current and message_type not in MAINTENANCE_TYPES:
             self.need(peer)
         live = self._current.get(peer)
-        if live is not None and is_use(message_type, body):
+        if live is not None and is_activity(message_type, body):
             live.used_at = trio.current_time()
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
@@ -440,7 +440,7 @@ class Links:
         if live := self._current.get(peer):
             live.has_wide_circuits = has_wide_circuits
             relay = self._current.get(live.via) if live.via else None
-            live.widen(relay=relay, among=self._live.values())
+            live.widen(relay=relay, all_links=self._live.values())
 
     def charge(self, peer: bytes, used_ms: float) -> None:
         """Deduct `used_ms` from the event loop time that `peer` may consume.
@@ -666,7 +666,7 @@ class Links:
         live = self._live.get(number)
         if live is None:  # it failed screening, and is only open for the last messages
             return None
-        if any(itertools.starmap(is_use, messages)):
+        if any(itertools.starmap(is_activity, messages)):
             live.used_at = trio.current_time()
         if messages[0][0] >= SYNC:
             try:

@@ -7,20 +7,24 @@ from typing import Final
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.iroh_relay import IrohStream
-from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import Link
 from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, RelayStream
 from akshi_mesh.transport.wire import ADDRESS, HELLO, SYNC
 
-WIDE_AT_BROKERS_MAX: Final = 4  # links; nats-server drops a client with 64 MB pending
-UPKEEP: Final = frozenset({HELLO, SYNC, ADDRESS})  # message types that never trigger a dial
+# The most wide links through NATS brokers. nats-server drops a client that has 64 MB pending.
+WIDE_AT_BROKERS_MAX: Final = 4
+MAINTENANCE_TYPES: Final = frozenset({HELLO, SYNC, ADDRESS})  # these never trigger a dial
 
 _DIGEST_BYTES_MAX: Final = 64  # an idle link only carries journal digests, up to this size
 
 
 @dataclass(slots=True, eq=False)
 class LiveLink:
-    """A link that runs over `connection`: directly, through a peer, or through a broker."""
+    """A link that runs over `connection`: directly, through a peer, or through a broker.
+
+    A *circuit* is a connection that a peer relays. A link or circuit is *wide* if it has the larger
+    flow control window; see `widen`. Times are on trio's clock.
+    """
 
     connection: Connection
     link: Link
@@ -42,8 +46,7 @@ class LiveLink:
 
     @property
     def is_direct(self) -> bool:
-        """Whether the connection is direct, rather than relayed by a peer or a broker."""
-        return not self.connection.address.startswith(THROUGH)
+        return self.connection.is_direct
 
     @property
     def is_direct_over_iroh(self) -> bool:
@@ -58,11 +61,11 @@ class LiveLink:
         address = self.connection.address  # an incoming connection's address has no port
         return Address.parse(address).host if self.dialled_by_us else address
 
-    def widen(self, *, relay: "LiveLink | None", among: Iterable["LiveLink"]) -> None:
+    def widen(self, *, relay: "LiveLink | None", all_links: Iterable["LiveLink"]) -> None:
         """Enlarge the flow control window for journal sync, if the network path can buffer it.
 
-        `relay` is this node's link to the peer `via`, and `among` are all of its links. A circuit
-        is only widened if its other end or its relay supports wide circuits.
+        `relay` is this node's link to the peer `via`. A circuit is only widened if its other end or
+        its relay supports wide circuits.
         """
         stream = self.connection.stream
         if isinstance(stream, RelayStream):
@@ -73,12 +76,14 @@ class LiveLink:
             stream.unread_bytes_max = WIDE_BYTES_MAX
         elif not (self.is_direct or isinstance(stream, IrohStream)):
             # A NATS broker buffers the data in flight.
-            if sum(other.is_wide_at_broker for other in among) >= WIDE_AT_BROKERS_MAX:
+            if sum(other.is_wide_at_broker for other in all_links) >= WIDE_AT_BROKERS_MAX:
                 return
             self.is_wide_at_broker = True
         self.link.widen()
 
 
-def is_use(message_type: int, body: bytes) -> bool:
+def is_activity(message_type: int, body: bytes) -> bool:
     """Return whether a message counts as activity, which keeps an on-demand link open."""
-    return message_type not in UPKEEP or (message_type == SYNC and len(body) > _DIGEST_BYTES_MAX)
+    if message_type == SYNC:
+        return len(body) > _DIGEST_BYTES_MAX
+    return message_type not in MAINTENANCE_TYPES

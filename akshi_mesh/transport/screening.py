@@ -17,7 +17,7 @@ from akshi_mesh.transport.link import Link
 class HelloVerdict:
     """The result of checking a peer's HELLO."""
 
-    why_not: str  # empty if the peer is accepted
+    refusal: str  # why the peer is refused, or empty if it is accepted
     last_messages: Messages = ()  # sent to a refused peer before the link closes
 
 
@@ -30,16 +30,18 @@ class HelloScreen:
     judge: Callable[[bytes], HelloVerdict]  # checks the peer's HELLO
 
 
-async def screen_link(link: Link, screen: HelloScreen, objection: Callable[[], str]) -> str | None:
+async def screen_link(
+    link: Link, screen: HelloScreen, other_refusal: Callable[[], str]
+) -> str | None:
     """Return None if `link` may be run. Otherwise, end it and return why.
 
-    `objection` returns any other reason to refuse a peer whose HELLO has passed.
+    `other_refusal` returns any other reason to refuse a peer whose HELLO has passed, or "".
     """
     hello = await link.exchange_hellos(screen.hello())
     if hello is None:
         return await link.run()  # the link has ended, so this only closes it and returns why
     verdict = screen.judge(hello)
-    why = verdict.why_not or objection()
+    why = verdict.refusal or other_refusal()
     if not why:
         return None
     for message in verdict.last_messages:

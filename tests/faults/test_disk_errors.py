@@ -239,7 +239,7 @@ async def test_agent_database_stores_unredacted_result(
     databases = KeptRows(tmp_path / "agents", Zygote())
     databases.rows, databases.liar = {attempt.task_id: answer} if is_recovered else {}, "echo"
     monkeypatch.setattr(databases, "has_written", {attempt.task_id}.__contains__)
-    monkeypatch.setattr(Attempts, "_is_owners", lambda *_: True)
+    monkeypatch.setattr(Attempts, "_is_from_owner", lambda *_: True)
     if is_recovered:
         # As after startup, when agents are not ready yet.
         node.mesh.tasks.receiver._running.clear()

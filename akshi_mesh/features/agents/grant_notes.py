@@ -1,4 +1,4 @@
-"""Warn about new permissions that will not work as the owner expects."""
+"""Print what the owner should know about an agent's new permissions, such as which are useless."""
 
 import shlex
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ def note_grant(session: Session, given: operations.RightsGiven) -> None:
     """Print everything that the owner should know about the result of `agents.allow`."""
     note_blocked_endpoints(given.agent, given.allow)
     _note_unused(given)
-    _note_pinned(session, given)
+    _note_descriptions(session, given)
     for address in given.documents:
         output.note(escape_text(f"asking your documents agent {address} needs no approval"))
     note_warnings(given.warnings)
@@ -72,24 +72,29 @@ def _note_unused(given: operations.RightsGiven) -> None:
         )
 
 
-def _note_pinned(session: Session, given: operations.RightsGiven) -> None:
-    """Show how each granted agent is described to the model, or why that is unknown."""
-    pinned = [pin for pin in given.pinned if pin.description or session.home.is_held()]
+def _note_descriptions(session: Session, given: operations.RightsGiven) -> None:
+    """Show how each granted agent is described to the model, or why that is unknown.
+
+    A description is *pinned*: it is copied into the configuration when the agent is granted.
+    """
+    is_running = session.home.is_held()
+    pinned = [pin for pin in given.pinned if pin.description or is_running]
     for pin in pinned:
         about = f"is described as: {pin.description}" if pin.description else "has no description"
         output.note(escape_text(f"{pin.address} {about}"))
     targets = read_allowed(given.allow).get(Capability.A2A, ())
     specs = ConfigEdit(Path(given.file)).check().agents if targets else ()
-    asker = next((spec for spec in specs if spec.name == given.agent), None)
-    if asker is None or not asker.behaviors.grant_tools:
+    grantee = next((spec for spec in specs if spec.name == given.agent), None)
+    if grantee is None or not grantee.behaviors.grant_tools:
         return
     # An agent needs no description if it has a built-in tool, or was already reported as missing.
     has_own_tool = {PYTHON_ADDRESS, *(f"self/{spec.name}" for spec in specs if spec.world)}
-    missing = {warning.right.partition(":")[2] for warning in given.warnings}
+    ineffective = read_allowed(warning.right for warning in given.warnings if warning.right)
+    missing = set(ineffective.get(Capability.A2A, ()))
     for target in targets:
         is_pinned = any(AgentPattern.parse(target).covers(pin.address) for pin in pinned)
         if not is_pinned and target not in has_own_tool | missing:
-            why = "it is not available now" if session.home.is_held() else "this node is stopped"
+            why = "it is not available now" if is_running else "this node is stopped"
             output.note(f"could not get a description of {target} for the model: {why}")
             command = shlex.join(("akshi-node", "agents", "allow", given.agent, f"a2a:{target}"))
             output.hint(f"check the name, or repeat this when both nodes run: {command}")

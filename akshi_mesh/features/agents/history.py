@@ -12,13 +12,13 @@ async def erase_history(database: Database, conversations: ConversationTable, ag
     """Delete the conversations that `agent` has had, and mark its tasks for erasure.
 
     A running node erases those tasks immediately, and a stopped node at its next start. A task
-    that is unfinished, or whose result is undelivered, waits for a later round of `Erasure`.
+    that is unfinished, or whose result is undelivered, is erased later.
     """
     import trio  # loaded late: commands that only read files need no event loop
 
     if not database.has_table("conversations"):  # the node has never run
         return
-    database.create(dropped_turns.SCHEMA)
+    database.create(dropped_turns.SCHEMA)  # missing if the node last ran an older release
     with database.transaction():
         conversations.dropped.add_tasks_of(agent)
     for key in conversations.histories_of(agent):

@@ -37,6 +37,7 @@ class DeviceShares:
         self.changed = Signal()  # notify this when an announcement or the trust file changes
 
     def announced_to(self, peer: bytes) -> Collection[str]:
+        """Return the journals to announce to `peer`. Only the owner's devices get any."""
         return self._trust.store.shared_with_devices() if self._trust.is_own_device(peer) else ()
 
     async def run(
@@ -54,15 +55,18 @@ class DeviceShares:
                 self.changed.notify()
 
     def join(self) -> None:
-        """Join each announced journal, unless it is in use here or the owner has unshared it."""
+        """Join each announced journal, unless it is in use here or the owner has unshared it.
+
+        Raises StorageUnavailable if the trust file cannot be written.
+        """
         for peer, names in self._engine.offered_to_devices().items():
             if not self._trust.is_own_device(peer):
                 continue
             store = self._trust.store
-            room = max(0, JOINED_MAX - len(store.shared_with_devices()))
+            capacity = max(0, JOINED_MAX - len(store.shared_with_devices()))
             # `device_journals` also lists the journals that the owner has unshared.
-            unknown = sorted(names.difference(store.device_journals)) if room else []
-            joined = list(filter(self._may_join, unknown))[:room]
+            unknown = sorted(names.difference(store.device_journals)) if capacity else []
+            joined = list(filter(self._may_join, unknown))[:capacity]
             for name in joined:
                 store = store.with_device_journal(name, is_shared=True)
             self._trust.replace(store)

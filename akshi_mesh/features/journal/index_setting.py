@@ -28,5 +28,6 @@ async def turn_index_off(path: Path, reload: Callable[[], Awaitable[object]], jo
                 edit.append(("journals",), {"name": journal, "index": False})
         return edit
 
-    with undone_on_failure(await trio.to_thread.run_sync(write)):
+    written = await trio.to_thread.run_sync(write)
+    with undone_on_failure(written):
         await reload()

@@ -30,9 +30,13 @@ def shares_by_journal(
 ) -> dict[str, list[JournalShare]]:
     """Return the shares of each shared journal, sorted by kind and name.
 
-    This is only for display. `trust/peer_policy.py` enforces the same rules.
+    `scopes` has the configured scope of each journal, and a "local" one is never shared.
+
+    This is only for display. `PeerPolicy` in the trust feature decides what one peer may sync, but
+    cannot list the peers. `test_listed_shares_agree_with_the_policy` keeps the two consistent.
     """
     mesh_journals = [name for name, scope in scopes.items() if scope == "mesh"]
+    # By journal, and then by the share's kind and name.
     found: dict[str, dict[tuple[str, str], JournalShare]] = {
         name: {("devices", ""): {"kind": "devices", "name": OWN_DEVICES, "read_only": False}}
         for name in store.shared_with_devices()

@@ -1,7 +1,8 @@
 """Decide what the owner is told about a peer: its condition, the cause and the likeliest remedy.
 
-`explain` completes the transport's view of a link for every reader, including `why`. The result
-reaches `peers`, `status`, `doctor` and the dashboard as fields of `PeerInfo`.
+The node installs `explain` as a hook of `Links`, so every `LinkInfo` has passed through it. The
+result reaches `peers`, `status`, `doctor` and the dashboard as fields of `PeerInfo`, which defines
+the conditions and the causes.
 """
 
 from dataclasses import replace
@@ -12,7 +13,7 @@ import trio
 from akshi_mesh.api.shapes import PeerCondition
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.transport.address import Address, WildcardAddress
-from akshi_mesh.transport.base import LinkInfo
+from akshi_mesh.transport.base import LinkCause, LinkInfo
 from akshi_mesh.transport.errors import NoAddressAnswers, PortClosed, Unanswered
 from sandbox.formats.hints import RunOn, run_on
 from sync.support import WriteFailure
@@ -29,7 +30,8 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
         return _explain_unanswered(node, link, Address.parse(failure.address))
     if isinstance(failure, PortClosed) and failure.address:
         remedy = f"{RunOn.OTHER_MACHINE} akshi-node run --detach"
-        if node.mesh.support.release_of(link.peer) is None:  # it may listen only on loopback
+        has_never_linked = node.mesh.support.release_of(link.peer) is None
+        if has_never_linked:  # it may listen only on loopback
             address = Address.parse(failure.address)
             listen = address if address.is_local else WildcardAddress("", address.port)
             remedy += f" --listen {listen} --keep"
@@ -40,8 +42,10 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
     return link
 
 
-def condition_of(link: LinkInfo | None, *, cause: str, entries_behind: int | None) -> PeerCondition:
-    """Summarize a peer's state. `cause` names its problem, and is empty if it has none."""
+def condition_of(
+    link: LinkInfo | None, *, cause: LinkCause, entries_behind: int | None
+) -> PeerCondition:
+    """Summarize a peer's state. `entries_behind` is None if no journal has been compared."""
     if link is None:
         return "unreachable" if cause == "other" else "idle"
     if link.state != "up":
@@ -67,11 +71,14 @@ def _explain_storage(node: NodeContext, link: LinkInfo) -> LinkInfo:
 
 
 def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> LinkInfo:
-    """Explain a silent hang-up. A node also hangs up like this on a call for another node's key."""
-    move = _new_address_command(node, link)
+    """Explain a connection that the other end closed without responding to the handshake.
+
+    A node does that to an untrusted caller, and also if the handshake is for another node's key.
+    """
+    command = _new_address_command(node, link)
     if holder := _linked_peer_at(node, address):
         why = f"no answer: {address} is now the address of {node.name_of(holder)}"
-        return replace(link, cause="address", last_failure=why, hint=move)
+        return replace(link, cause="address", last_failure=why, hint=command)
     why = f"{link.last_failure}, or another node may now have the address {address}"
     remedy = link.hint
     if node.hooks.device_role(link.peer):
@@ -80,7 +87,7 @@ def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> 
             f"or another node may now have the address {address}"
         )
         remedy = f"{RunOn.OTHER_MACHINE} akshi-node devices list"
-    hint = f"{remedy}; if its address has changed: {move}"
+    hint = f"{remedy}; if its address has changed: {command}"
     return replace(link, cause="unanswered", last_failure=why, hint=hint, remedy=remedy)
 
 

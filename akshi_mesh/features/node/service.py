@@ -42,7 +42,7 @@ from akshi_mesh.process.loop_monitor import HeldTurns
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, manual_restart_hint
 from akshi_mesh.transport.address import Address, PeerAddress
-from akshi_mesh.transport.base import LinkInfo, LinkState
+from akshi_mesh.transport.base import LinkCause, LinkInfo, LinkState
 from akshi_mesh.transport.errors import (
     ELSEWHERE,
     LOCAL_NETWORK_PERMISSION,
@@ -224,7 +224,7 @@ class Peers:
             return str(known[0])
         return (trusted.address if trusted else None) or (link.address if link else None)
 
-    def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[str, str, str]:
+    def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[LinkCause, str, str]:
         """Return why a link is down or unhealthy, as (code, reason, hint). All may be empty."""
         is_up = link is not None and link.state == "up"
         is_on_file = self._trust.store.is_on_file(key)

@@ -1,4 +1,4 @@
-"""Test the link to one peer, for `peers ping`. The peer only has to be trusted."""
+"""Test the link to one peer, for `peers ping`. This needs trust, but no permission."""
 
 import trio
 

@@ -56,6 +56,7 @@ def iso(ms: int) -> str:
 
 
 def _zone(name: str) -> tzinfo | None:
+    """Return the zone `name`, or None to use the machine's."""
     with suppress(MalformedInput):  # the name may be missing from this machine's zone database
         return zone_named(name)
     return None

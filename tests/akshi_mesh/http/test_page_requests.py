@@ -97,7 +97,7 @@ def test_page_request_is_a_plain_get(more):
 def test_any_cookies_yield_a_valid_bounded_header(cookies):
     url = Url.parse("https://a.example")
     jar = CookieJar()
-    jar.keep(url, [("Set-Cookie", text + "x" * padding) for text, padding in cookies])
+    jar.store(url, [("Set-Cookie", text + "x" * padding) for text, padding in cookies])
     for _, value in jar.headers_for(url):
         assert value.isascii()
         assert value.isprintable()

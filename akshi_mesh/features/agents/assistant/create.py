@@ -34,7 +34,12 @@ def from_builtin(
     approval_s: int | None,
     change: AssistantChange,
 ) -> InstalledAgent:
-    """Add a built-in agent with the capabilities that it needs, and start it. Raises UsageError."""
+    """Add the built-in agent `builtin` as `name`, with the capabilities it needs, and start it.
+
+    It may read `folders`, and spend `budget` a day. `labels` turns on data flow checks, and
+    `approval_s` is the timeout of its approval requests. Raises UsageError for an invalid argument,
+    and unless `inherits` is set, also if it would get the data of an earlier agent with this name.
+    """
     if builtin not in BUILTINS:
         raise UsageError(f"no built-in agent {builtin[:64]!r}; choose from: {', '.join(BUILTINS)}")
     reads_files = Capability.FILESYSTEM in BUILTINS[builtin].needs
@@ -42,10 +47,11 @@ def from_builtin(
     refuse_taken(node, name, hint=hint)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
-    rights = checked_rights(node, [f"{Capability.FILESYSTEM}:{folder}" for folder in folders])
+    prefix = f"{Capability.FILESYSTEM}:"
+    rights = checked_rights(node, [prefix + folder for folder in folders])
     edit = node.edit()
     daily = read_budget(budget) if budget else None
-    directories = [right.partition(":")[2] for right in rights]
+    directories = [right.removeprefix(prefix) for right in rights]
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
     if builtin == ASSISTANT:  # needs memory for photos and tool results
         write_new_limits(edit, name)
@@ -62,4 +68,12 @@ def from_builtin(
     run_new(node, edit, name, cid)
     if change.python:
         node.reload()  # starts the built-in Python agent
-    return InstalledAgent(name, "", "", cid, str(FOLDER / builtin), AgentWishes(), "")
+    return InstalledAgent(
+        name,
+        version="",
+        old_version="",
+        cid=cid,
+        source=str(FOLDER / builtin),
+        lacks=AgentWishes(),
+        note="",
+    )

@@ -1,7 +1,7 @@
 """Warn about new permissions that name a missing agent, or let private data out without approval.
 
-These are only warnings. A missing agent may be added later, and turning labels on automatically
-would make the owner's existing scripts wait for approvals.
+These are only warnings. A missing agent may be added later, and automatically turning on labels
+(the data flow checks) would make the owner's existing scripts wait for approvals.
 """
 
 import shlex
@@ -16,6 +16,9 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT
 from sandbox.capabilities.a2a import SELF, AgentPattern
+
+# The capabilities that give an agent's model a tool for reading or sending data.
+_TOOL_CAPABILITIES = frozenset({Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A})
 
 
 def warnings_for(
@@ -38,7 +41,7 @@ def warnings_for(
             warnings.append(GrantWarning(f"{right} has no effect yet: {why}", hint, right))
     spec = next(spec for spec in agents if spec.name == name)
     has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
-    gives_tool = allowed.keys() & {Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A}
+    gives_tool = not _TOOL_CAPABILITIES.isdisjoint(allowed)
     is_unguarded = has_tools and gives_tool and spec.labels is None
     if is_unguarded and (destinations := set(_destinations(spec, agents))):
         places = " and ".join(sorted(destinations))
@@ -55,7 +58,8 @@ def _why_missing(
 ) -> tuple[str, str] | None:
     """Return a reason and a hint if `target` is known to name no agent."""
     node = target.node
-    # A DID needs no name, and pools (@TAG) and fleet members (NAME@FLEET) come and go.
+    # Only a petname is checked: a DID needs no trust entry to be valid, and the members of a pool
+    # (@TAG) or a fleet (NAME@FLEET) change over time.
     if node != SELF and not node.startswith("did:") and "@" not in node:
         trust = load_trust(home.path)
         if not trust.fleets and trust.by_petname(node) is None:

@@ -34,6 +34,7 @@ def ask_budget(
     """Ask for a daily budget if `model` (or the default model, if it is empty) is paid.
 
     With `suggests_amount`, Enter accepts SUGGESTED_BUDGET. Otherwise Enter means no budget.
+    Return None if the model is free or missing, or if the user declines.
     """
     route = model_of(session, model)
     if route is None or route.price_in is None:
@@ -53,7 +54,10 @@ def ask_new_agent_budget(session: Session, model: str, *, who: str) -> str | Non
 
 
 def offer_budget(session: Session, *, suggests_amount: bool) -> None:
-    """Ask for a budget for each built-in assistant that cannot pay for its model."""
+    """Ask for a budget for each built-in assistant that cannot pay for its model.
+
+    With `suggests_amount`, Enter accepts a budget, also for tasks from the owner's other devices.
+    """
     for spec in session.last_config().agents:
         if spec.builtin != ASSISTANT or spec.spend is not None:
             continue

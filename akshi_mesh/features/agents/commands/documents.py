@@ -20,7 +20,7 @@ def confirm_model(session: Session, name: str) -> None:
 
     Raises UsageError if the owner declines.
     """
-    if not session.as_json and _reaches_devices(session) and model_of(session, "") is None:
+    if not session.as_json and _can_ask_other_devices(session) and model_of(session, "") is None:
         command_hooks().offer_models(session)
     recipients = _recipients(session)
     question = f"Send passages of your documents to {recipients}?"
@@ -35,8 +35,9 @@ def note_readers(session: Session) -> None:
         output.note(f"passages of your documents go to {recipients}")
 
 
-def _reaches_devices(session: Session) -> bool:
-    return session.home.is_held() and command_hooks().has_other_devices(session)
+def _can_ask_other_devices(session: Session) -> bool:
+    is_running = session.home.is_held()
+    return is_running and command_hooks().has_other_devices(session)
 
 
 def _recipients(session: Session) -> str:
@@ -57,12 +58,13 @@ def hint_assistant(session: Session, name: str) -> None:
     local = [spec.name for spec in specs if spec.builtin == ASSISTANT]
     if local:
         output.hint(f"to let {local[0]} ask it: {_allow_command(local[0], 'self', name)}")
-    elif _reaches_devices(session):
+    elif _can_ask_other_devices(session):
         members = session.call(devices.list_)
-        hosts = (device.name for device in members if ASSISTANT in device.agents)
-        where = run_on(next(hosts, "its device"))
-        for here in (device.name for device in members if device.state == "here"):
-            command = _allow_command(ASSISTANT, here, name)
+        hosts = [device.name for device in members if ASSISTANT in device.agents]
+        where = run_on(hosts[0] if hosts else "its device")
+        this_device = next((device.name for device in members if device.state == "here"), None)
+        if this_device is not None:
+            command = _allow_command(ASSISTANT, this_device, name)
             output.hint(f"to let your assistant ask it, {where} {command}")
 
 

@@ -54,10 +54,11 @@ def set_up_assistant(session: Session) -> None:
 
 
 def offer_ask_less(session: Session) -> str:
-    """Ask whether the new assistant gets `ask_less`.
+    """Ask whether to turn on `ask_less`, which makes the new assistant request fewer approvals.
 
     Scripts for release 0.7 do not expect this question, so it comes last. Return the typed line if
     it is not a yes or a no, so that the caller can treat it as the first chat message.
+    Otherwise, return an empty string.
     """
     answer = ask_late(
         f"The assistant can ask for approval less often. {operations.ASK_LESS_EFFECT}\n"
@@ -71,7 +72,7 @@ def offer_ask_less(session: Session) -> str:
 
 
 def _ask_notes_folder(session: Session) -> str | None:
-    """Ask for the notes folder and create it. Raises UsageError if it cannot be used."""
+    """Ask for a notes folder and create it, or return None. Raises UsageError if it is unusable."""
     typed = click.prompt("Notes folder, or none", default=NOTES_FOLDER, err=True).strip()
     if typed.lower() in ("none", "no", "n"):
         return None

@@ -27,7 +27,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.agents.running.call_log import Flushed
-from akshi_mesh.features.agents.running.redaction import SecretCleaner, without_secrets
+from akshi_mesh.features.agents.running.redaction import SecretRedactor, without_secrets
 from akshi_mesh.router import SharedCommit
 from identity.keys import Did
 from sandbox import ports
@@ -74,7 +74,7 @@ class Attempts:
     running: RunningTasks
     _: KW_ONLY
     clock: Callable[[], Moment]
-    secrets: SecretCleaner
+    secrets: SecretRedactor
     commit: SharedCommit
     flushed: Flushed = trio.lowlevel.checkpoint_if_cancelled
     tracer: Tracer = OFF
@@ -221,8 +221,8 @@ class Attempts:
         now = self.clock()
         # The agent can write to this file, so a malformed result fails the task.
         found = messages.Completed(result.decode(errors="replace"))
-        is_owners = self._is_owners(task_id, *self.mesh.tasks.views.sender_of(task_id))
-        outcome = without_secrets(found, self.secrets, is_owners=is_owners)
+        is_from_owner = self._is_from_owner(task_id, *self.mesh.tasks.views.sender_of(task_id))
+        outcome = without_secrets(found, self.secrets, is_from_owner=is_from_owner)
         with self.mesh.transaction():
             effects = self.mesh.tasks.handle(EndFound(task_id, outcome), now)
             if effects:
@@ -261,8 +261,8 @@ class Attempts:
     async def _store_outcome(self, attempt: StartAttempt, outcome: messages.Outcome | None) -> None:
         while outcome is not None:
             try:
-                is_owners = self._is_owners(attempt.task_id, attempt.peer, attempt.chain)
-                shown = without_secrets(outcome, self.secrets, is_owners=is_owners)
+                is_from_owner = self._is_from_owner(attempt.task_id, attempt.peer, attempt.chain)
+                shown = without_secrets(outcome, self.secrets, is_from_owner=is_from_owner)
                 if isinstance(shown, messages.Completed):
                     self.mesh.journals.check_staged(attempt.task_id)
                     if self.databases.has_written(attempt.task_id):
@@ -270,7 +270,7 @@ class Attempts:
                         await self.flushed()
                         # The agent can measure its own file. If the stored result depended on the
                         # owner-only redaction, the agent could test guesses of a secret.
-                        kept = without_secrets(outcome, self.secrets, is_owners=False)
+                        kept = without_secrets(outcome, self.secrets, is_from_owner=False)
                         assert isinstance(kept, messages.Completed), (
                             "the outcome is the same for every reader"
                         )
@@ -297,7 +297,7 @@ class Attempts:
                 return
         self.databases.roll_back(attempt.task_id)
 
-    def _is_owners(self, task_id: bytes, peer: bytes, chain: tuple[str, ...]) -> bool:
+    def _is_from_owner(self, task_id: bytes, peer: bytes, chain: tuple[str, ...]) -> bool:
         """Return whether the owner sent the task directly, rather than an agent, peer or client."""
         if peer != self.mesh.me or chain:
             return False

@@ -1,6 +1,7 @@
 """Store what an unfinished task needs in order to resume: its call results and its waits.
 
-A task that was interrupted or parked runs again from the start, and replays the stored results.
+A task that was interrupted or *parked* (suspended without a worker process) runs again from the
+start, and replays the stored results.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -23,7 +24,11 @@ Flushed = Callable[[], Awaitable[None]]  # returns once all node.db commits are 
 
 @dataclass(eq=False, repr=False)
 class CallLog:
-    """Records the results of unfinished tasks' host calls, to replay them if a task is rerun."""
+    """Records the results of unfinished tasks' host calls, to replay them if a task is rerun.
+
+    Implements `CallMemory`, which documents the methods. They raise PortRefused if storage is
+    unavailable, or if a task has stored too many results.
+    """
 
     mesh: SyncEngine
     running: RunningTasks
@@ -32,7 +37,7 @@ class CallLog:
     @contextmanager
     def transaction(self, *, durable: bool = False) -> Iterator[None]:
         with refuse_without_storage(), self.mesh.transaction():
-            if durable:
+            if durable:  # the caller then awaits `flushed`, so the commit need not block on fsync
                 self.mesh.defer_flush()
             yield
 
@@ -46,17 +51,13 @@ class CallLog:
 
     @refuse_without_storage()
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
-        try:
+        with _refuse_over_limit():
             self.running.remember(task_id, number, request_hash, answer)
-        except TooManyCalls as full:
-            raise PortRefused(FaultCode.RATE_LIMITED, str(full)) from full
 
     @refuse_without_storage()
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
-        try:
+        with _refuse_over_limit():
             self.running.conclude(task_id, number, answer)
-        except TooManyCalls as full:
-            raise PortRefused(FaultCode.RATE_LIMITED, str(full)) from full
 
     @property
     def has_crash_suspects(self) -> bool:
@@ -72,7 +73,7 @@ class ParkingAdapter:
     """Records in the database which tasks are suspended, and what each is waiting for.
 
     A suspended task is not marked as running, so after a node crash it continues without the owner
-    having to resume it. Implements `ParkingPort`.
+    having to resume it. Implements `ParkingPort`, which documents the methods.
     """
 
     tables: TaskStore
@@ -91,3 +92,11 @@ class ParkingAdapter:
     @refuse_without_storage()
     def note_turn(self, agent: str, task_id: bytes) -> None:
         self.tables.parked.note_turn(agent, task_id)
+
+
+@contextmanager
+def _refuse_over_limit() -> Iterator[None]:
+    try:
+        yield
+    except TooManyCalls as error:
+        raise PortRefused(FaultCode.RATE_LIMITED, str(error)) from error

@@ -32,7 +32,7 @@ class DeadlockCheck:
         self._waiting: dict[object, _Wait] = {}
 
     @contextmanager
-    def under_way(self, task_id: bytes, agent: str, targets: Collection[str]) -> Iterator[None]:
+    def waiting(self, task_id: bytes, agent: str, targets: Collection[str]) -> Iterator[None]:
         """Record that a task of `agent` waits for the agents `targets` during the block."""
         token = object()
         if self.blocks_others(task_id):

@@ -30,7 +30,7 @@ from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
 from akshi_mesh.features.agents.running.needs import AgentNeeds
-from akshi_mesh.features.agents.running.redaction import SecretCleaner
+from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
@@ -73,7 +73,7 @@ class TaskPermissions(PermissionsPort, Protocol):
     ) -> Scope | None: ...
 
 
-class KnownValues(SecretCleaner, Protocol):
+class KnownValues(SecretRedactor, Protocol):
     """Detects and redacts the node's secret values."""
 
     def is_in(self, data: bytes) -> bool: ...

@@ -27,7 +27,7 @@ from sync.storage.database import Database
 ResultT = TypeVar("ResultT")
 PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
 ENTRIES_PER_BATCH = 64  # batch size for database reads, since entries can be large
-# The groups are the number of staged entries already read, and the total to read.
+# A cursor into staged entries. Its groups are the number already read, and the total to read.
 _STAGED_CURSOR = re.compile(r"staged-([0-9]{1,9})-([0-9]{1,9})")
 
 
@@ -64,6 +64,7 @@ class JournalAdapter:
     def stage(
         self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
     ) -> str:
+        """Stage an entry, and return its ID as JSON. Raises PortRefused if it is not accepted."""
         try:
             entry_id = self.mesh.journals.stage(
                 agent,
@@ -150,27 +151,30 @@ def _entries(
 
     Entries that the task `task_id` has written but not committed come last. They are counted once,
     when reading reaches them, and later ones are left out. Otherwise a task that writes while it
-    reads would never reach the end.
+    reads would never reach the end. The cursor after the last of them is None.
     """
     if match := _STAGED_CURSOR.fullmatch(after):
-        done, end = map(int, match.groups())
+        done = int(match[1])
+        total = int(match[2])
     else:
         while True:
-            seen = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
-            for entry in seen:
+            committed = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
+            for entry in committed:
                 after = str(entry.cursor)
                 yield json.dumps(as_json(entry)), after
-            if len(seen) < batch_size:
+            if len(committed) < batch_size:
                 break
         done = 0
-        end = view.staged_count(agent, task_id)
-    while done < end and (part := view.staged(agent, task_id, skip=done, limit=batch_size)):
-        for staged in part[: end - done]:
+        total = view.staged_count(agent, task_id)
+    while done < total and (batch := view.staged(agent, task_id, skip=done, limit=batch_size)):
+        for staged in batch[: total - done]:
             done += 1
-            yield _staged_as_json(staged), f"staged-{done}-{end}" if done < end else None
+            cursor = f"staged-{done}-{total}" if done < total else None
+            yield _staged_as_json(staged), cursor
 
 
 def _page(entries: list[str], next_cursor: str | None) -> str:
+    """Join entries that are already JSON, which `read_page` had to encode to measure them."""
     return f'{{"entries": [{", ".join(entries)}], "next": {json.dumps(next_cursor)}}}'
 
 

@@ -13,7 +13,7 @@ WITHHELD = "[redacted]: the result contains a secret, and is too long or malform
 _FRAME = re.compile(r'([ |]{0,40})  File "')
 
 
-class SecretCleaner(Protocol):
+class SecretRedactor(Protocol):
     """Redacts secrets from text, with separate rules for the node's owner and for other readers."""
 
     def cleaned(self, text: str) -> str: ...
@@ -22,31 +22,33 @@ class SecretCleaner(Protocol):
 
 
 def without_secrets(
-    outcome: messages.Outcome, secrets: SecretCleaner, *, is_owners: bool
+    outcome: messages.Outcome, secrets: SecretRedactor, *, is_from_owner: bool
 ) -> messages.Outcome:
     """Redact secrets from a task's `outcome`, so that it can be signed and stored.
 
-    `is_owners` means that the node's owner sent the task. The owner's redaction rules then apply,
-    and source lines are kept in tracebacks. Whether the task counts as completed is always decided
-    by the rules for other senders. The agent can observe that state, and could otherwise use it to
-    confirm a guessed secret.
+    If the node's owner sent the task, the owner's redaction rules apply, and source lines are kept
+    in tracebacks.
+
+    Redaction can make a result too long or malformed, which `sendable` turns into a failure. The
+    agent can observe whether its task completed, and could use that to confirm a guessed secret.
+    The task's state is therefore always decided by the rules for other senders.
     """
-    if not is_owners and isinstance(outcome, messages.Failed):
+    if not is_from_owner and isinstance(outcome, messages.Failed):
         outcome = replace(outcome, why=_without_source(outcome.why))
-    for_others = _cleaned(outcome, secrets.cleaned_for_others)
-    decided = sendable(for_others)
-    if not is_owners:
-        return decided
-    for_owner = _cleaned(outcome, secrets.cleaned)
+    for_others = _redacted(outcome, secrets.cleaned_for_others)
+    sendable_to_others = sendable(for_others)
+    if not is_from_owner:
+        return sendable_to_others
+    for_owner = _redacted(outcome, secrets.cleaned)
     if for_owner == for_others:
-        return decided
-    shown = sendable(for_owner)
-    if type(shown) is type(decided):
-        return shown
-    # The two redactions disagree on whether the task completed, so keep the state of `decided`.
-    if isinstance(decided, messages.Completed):
+        return sendable_to_others
+    sendable_to_owner = sendable(for_owner)
+    if type(sendable_to_owner) is type(sendable_to_others):
+        return sendable_to_owner
+    # The two redactions disagree on whether the task completed, so keep the state that others get.
+    if isinstance(sendable_to_others, messages.Completed):
         return messages.Completed(messages.text_parts(WITHHELD))
-    return sendable(_cleaned(decided, secrets.cleaned))
+    return sendable(_redacted(sendable_to_others, secrets.cleaned))
 
 
 def _without_source(traceback: str) -> str:
@@ -57,15 +59,15 @@ def _without_source(traceback: str) -> str:
         if margin is None or not line.startswith(margin):
             kept.append(line)
             frame = _FRAME.match(line)
-            margin = frame and frame[1] + 4 * " "
+            margin = frame[1] + "    " if frame else None
     return "\n".join(kept)
 
 
-def _cleaned(outcome: messages.Outcome, cleaned: Callable[[str], str]) -> messages.Outcome:
+def _redacted(outcome: messages.Outcome, redact: Callable[[str], str]) -> messages.Outcome:
     match outcome:
         case messages.Completed(parts):
-            return messages.Completed(cleaned(parts))
+            return messages.Completed(redact(parts))
         case messages.Failed(_, why):
-            return replace(outcome, why=cleaned(why))
+            return replace(outcome, why=redact(why))
         case _:
             return outcome

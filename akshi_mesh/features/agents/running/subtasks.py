@@ -53,8 +53,10 @@ class TaskAdapter:
     _: KW_ONLY
     scope_of: ScopeOf
     tracer: Tracer = OFF
+    # Returns a task's data flow label, which its subtasks carry.
     label_bits: Callable[[bytes], LabelBits | None] = lambda _: None
-    # Whether a subtask's node is offline, so that its result will be posted instead of returned.
+    # Whether a subtask is *detached*: its node is offline, so its result will be posted to the
+    # conversation later instead of being returned.
     is_detached: Callable[[bytes], bool] = lambda _: False
 
     @refuse_without_storage()
@@ -111,25 +113,31 @@ class TaskAdapter:
     async def wait(
         self, *, task_id: bytes, ids: Sequence[str], timeout_s: float
     ) -> EndedTask | None:
-        wanted = [bytes.fromhex(text) for text in ids]
-        agent, targets = self._who_waits(task_id, wanted)
+        """Return the first of the subtasks `ids` to finish.
+
+        Return None after `timeout_s`, or as soon as all of them are detached. Raises PortRefused if
+        the wait would deadlock this node's agents.
+        """
+        pending = [bytes.fromhex(text) for text in ids]
+        agent, targets = self._waiter_and_targets(task_id, pending)
         if self.waits.blocks_others(task_id) and self.waits.would_deadlock(agent, targets):
             why = f"deadlock: {', '.join(sorted(targets))} waits for {agent} itself"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
-        with self.waits.under_way(task_id, agent, targets), trio.move_on_after(timeout_s):
-            # Only remote subtasks are detached, and `targets` is empty if there is one.
+        with self.waits.waiting(task_id, agent, targets), trio.move_on_after(timeout_s):
             while True:
+                # Only a remote subtask can be detached, and `targets` is empty if there is one.
                 if not targets:
-                    wanted = [task for task in wanted if not self.is_detached(task)]
-                if not wanted:
+                    pending = [subtask for subtask in pending if not self.is_detached(subtask)]
+                if not pending:
                     break
-                ended = self.tables.sent.first_ended(wanted)
+                ended = self.tables.sent.first_ended(pending)
                 if ended is not None:
                     return EndedTask(ended.id.hex(), without_bits(ended.report))
-                await self.router.wait_changed(wanted)
+                await self.router.wait_changed(pending)
         return None
 
     def is_at_work(self, id: str) -> bool:
+        """Return whether the subtask `id` has started, on a node that is still reachable."""
         task = self.tables.sent.get(bytes.fromhex(id))
         if task is None or task.state is TaskState.SUBMITTED:
             return False
@@ -137,7 +145,9 @@ class TaskAdapter:
         is_reachable = task.peer == self.mesh.me or task.peer in self.router.is_linked
         return is_reachable or task.ended_ms is not None
 
-    def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
+    def _waiter_and_targets(
+        self, task_id: bytes, ids: Sequence[bytes]
+    ) -> tuple[str, frozenset[str]]:
         """Return the name of a waiting task's agent, and the names of the agents that it waits for.
 
         `ids` are the subtasks that the task `task_id` waits for. The set of names is empty if any

@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.context.posts import NewPost, Reason, StoredPost
+from akshi_mesh.context.posts import POSTS_PER_QUERY, NewPost, Reason, StoredPost
 from akshi_mesh.process.flusher import Flusher
 from sandbox.capabilities.labels import LabelPort, TaskLabel
 from sandbox.pacing.signal import Signal
@@ -68,7 +68,6 @@ SCHEMA: Final = (
     """,
 )
 TEXT_BYTES_MAX: Final = 48 << 10  # a post travels in one link message
-BATCH_MAX: Final = 50  # posts per query; up to 2.4 MB of text
 _CUT_NOTICE: Final = "\n\n(The rest of this message was cut, because it is too long.)"
 _SELECT: Final = """
     SELECT posts.number, id, peer, agent, context_id, message, reason, at_ms,
@@ -261,7 +260,7 @@ class PostStore:
 
     def _where(self, condition: str, *params: object) -> list[StoredPost]:
         posts = []
-        for row in self.database.rows(_SELECT.format(condition, BATCH_MAX), params):
+        for row in self.database.rows(_SELECT.format(condition, POSTS_PER_QUERY), params):
             number, post_id, peer, agent, context_id, message, reason, at_ms, *flags = row
             text = json.loads(message)["parts"][0]["text"]
             where = (peer, agent, context_id)

@@ -152,10 +152,10 @@ def test_store_remembers_all_calls_of_a_task() -> None:
 def test_circular_wait_is_found() -> None:
     waits = DeadlockCheck(lambda _: 1)
     assert not waits.would_deadlock("a", ["b"])
-    with waits.under_way(b"1", "a", ["b"]):
+    with waits.waiting(b"1", "a", ["b"]):
         assert waits.would_deadlock("b", ["a"])
         assert not waits.would_deadlock("b", ["c"])
-        with waits.under_way(b"2", "b", ["c"]):
+        with waits.waiting(b"2", "b", ["c"]):
             assert waits.would_deadlock("c", ["a"])
             assert not waits.would_deadlock("c", ["a", "d"]), "d may end first"
     assert not waits.would_deadlock("b", ["a"])
@@ -163,9 +163,9 @@ def test_circular_wait_is_found() -> None:
 
 def test_circular_wait_with_a_free_worker_is_allowed() -> None:
     waits = DeadlockCheck(lambda agent: 2 if agent == "a" else 1)
-    with waits.under_way(b"1", "a", ["b"]):
+    with waits.waiting(b"1", "a", ["b"]):
         assert not waits.would_deadlock("b", ["a"])
-        with waits.under_way(b"2", "a", ["b"]):
+        with waits.waiting(b"2", "a", ["b"]):
             assert waits.would_deadlock("b", ["a"])
 
 

@@ -72,7 +72,7 @@ def test_task_outcome_does_not_reveal_guessed_password(password: str, beyond: in
     )
     room = RESULT_BYTES_MAX - len(text_parts("")) + beyond
     right, wrong = (
-        without_secrets(Completed(text_parts(guess.ljust(room))), secrets, is_owners=True)
+        without_secrets(Completed(text_parts(guess.ljust(room))), secrets, is_from_owner=True)
         for guess in (password, password.upper())
     )
     assert type(right) is type(wrong)
@@ -86,7 +86,7 @@ def test_only_the_owner_gets_the_source_lines_of_a_traceback(is_grouped: bool) -
         _ = {"a private table": 1}["milk"] + 1
     bug = ExceptionGroup("tasks", [raised.value]) if is_grouped else raised.value
     failed = Failed("guest-error", "".join(traceback.format_exception(bug)))
-    assert "a private table" in repr(without_secrets(failed, secrets, is_owners=True))
-    shown = repr(without_secrets(failed, secrets, is_owners=False))
+    assert "a private table" in repr(without_secrets(failed, secrets, is_from_owner=True))
+    shown = repr(without_secrets(failed, secrets, is_from_owner=False))
     assert "a private table" not in shown
     assert all(kept in shown for kept in ("test_task_attempts.py", "line", "KeyError", "milk"))
