@@ -110,8 +110,8 @@ async def request_transcript(
         text = response["text"].encode(errors="replace").decode()  # JSON allows lone surrogates
         return Transcript(text, _duration(response))
     why = f"the transcription server returned no transcript (HTTP {status}){_reason(response)}"
-    hint = _FORMAT_HINTS.get(extension) if status in _UNDECODABLE else None
-    raise TranscriptionFailed(why, hint=hint, status=status)
+    format_hint = _FORMAT_HINTS.get(extension) if status in _UNDECODABLE else None
+    raise TranscriptionFailed(why, hint=format_hint, status=status)
 
 
 def _format_of(audio: bytes) -> tuple[str, str]:
