@@ -38,7 +38,7 @@ def keep(path):
     from sandbox.runtimes.wasm.code_cache import KEY_BYTES, CodeCache
 
     cache = CodeCache(shared_cache(os.environ), bytes(KEY_BYTES))
-    cache.remember(runtime_digest(), path.read_bytes())
+    cache.store(runtime_digest(), path.read_bytes())
 
 
 if __name__ == "__main__":

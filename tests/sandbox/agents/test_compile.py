@@ -74,10 +74,10 @@ async def test_nodes_that_start_together_compile_once_unless_the_first_hangs(
 
     async def start(cache: CodeCache) -> None:
         async with cache.lock_if_missing(digest):
-            if cache.recall(digest) is None:
+            if cache.load(digest) is None:
                 compiled.append(cache)
                 await trio.sleep(takes_s)
-                cache.remember(digest, b"code")
+                cache.store(digest, b"code")
 
     async with trio.open_nursery() as nursery:
         for _ in range(3):
@@ -88,19 +88,19 @@ async def test_nodes_that_start_together_compile_once_unless_the_first_hangs(
 def test_cache_whose_directory_cannot_be_created_stores_nothing(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     cache = CodeCache(tmp_path / "file" / "cache", bytes(KEY_BYTES))
-    cache.remember(b"runtime", b"code")
-    assert cache.recall(b"runtime") is None
+    cache.store(b"runtime", b"code")
+    assert cache.load(b"runtime") is None
 
 
 def test_cache_evicts_code_unused_for_a_month(tmp_path: Path) -> None:
     cache = CodeCache(tmp_path, bytes(KEY_BYTES))
     for name in (b"unused", b"used"):
-        cache.remember(name, b"code")
+        cache.store(name, b"code")
     for file in tmp_path.iterdir():
         os.utime(file, (0, 0))
-    assert cache.recall(b"used") == b"code"
-    cache.remember(b"new", b"code")
-    assert [cache.recall(name) for name in (b"unused", b"used", b"new")] == [None, b"code", b"code"]
+    assert cache.load(b"used") == b"code"
+    cache.store(b"new", b"code")
+    assert [cache.load(name) for name in (b"unused", b"used", b"new")] == [None, b"code", b"code"]
 
 
 def test_cache_ignores_file_writable_by_another_user(
@@ -108,16 +108,16 @@ def test_cache_ignores_file_writable_by_another_user(
 ) -> None:
     """The key of a shared cache is not secret, and its directory may also be shared."""
     cache = CodeCache(tmp_path, bytes(KEY_BYTES))
-    cache.remember(b"runtime", b"code")
+    cache.store(b"runtime", b"code")
     (file,) = tmp_path.iterdir()
     for mode in (0o620, 0o602):
         file.chmod(mode)
-        assert cache.recall(b"runtime") is None
+        assert cache.load(b"runtime") is None
     file.chmod(0o600)
-    assert cache.recall(b"runtime") == b"code"
+    assert cache.load(b"runtime") == b"code"
     os.chown(file, *(2 * [os.geteuid() or 1]))
     monkeypatch.setattr(os, "geteuid", lambda: 2)
-    assert cache.recall(b"runtime") is None
+    assert cache.load(b"runtime") is None
 
 
 async def test_corrupt_cache_entry_is_detected_and_recompiled(

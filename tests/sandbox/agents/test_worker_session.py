@@ -5,7 +5,13 @@ from collections.abc import Sequence
 import pytest
 
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.worker_session import Ending, WorkerBroken, WorkerSession, limits_of, task_json
+from sandbox.agents.worker_session import (
+    KillReason,
+    WorkerBroken,
+    WorkerSession,
+    limits_of,
+    task_json,
+)
 from sandbox.errors import Fault, FaultCode, ProtocolBroken, WorkerLost
 from sandbox.hostcall import Answer, Call, Faulted, FaultKind, Frame, GuestReturned, Ready, Run
 from sandbox.ports import (
@@ -131,24 +137,26 @@ async def test_reason_of_a_lost_worker_is_reported() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ending", "outcome"),
+    ("reason", "outcome"),
     [
         (
-            Ending.TIMEOUT,
+            KillReason.TIMEOUT,
             AttemptFailed(
                 "timeout",
                 "no result and no progress within 30 s; raise wall_clock_s in [agents.limits]",
             ),
         ),
-        (Ending.CANCELLED, AttemptCancelled()),
-        (Ending.NODE_STOPS, AttemptInterrupted("the node is stopping")),
-        (Ending.AGENT_STOPPED, AttemptFailed("agent-stopped", "the agent was stopped")),
+        (KillReason.CANCELLED, AttemptCancelled()),
+        (KillReason.NODE_STOPS, AttemptInterrupted("the node is stopping")),
+        (KillReason.AGENT_STOPPED, AttemptFailed("agent-stopped", "the agent was stopped")),
     ],
 )
-async def test_first_reason_to_end_a_worker_is_reported(ending: Ending, outcome: Outcome) -> None:
+async def test_first_reason_to_end_a_worker_is_reported(
+    reason: KillReason, outcome: Outcome
+) -> None:
     played = ScriptedSession(LOST)
-    played.session.end(ending)
-    played.session.end(Ending.NODE_STOPS)
+    played.session.end(reason)
+    played.session.end(KillReason.NODE_STOPS)
     assert await played.outcome() == outcome
 
 

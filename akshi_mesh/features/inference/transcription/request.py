@@ -59,7 +59,7 @@ class TranscriptionFailed(CommandFailed):
         self.unreachable = unreachable
 
 
-class Transcript(NamedTuple):
+class TranscriptResponse(NamedTuple):
     """A server's response. `duration_s` is the recording's length, if the server reported it."""
 
     text: str
@@ -68,7 +68,7 @@ class Transcript(NamedTuple):
 
 async def request_transcript(
     route: TranscriptionConfig, vault: SecretsPort, audio: bytes, context: RequestContext
-) -> Transcript:
+) -> TranscriptResponse:
     """Transcribe `audio`. The request is never repeated.
 
     Raises:
@@ -108,7 +108,7 @@ async def request_transcript(
         response = {}
     if status == HTTPStatus.OK and isinstance(response.get("text"), str):
         text = response["text"].encode(errors="replace").decode()  # JSON allows lone surrogates
-        return Transcript(text, _duration(response))
+        return TranscriptResponse(text, _duration(response))
     why = f"the transcription server returned no transcript (HTTP {status}){_reason(response)}"
     format_hint = _FORMAT_HINTS.get(extension) if status in _UNDECODABLE else None
     raise TranscriptionFailed(why, hint=format_hint, status=status)

@@ -63,10 +63,10 @@ def test_code_cache_does_not_reuse_the_code_of_another_engine(folder, tmp_path):
     def cache():
         return CodeCache(tmp_path / "cache", bytes(32))
 
-    cache().remember(bytes(32), b"code")
-    assert cache().recall(bytes(32)) == b"code"
+    cache().store(bytes(32), b"code")
+    assert cache().load(bytes(32)) == b"code"
     select(folder)
-    assert cache().recall(bytes(32)) is None
+    assert cache().load(bytes(32)) is None
 
 
 def test_engine_finding_follows_selection_and_removal(folder):
