@@ -1,6 +1,7 @@
 """The `read_page` tool of edition 0.7, against a mock host and the real reader."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -101,3 +102,17 @@ def test_long_menus_start_in_the_second_part_and_lose_nothing(guest):
     assert first.endswith("Story.\n(The page's menus and more links are in part 2.)")
     menus = second.rpartition("\n")[0] + third.rpartition("\n")[0]
     assert (menus.partition("\n")[2].split(), len(fetched)) == (items, 1)
+
+
+@pytest.mark.parametrize(
+    ("response", "is_read"),
+    [(PAGE, True), (moved("https://b.example/"), False), ((503, {}, "Busy"), False)],
+)
+def test_watcher_does_not_take_a_redirect_or_an_error_for_its_page(guest, response, is_read):
+    read, fetched = tool_for(guest, {"https://a.example/1": response})
+    from sandbox.builtin.assistant.watched_page import WATCHED_PAGE, _read_page
+
+    tool = SimpleNamespace(name="read_page", call=lambda arguments: read(**arguments))
+    text = _read_page(f"Report a new fare.\n{WATCHED_PAGE}https://a.example/1", [tool])
+    assert fetched == ["https://a.example/1"]
+    assert bool(text) is is_read

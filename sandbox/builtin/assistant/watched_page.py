@@ -13,6 +13,7 @@ import akshi
 from akshi_assistant.tools.base import NotCalled, Tool
 from akshi_assistant.tools.release_0_6 import PART_CHARS
 from akshi_assistant.tools.reminders import WATCHED_PAGE
+from akshi_assistant.tools.web import is_page_text
 from akshi_attachments import marked
 
 # The node's scheduler recognizes these two markers; the specification defines them.
@@ -53,8 +54,6 @@ class WatchedPage:
 
 def _read_page(request: str, tools: Sequence[Tool]) -> str:
     """Return the text of the page that `request` names, or "" to leave it to the model."""
-    from akshi_assistant.tools import web  # slow to import, and only a watcher needs it here
-
     # A schedule only stores text, so the tool that created the watcher put the URL on a line of it.
     _, _, rest = request.partition(f"\n{WATCHED_PAGE}")
     url, _, _ = rest.partition("\n")
@@ -69,4 +68,4 @@ def _read_page(request: str, tools: Sequence[Tool]) -> str:
         return ""
     except (NotCalled, ValueError):  # the model gets this error if it calls the tool itself
         return ""
-    return text if isinstance(text, str) and web.is_page_text(text) else ""
+    return text if isinstance(text, str) and is_page_text(text) else ""
