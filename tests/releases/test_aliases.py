@@ -58,3 +58,10 @@ def test_obsolete_setting_gives_note_with_line_number(text, line):
     assert "has no effect" in str(note)
     assert "s3cret" not in str(note)
     assert config.telemetry.otel_endpoint is None
+
+
+def test_modules_that_moved_after_0_7_import_by_their_old_paths():
+    python("""
+from akshi_mesh.features.memory.notes import attachments, folder, names, planning, service
+from testnet.everyday import command, judge, requests, route_copy, trial
+""")
