@@ -103,7 +103,7 @@ test-stories: $(DEV) ## run the end-to-end tests with the manual, browsers, brok
 
 # Each release is installed from the git history.
 test-releases: $(DEV) ## test against the nodes and programs of each earlier release
-	$(BIN)/python -m pytest --slow releases
+	$(PYTEST_ALL) -n 2 --slow releases
 
 test-frameworks: test-libraries test-recipes ## test third-party frameworks and coding agents against a node
 

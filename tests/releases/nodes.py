@@ -1,5 +1,6 @@
 """Install a commit from this repository's history, and run nodes of it or of the work tree."""
 
+import fcntl
 import hashlib
 import io
 import json
@@ -35,20 +36,27 @@ sys.exit(main())
 def installed(commit, *, under=ROOT / ".venv-releases"):
     """Return the folder with the files of `commit`, and its own locked libraries in `.venv`."""
     folder = under / commit
-    if not (folder / ".installed").exists():
-        files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
-        with tarfile.open(fileobj=io.BytesIO(files)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # 3.11.2 has none
-            archive.extractall(folder)
-        install = ("pip", "install", "--python", ".venv")
-        for argv in (
-            ("venv", "--clear", "--python", sys.executable, ".venv"),
-            (*install, "-r", "requirements.lock"),
-            (*install, "--no-deps", "--no-build-isolation", "-e", "."),
-        ):
-            subprocess.run([sys.executable, "-m", "uv", "-q", *argv], cwd=folder, check=True)
-        (folder / ".installed").touch()
+    under.mkdir(parents=True, exist_ok=True)
+    with (under / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may be installing it
+        if not (folder / ".installed").exists():
+            _install(commit, folder)
     return folder
+
+
+def _install(commit, folder):
+    files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+    with tarfile.open(fileobj=io.BytesIO(files)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # 3.11.2 has none
+        archive.extractall(folder)
+    install = ("pip", "install", "--python", ".venv")
+    for argv in (
+        ("venv", "--clear", "--python", sys.executable, ".venv"),
+        (*install, "-r", "requirements.lock"),
+        (*install, "--no-deps", "--no-build-isolation", "-e", "."),
+    ):
+        subprocess.run([sys.executable, "-m", "uv", "-q", *argv], cwd=folder, check=True)
+    (folder / ".installed").touch()
 
 
 def python_of(commit):
