@@ -12,7 +12,12 @@ from akshi_mesh.features.documents.notes.descriptions import diff_of, displayabl
 from akshi_mesh.features.documents.notes.folder import NO_FILE, FolderFile, Swap, digest_of
 from akshi_mesh.features.documents.notes.names import note_path, stem_of
 from akshi_mesh.features.documents.notes.readers import readers_of
-from akshi_mesh.features.documents.notes.undoing import Reversal, restored, reversals_of, reverted
+from akshi_mesh.features.documents.notes.undoing import (
+    Reversal,
+    reversals_of,
+    undo_after_edits,
+    undo_exact,
+)
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
 from sandbox.errors import MalformedInput
@@ -215,5 +220,5 @@ def undone(data: bytes | None, swap: Swap, reversals: Sequence[Reversal]) -> byt
         return None
     if not reversals:
         raise MalformedInput("the file has changed since")
-    reverse = restored if digest == swap.after else reverted
-    return reverse(NoteText.decode(data), reversals).encode()
+    undo = undo_exact if digest == swap.after else undo_after_edits
+    return undo(NoteText.decode(data), reversals).encode()

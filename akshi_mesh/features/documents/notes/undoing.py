@@ -1,18 +1,28 @@
 """Record how to reverse a change to a note, and reverse it completely or not at all.
 
-Everything here blocks. The *name* of a line (see `name_of`) stays the same if the line is ticked
-off, so names are used to find a passage again after the owner has edited the note.
+A change consists of passages. If the note has not been edited since, their line numbers still hold.
+Otherwise each passage has to be found again. Lines around it are compared by *name* (see
+`name_of`), which stays the same if a line is ticked off. The undo is refused unless:
+
+1. As many lines have the passage's names as right after the change. Another count means that the
+   owner has restored, copied or deleted one of its lines.
+2. Exactly one place has the added lines between their two old neighbors. If no place does, one
+   neighbor is enough, unless the added lines only repeated lines that the note already had.
+3. That place is under the same heading, and the lines that were nearby are still in its section.
+4. The undo would not move a line that the owner has added to another item or heading.
+
+Everything here blocks.
 """
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Literal
 
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_edits import Outline, name_of
-from sandbox.formats.note_outline import TooComplex
+from sandbox.formats.note_outline import NoteSection, TooComplex
 from sandbox.formats.note_text import NoteText, Splice, indent_of, strip_endings
 
 _NEARBY_LINES: Final = 3  # recorded on each side, to tell the section from a replacement
@@ -29,8 +39,7 @@ class Reversal:
         above, below: The line on each side of the passage, if there was one.
         newline, has_final_newline, encoding: The note's form before the change.
         is_repeated: Whether the note already had each of the added lines.
-        heading: The title of the passage's section. Release 0.7 stored none of the fields from
-            here on, and neither does a change to a note that is too complex to parse.
+        heading: The title of the passage's section.
         nearby: The names of the closest lines in that section.
         following: The name of the next line that is not blank.
         namesakes: How many lines had the name of a removed or added line, after the change.
@@ -48,7 +57,15 @@ class Reversal:
     nearby: Sequence[str] = ()
     following: str | None = None
     namesakes: int | None = None
-    encoding: str | None = None
+    encoding: str | None = None  # not stored by release 0.7
+
+    @property
+    def has_landmarks(self) -> bool:
+        """Whether `heading`, `nearby`, `following` and `namesakes` were recorded.
+
+        They are missing if release 0.7 made the change, or if the note was too complex to parse.
+        """
+        return self.namesakes is not None
 
 
 def reversals_of(note: NoteText, splices: Sequence[Splice]) -> Iterator[Reversal]:
@@ -77,7 +94,7 @@ def reversals_of(note: NoteText, splices: Sequence[Splice]) -> Iterator[Reversal
         yield landmarks.annotate(reversal) if landmarks else reversal
 
 
-def restored(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
+def undo_exact(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
     """Reverse a change to a note that is still exactly as the change left it."""
     form = reversals[0]  # all of them record the same encoding and line ends
     note = NoteText.decode(note.encode(), form.encoding)
@@ -94,7 +111,7 @@ def restored(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
     return note.spliced(*splices)
 
 
-def reverted(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
+def undo_after_edits(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
     """Reverse a change to a note that has been edited since. Raises MalformedInput."""
     try:
         landmarks = _Landmarks(note)
@@ -126,7 +143,7 @@ class _Landmarks:
         """Return `reversal` with the surroundings that `find` needs."""
         start = reversal.start
         end = start + len(reversal.added)
-        section = self._outline.section_at(max(start - 1, 0))
+        section = self._section_above(start)
         nearby = [
             *[name for name in self._names[section.body : start] if name][-_NEARBY_LINES:],
             *[name for name in self._names[end : section.end] if name][:_NEARBY_LINES],
@@ -141,62 +158,80 @@ class _Landmarks:
 
     def find(self, reversal: Reversal) -> int:
         """Return the line where the passage of `reversal` is now. Raises MalformedInput."""
-        has_landmarks = reversal.namesakes is not None
+        if reversal.has_landmarks:
+            start = self._find_with_landmarks(reversal)
+        else:
+            start = self._find_without_landmarks(reversal)
+        if start is None or self._would_move_new_lines(reversal, start):
+            raise MalformedInput(_CHANGED)
+        return start
+
+    def _find_with_landmarks(self, reversal: Reversal) -> int | None:
+        if self._namesakes(reversal) != reversal.namesakes:
+            return None
+        starts = self._starts(reversal, neighbors=2)
+        if not starts and not reversal.is_repeated:
+            starts = self._starts(reversal, neighbors=1)
+        if len(starts) != 1:
+            return None
+        section = self._section_above(starts[0])
+        # If the passage was under no heading and the note has just one, that is taken for a title
+        # that the owner has added. The nearby lines must still be in the passage's section.
+        _top, *headed = self._outline.sections
+        is_new_title = reversal.heading == "" and len(headed) == 1
+        is_same_section = section.title == reversal.heading or is_new_title
+        has_nearby_lines = set(reversal.nearby) <= set(self._names[section.start : section.end])
+        return starts[0] if is_same_section and has_nearby_lines else None
+
+    def _find_without_landmarks(self, reversal: Reversal) -> int | None:
+        """Apply stricter rules: the passage has no other namesakes, and both of its neighbors."""
         named_lines = sum(1 for line in strip_endings(reversal.added) if name_of(line))
-        expected = reversal.namesakes if has_landmarks else named_lines
-        # Another count means that the owner has restored, copied or deleted such a line.
-        if self._namesakes(reversal) != expected or (reversal.is_repeated and not has_landmarks):
-            raise MalformedInput(_CHANGED)
-        starts = self._best_starts(reversal, is_unique=has_landmarks and not reversal.is_repeated)
-        if len(starts) != 1 or not self._is_same_place(reversal, starts[0]):
-            raise MalformedInput(_CHANGED)
-        return starts[0]
+        if reversal.is_repeated or self._namesakes(reversal) != named_lines:
+            return None
+        starts = self._starts(reversal, neighbors=2)
+        if len(starts) != 1:
+            return None
+        # The old heading is only known if it is the line above, which has just been matched.
+        section = self._section_above(starts[0])
+        is_under_unknown_heading = section.level > 0 and section.start != starts[0] - 1
+        return None if is_under_unknown_heading else starts[0]
 
-    def _best_starts(self, reversal: Reversal, *, is_unique: bool) -> list[int]:
-        """Return the places that have the added lines and the most of their two old neighbors.
-
-        Both neighbors must match, unless the passage `is_unique` in the note.
-        """
+    def _starts(self, reversal: Reversal, *, neighbors: Literal[1, 2]) -> list[int]:
+        """Return the places that have the added lines, and that many of their old neighbors."""
         added = strip_endings(reversal.added)
         above = "".join(map(name_of, strip_endings(reversal.above)))
         below = "".join(map(name_of, strip_endings(reversal.below)))
         names = ["", *self._names, ""]  # padded, so that the first and last lines have neighbors
-        by_neighbors: dict[int, list[int]] = {}
+        starts = []
         for start in range(len(self._lines) - len(added) + 1):
             if added and self._lines[start] != added[0]:  # avoids most of the slower comparisons
                 continue
-            sides = [(names[start], above), (names[start + len(added) + 1], below)]
-            same = [name for name, wanted in sides if name == wanted]
-            # A blank neighbor alone does not locate a passage that has no lines.
-            is_anchored = any(same) or (same and added)
-            is_located = len(same) == 2 or (is_anchored and is_unique)
-            if is_located and self._lines[start : start + len(added)] == added:
-                by_neighbors.setdefault(len(same), []).append(start)
-        return by_neighbors[max(by_neighbors)] if by_neighbors else []
+            end = start + len(added)
+            sides = [(names[start], above), (names[end + 1], below)]
+            matched = [name for name, wanted in sides if name == wanted]
+            if not added and matched == [""]:  # one blank line cannot locate an empty passage
+                continue
+            if len(matched) == neighbors and self._lines[start:end] == added:
+                starts.append(start)
+        return starts
 
     def _namesakes(self, reversal: Reversal) -> int:
         names = set(map(name_of, strip_endings([*reversal.removed, *reversal.added])))
         return sum(self._counts[name] for name in names if name)
 
-    def _is_same_place(self, reversal: Reversal, start: int) -> bool:
-        """Return whether the line `start` is in the same section, with the same lines nearby."""
-        section = self._outline.section_at(max(start - 1, 0))
-        if reversal.heading is None:  # only a heading right above the passage was recorded
-            is_same_section = not section.level or section.start == start - 1
-        else:
-            is_new_title = not reversal.heading and len(self._outline.sections) == 2
-            is_same_section = section.title == reversal.heading or is_new_title
-        is_intact = set(reversal.nearby) <= set(self._names[section.start : section.end])
-        return is_same_section and is_intact and not self._has_gained_lines(reversal, start)
+    def _section_above(self, start: int) -> NoteSection:
+        """Return the section of the line above a passage, which may itself start with a heading."""
+        return self._outline.section_at(max(start - 1, 0))
 
-    def _has_gained_lines(self, reversal: Reversal, start: int) -> bool:
+    def _would_move_new_lines(self, reversal: Reversal, start: int) -> bool:
         """Return whether undoing would move the owner's new lines to another item or heading."""
-        if len(reversal.removed) == len(reversal.added):
+        if len(reversal.removed) == len(reversal.added):  # the lines are only rewritten in place
             return False
         end = start + len(reversal.added)
-        following = next((at for at in range(end, len(self._lines)) if self._names[at]), None)
-        if following is None or self._names[following] == reversal.following:
-            return False
+        next_index = next((at for at in range(end, len(self._lines)) if self._names[at]), None)
+        if next_index is None or self._names[next_index] == reversal.following:
+            return False  # the owner has added nothing right below the passage
         first = next((line for line in [*reversal.removed, *reversal.added] if line.strip()), "")
-        is_child = indent_of(self._lines[following]) > indent_of(first)
-        return is_child or start <= self._outline.section_at(following).start < end
+        is_child = indent_of(self._lines[next_index]) > indent_of(first)
+        is_under_added_heading = start <= self._outline.section_at(next_index).start < end
+        return is_child or is_under_added_heading

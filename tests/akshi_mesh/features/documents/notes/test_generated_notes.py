@@ -5,7 +5,7 @@ import random
 from contextlib import suppress
 from dataclasses import dataclass
 
-from akshi_mesh.features.documents.notes.undoing import restored, reversals_of, reverted
+from akshi_mesh.features.documents.notes.undoing import reversals_of, undo_after_edits, undo_exact
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_edits import Outline
 from sandbox.formats.note_text import NoteText
@@ -96,11 +96,11 @@ def test_write_changes_only_named_items_and_undo_restores_them_or_nothing():
         splices, after = random_write(draw, before, Outline.of(note))
         assert note.spliced(*splices).encode() == saved(after)
         reversals = list(reversals_of(note, splices))
-        assert restored(NoteText.decode(saved(after)), reversals).encode() == saved(before)
+        assert undo_exact(NoteText.decode(saved(after)), reversals).encode() == saved(before)
 
         edited = edited_by_owner(draw, before, after)
         with suppress(MalformedInput):
-            result = reverted(NoteText.decode(saved(edited)), reversals).text.splitlines()
+            result = undo_after_edits(NoteText.decode(saved(edited)), reversals).text.splitlines()
             # The result is the original note, with only the owner's edit.
             original = [line.text for line in before]
             if len(edited) > len(after):
@@ -145,4 +145,4 @@ def test_any_text_is_edited_or_refused():
                 case _:
                     splices = outline.replacing(old, new, heading)
             after = NoteText.decode(note.spliced(*splices).encode())
-            assert restored(after, list(reversals_of(note, splices))).encode() == text.encode()
+            assert undo_exact(after, list(reversals_of(note, splices))).encode() == text.encode()
