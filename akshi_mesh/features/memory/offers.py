@@ -1,11 +1,14 @@
 """The node's `OfferPort`, which records the owner's latest messages and each task's offers.
 
 An *offer* is a call that a model wrote from the owner's messages alone; see
-`sandbox/rules/offers.py`. A turn is *tied* to a fact if its message may contain that fact. The turn
-is left out of later prompts unless the fact is ordinary, that is, stored and not private.
+`sandbox/rules/offers.py`. Offers need no approval, so their prompt must be safe from two threats:
 
-A conversation's history cannot serve as the record. An agent decides whether a turn enters the
-history, by failing or not, and how soon the turn leaves it, by the length of its answers.
+- A hijacked agent could leak data by influencing what the prompt contains. In a conversation's
+  history, it decides which turns appear, by failing or by giving long answers. The node therefore
+  keeps its own record of the turns, in the table `own_words`.
+- An earlier message could reveal a fact that is private or has been forgotten. A turn is therefore
+  *tied* to each fact that it may contain, by a digest in its column `facts`. It is left out of
+  later prompts unless all of those facts are *ordinary*, that is, stored and not private.
 """
 
 import hashlib
@@ -56,8 +59,8 @@ class OfferStore:
                 (task.id, key, wall_ms(), typed, spoken),
             )
             self.database.execute(
-                "DELETE FROM own_words WHERE number IN (SELECT number FROM own_words"
-                " WHERE conversation = ? ORDER BY number DESC LIMIT -1 OFFSET ?)",
+                "DELETE FROM own_words WHERE rowid IN (SELECT rowid FROM own_words"
+                " WHERE conversation = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
                 (key, TURNS_MAX),
             )
 
@@ -67,7 +70,7 @@ class OfferStore:
 
     @refuse_without_storage()
     def tie_to_fact(self, task_id: bytes, fact: str) -> None:
-        # The list can grow to one more than TIES_MAX, which tells `_are_among` that it overflowed.
+        # The list can grow to one more than TIES_MAX, which marks it as incomplete.
         self.database.execute(
             "UPDATE own_words SET facts = json_insert(facts, '$[#]', ?)"
             " WHERE task_id = ? AND json_array_length(facts) <= ?",
@@ -88,19 +91,20 @@ class OfferStore:
         rows = self.database.rows(
             "SELECT turn.task_id, turn.at_ms, turn.typed, turn.spoken, turn.facts"
             " FROM own_words AS this JOIN own_words AS turn USING (conversation)"
-            " WHERE this.task_id = ? AND turn.number <= this.number"
-            " AND turn.at_ms > this.at_ms - ? ORDER BY turn.number",
+            " WHERE this.task_id = ? AND turn.rowid <= this.rowid"
+            " AND turn.at_ms > this.at_ms - ? ORDER BY turn.rowid",
             (task.id, KEPT_MS),
         )
         received = self.memory.received(task.id)
         if not rows or received is None:
             return None
         _, began_ms, *_ = rows[-1]  # the task's own turn
+        # A fact that was stored since then may have been chosen by this task.
         facts = [text for text, at_ms in self.memory.ordinary_facts(task) if at_ms < began_ms]
         turns = [
             OwnWords(typed, spoken)
-            for task_id, _, typed, spoken, ties in rows
-            if task_id == task.id or _are_among(json.loads(ties), task_id, facts)
+            for task_id, _, typed, spoken, digests_json in rows
+            if task_id == task.id or _are_ties_ordinary(task_id, json.loads(digests_json), facts)
         ]
         return CleanInput(turns, facts, received.created_ms)
 
@@ -154,9 +158,10 @@ class OfferStore:
                 self.database.execute("DELETE FROM own_words WHERE at_ms <= ?", (cutoff_ms,))
 
 
-def _are_among(ties: Sequence[str], task_id: bytes, facts: Sequence[str]) -> bool:
-    """Return whether every fact that a turn is tied to is one of the ordinary `facts`."""
-    return len(ties) <= TIES_MAX and set(ties) <= {_digest(task_id, fact) for fact in facts}
+def _are_ties_ordinary(task_id: bytes, digests: Sequence[str], ordinary: Sequence[str]) -> bool:
+    """Return whether each of a turn's `digests` identifies one of the `ordinary` facts."""
+    is_complete = len(digests) <= TIES_MAX
+    return is_complete and set(digests) <= {_digest(task_id, fact) for fact in ordinary}
 
 
 def _digest(task_id: bytes, fact: str) -> str:
