@@ -45,15 +45,14 @@ _RULE: Final = re.compile(
 _ENDING: Final = re.compile(
     r"(?P<rule>.{1,220}) until (?P<until>[-0-9]{10}T\d\d:\d\d)(?P<zone> \S+)?"
 )
-_TARGET: Final = re.compile(rf"({'|'.join(NOUNS.values()).lower()}) [\w-]+: (.+)", re.DOTALL)
+# Nodes store and exchange targets, so these nouns must not change, even if `NOUNS` does.
+_TARGET_NOUNS: Final = {"remind": "reminder", "run": "scheduled task", "watch": "watcher"}
+_TARGET: Final = re.compile(rf"({'|'.join(_TARGET_NOUNS.values())}) [\w-]+: (.+)", re.DOTALL)
 
 
 def format_target(kind: str, name: str, text: str) -> str:
-    """Identify a schedule in the `target` of an approval request.
-
-    That field is a single string, which nodes store and exchange, so this format must not change.
-    """
-    return f"{NOUNS[kind].lower()} {name}: {text}"
+    """Identify a schedule in the `target` of an approval request. The format must not change."""
+    return f"{_TARGET_NOUNS[kind]} {name}: {text}"
 
 
 def parse_target(target: str) -> tuple[str, str] | None:
