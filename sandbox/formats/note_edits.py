@@ -74,6 +74,7 @@ class Outline:
         """Return the change that adds `text` below `heading`, and the heading that it ends up in.
 
         `heading` may be empty if only one section could be meant, or if `text` has its own heading.
+        Lines that can be items continue the section's first list. Other text goes at its end.
         """
         added = self.note.normalize(text).split("\n")
         if re.match(r"#{1,6} ", text):
@@ -117,19 +118,19 @@ class Outline:
     def replacing(self, old: str, new: str, heading: str) -> list[Splice]:
         """Return the changes that replace `old`, which must be whole items or whole words."""
         sections = self._with_subsections(heading)
-        offset = sections[0].start
-        text = "".join(f"{line}\n" for line in self.lines[offset : sections[-1].end])
+        first_line = sections[0].start
+        text = "".join(f"{line}\n" for line in self.lines[first_line : sections[-1].end])
         old = self.note.normalize(old).strip("\n")
         new = self.note.normalize(new).strip("\n")
-        at = _only_match(text, old, needs_whole_lines=not new.strip())
-        end = at + len(old)
-        # Widen the match to whole lines.
-        first = text.rfind("\n", 0, at) + 1
-        last = text.index("\n", end)
-        start = offset + text.count("\n", 0, first)
-        removed = text[first:last].split("\n")
-        before = text[first:at]
-        replaced = _joined(before, _keep_spelling(new, old, text[at:end])) + text[end:last]
+        match_start = _only_match(text, old, needs_whole_lines=not new.strip())
+        match_end = match_start + len(old)
+        # Widen the match to whole lines. These are offsets in `text`; `start` is a line number.
+        lines_start = text.rfind("\n", 0, match_start) + 1
+        lines_end = text.index("\n", match_end)
+        start = first_line + text.count("\n", 0, lines_start)
+        removed = text[lines_start:lines_end].split("\n")
+        respelled = _keep_spelling(new, old, found=text[match_start:match_end])
+        replaced = _joined(text[lines_start:match_start], respelled) + text[match_end:lines_end]
         added = replaced.split("\n") if new.strip() else []
         if added == removed:
             raise MalformedInput("nothing to change: the note already says that")
@@ -278,7 +279,8 @@ class Outline:
         rules = [at for at in bodies if _FOOTER_RULE.fullmatch(visible[at])]
         if len(rules) == 1 and rules[0] in filled[-_FOOTER_LINES_MAX - 1 :]:
             is_in_code = any(line.startswith(("```", "~~~")) for line in visible[rules[0] :])
-            end = end if is_in_code else rules[0]
+            if not is_in_code:
+                end = rules[0]
         return replace(section, end=end)
 
     def _text_end(self, section: NoteSection) -> int:
@@ -334,15 +336,14 @@ def name_of(line: str) -> str:
 
 def summary_of_ticks(removed: Sequence[str], added: Sequence[str]) -> str:
     """Describe a change that only ticks off and removes several lines. Return "" for any other."""
-    ticked = Counter(added)
-    tickable = Counter(_ticked(line) for line in removed if line not in ticked)
-    adds_other_lines = bool(ticked - tickable)
-    if len(removed) < 2 or adds_other_lines:
+    unmatched = Counter(added)  # each added line must be the ticked form of a removed line
+    tickable = Counter(_ticked(line) for line in removed if line not in unmatched)
+    if len(removed) < 2 or not unmatched <= tickable:
         return ""
     words: dict[str, list[str]] = {"removed": [], "ticked off": []}
     for line in filter(str.strip, removed):
-        ticked[_ticked(line)] -= 1
-        verb = "ticked off" if ticked[_ticked(line)] >= 0 else "removed"
+        verb = "ticked off" if unmatched[_ticked(line)] > 0 else "removed"
+        unmatched[_ticked(line)] -= 1
         words[verb].append(_split(line).words.strip())
     return ", and ".join(
         f"{verb} {len(names)}: {'; '.join(names)}" for verb, names in words.items() if names
@@ -471,13 +472,18 @@ def common_prefix_length(first: Sequence[str], second: Sequence[str]) -> int:
 
 
 def _keep_spelling(new: str, old: str, found: str) -> str:
-    """Return `new`, but where it repeats `old`, use the note's own spelling of it, `found`."""
+    """Return `new`, but where it repeats `old`, use the note's own spelling of it, `found`.
+
+    `found` differs from `old` only in case and quotes, so it has the same length. The repeated part
+    is all of `old`, or else the ending that `old` and `new` share. It must not split a word.
+    """
     size = len(old) if old in new else common_prefix_length(old[::-1], new[::-1])
-    start = new.rfind(old[len(old) - size :])
+    repeated_from = len(old) - size
+    start = new.rfind(old[repeated_from:])
     end = start + size
     if any(_is_one_word(new[at - 1 : at + 1]) for at in (start, end)):
         return new
-    return new[:start] + found[len(found) - size :] + new[end:]
+    return new[:start] + found[repeated_from:] + new[end:]
 
 
 def _joined(before: str, new: str) -> str:

@@ -133,10 +133,12 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> Phrase:
 
 
 def _send(info: ApprovalInfo, parts: Parts) -> Phrase:
-    address = dict(parts)["agent"]
+    requested = dict(parts)["agent"]
     node, slash, agent = info["target"].partition("/")
-    if slash and address.endswith(f"/{agent}"):  # only the target decides where the message goes
-        parts = _without(parts, ("agent", address), ("target", info["target"]))
+    is_to_named_agent = slash == "/"  # otherwise the message answers a question
+    # Only the target decides where the message goes, so the phrase names the target.
+    if is_to_named_agent and requested.endswith(f"/{agent}"):
+        parts = _without(parts, ("agent", requested), ("target", info["target"]))
     text_name = "question" if is_research(info) else "message"
     parts = tuple(
         (text_name if name == "message 1.text" else _part_name(name), text) for name, text in parts
@@ -144,12 +146,12 @@ def _send(info: ApprovalInfo, parts: Parts) -> Phrase:
     if is_research(info):
         row = f"research {quoted(dict(parts)[text_name])} on the web"
         return Phrase("research this question on the web", row, parts, "Search the web")
-    address = f"{info.get('names', {}).get(node, node)}/{agent}"
-    if info["name"] == "self":
-        address = address.removeprefix("self/")
-    recipient = (
-        f"the agent {_display_name(address)}" if slash else "an agent that asked it a question"
-    )
+    recipient = "an agent that asked it a question"
+    if is_to_named_agent:
+        address = f"{info.get('names', {}).get(node, node)}/{agent}"
+        if info["name"] == "self":
+            address = address.removeprefix("self/")
+        recipient = f"the agent {_display_name(address)}"
     return Phrase(f"send this message to {recipient}", f"send a message to {recipient}", parts)
 
 
@@ -172,23 +174,29 @@ def _use_tool(info: ApprovalInfo, parts: Parts) -> Phrase:
         (re.sub("^ ", SPACE_SIGN, name.removeprefix("arguments.")), text)
         for name, text in _without(parts, *stated)
     )
-    # A request has an `objection` if untrusted or private data caused it.
     verb, *nouns = split_identifier(tool).split(" ")
+    # A request has an `objection` if untrusted or private data caused it.
     if not info.get("objection") or verb not in _VERBS.split():
         wants = f"use the tool {_display_name(tool)} of {_display_name(server)}"
         return Phrase(wants, wants, parts)
+    return _tool_action(verb, nouns, server, parts)
+
+
+def _tool_action(verb: str, nouns: list[str], server: str, parts: Parts) -> Phrase:
+    """Describe a tool call as an action, such as "send an email to ann, using mail"."""
     short_values = [
         (plain_name(name.partition(" ")[0]), text)
         for name, text in parts
         if 0 < len(text) <= WHOLE_CHARS_MAX
     ]
     values = dict(short_values)
-    subject = values.get("path", "").rpartition("/")[2] or values.get("url", "").partition("?")[0]
+    file_name = values.get("path", "").rpartition("/")[2]
+    url_without_query = values.get("url", "").partition("?")[0]
+    subject = file_name or url_without_query
     action = _action(verb, nouns, is_definite=bool(subject))
     row = " ".join(filter(None, (action, _display_name(subject), _recipients(verb, short_values))))
-    return Phrase(
-        f"{action}, using {_display_name(server)}", f"{row}, using {_display_name(server)}", parts
-    )
+    using = f", using {_display_name(server)}"
+    return Phrase(action + using, row + using, parts)
 
 
 def _action(verb: str, nouns: list[str], *, is_definite: bool) -> str:
