@@ -298,7 +298,7 @@ def test_failed_trust_write_leaves_trust_unchanged(
     def full(home: Path, store: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("akshi_mesh.features.trust.manager.save_trust", full)
+    monkeypatch.setattr("akshi_mesh.features.trust.trust_file.save_trust", full)
     with pytest.raises(StoreFull, match="no space left"):
         book.replace(book.store.add(ALICE.public_key))
     assert book.lookup(ALICE.public_key) is None

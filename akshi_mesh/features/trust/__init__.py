@@ -3,6 +3,7 @@
 A node is trusted through an entry in the trust file, a signed grant, or a fleet membership. Start
 with `manager.py`, which combines the three.
 
+    trust_file.py    saves changes to the trust file, and announces them
     service.py       adds, changes and removes trust
     peer_policy.py   decides which peers may send tasks and share journals
     permissions.py   decides what an agent may do for a peer's task

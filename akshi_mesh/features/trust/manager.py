@@ -1,4 +1,4 @@
-"""Decide which nodes are trusted and what they may do, and save changes to the trust file.
+"""Decide which nodes are trusted and what they may do.
 
 A node gets permissions from three sources: its entry in the trust file, a signed grant that it has
 presented, and the rules for its tags if it is a fleet member. Each source lists `Right`s (which
@@ -16,20 +16,15 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.trusted_nodes import KnownMember
-from akshi_mesh.process.disk_reserve import DiskReserve
-from identity.errors import KeyFileError
-from identity.files import load_trust, save_trust
+from akshi_mesh.features.trust.trust_file import TrustFile
 from identity.grants import Grant, GrantHop
 from identity.keys import Did
 from identity.trust import EVERY_MEMBER, NOTHING, Fleet, Right, Scope, TagLine, Trusted, TrustStore
 from sync.clock import latest_ms
-from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
 from sync.hook import Hook
 
 if TYPE_CHECKING:  # commands on a stopped node do not need these modules
     from akshi_mesh.features.trust.members import MemberBook
-
-Listener = Callable[[TrustStore, TrustStore], None]  # takes the old and the new store
 
 
 class Grants(Protocol):
@@ -60,18 +55,37 @@ class Grants(Protocol):
     def purge(self, now_ms: int) -> None: ...
 
 
-class _OwnSources(NamedTuple):
-    """The sources of permissions that belong to a single node, unlike its fleet's tag rules."""
+class _Sources(NamedTuple):
+    """The valid sources of a node's permissions."""
 
     entry: Trusted | None
     grant: Grant | None
+    tag_rules: tuple[TagLine, ...]
+
+    def allowing(self, act: str, target: str) -> "_Sources":
+        """Return only the sources that themselves allow `act` on `target`."""
+        entry, grant, tag_rules = self
+        return _Sources(
+            entry if entry and _allows(entry.rights, act, target) else None,
+            grant if grant and _allows(grant.last.rights, act, target) else None,
+            tuple(rule for rule in tag_rules if rule.covers(act, target)),
+        )
+
+    def own_scopes(self) -> list[Scope]:
+        """Return the scopes that belong to this node alone, unlike those of its tags."""
+        scopes = [self.entry.scope] if self.entry else []
+        return [*scopes, self.grant.last.scope] if self.grant else scopes
+
+    def scope(self) -> Scope | None:
+        """Return the union of all scopes, or None if there is no source."""
+        scopes = self.own_scopes()
+        if self.tag_rules:
+            scopes.append(_merge_rules(self.tag_rules).scope)
+        return reduce(Scope.join, scopes) if scopes else None
 
 
-class TrustManager:
-    """Tracks which nodes are trusted, and what they may do.
-
-    Each change is on disk before it takes effect. Listeners are then called with the old and new
-    store.
+class TrustManager(TrustFile):
+    """Combines the trust file, grants and fleet memberships into each node's permissions.
 
     Expiry is checked against the latest time seen so far, so a small backward clock step does not
     revive expired trust. Only the correction of a clock that was far ahead does.
@@ -90,23 +104,14 @@ class TrustManager:
         stored_ms: int = 0,
         grants: Grants | None = None,
     ) -> None:
-        self._home = home
+        super().__init__(home)
         self._clock_ms = now_ms
         self._latest_ms = stored_ms  # the latest time seen so far, even before a restart
         self.grants = grants
-        self._store = load_trust(home)
-        self._listeners: list[Listener] = []
-        self._checks: list[Listener] = []
-        self._before_write: list[Listener] = []
-        self.reserve: DiskReserve | None = None  # space to save a change on a full disk
         # Returns the key and name of each device that was removed from the owner's group.
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         # Returns the restricted devices through which a device joined the owner's group.
         self.limiting_devices: Hook[[bytes], Sequence[bytes]] = Hook(lambda _key: ())
-
-    @property
-    def store(self) -> TrustStore:
-        return self._store
 
     def lookup(self, public_key: bytes) -> Trusted | None:
         """Return a node's combined current permissions, or None if it is not trusted."""
@@ -129,18 +134,19 @@ class TrustManager:
     def _member(self, key: bytes) -> KnownMember | None:
         return self.members.get(key) if self._store.fleets else None
 
-    def _tag_rules(
-        self, key: bytes, target: str | None = None, act: str = "a2a"
-    ) -> tuple[TagLine, ...]:
-        """Return the permission rules that apply to a fleet member through its tags.
-
-        With `target`, return only the rules that cover that agent or model.
-        """
+    def _tag_rules(self, key: bytes) -> tuple[TagLine, ...]:
         member = self._member(key)
-        if member is None:
-            return ()
-        lines = self._store.fleets[member.fleet].lines_for(member.tags)
-        return tuple(line for line in lines if target is None or line.covers(act, target))
+        return tuple(self._store.fleets[member.fleet].lines_for(member.tags)) if member else ()
+
+    def _presented_grant(self, key: bytes, now_ms: int) -> Grant | None:
+        if self.grants is None or key not in self.grants.shown:
+            return None
+        return self.grants.of(key, self._store, now_ms)
+
+    def _sources(self, key: bytes) -> _Sources:
+        now_ms = self.now_ms()
+        grant = self._presented_grant(key, now_ms)
+        return _Sources(self._entry(key, now_ms), grant, self._tag_rules(key))
 
     def may_dial(self, public_key: bytes) -> bool:
         """Return whether a node is trusted, or could still prove to be a fleet member."""
@@ -185,20 +191,23 @@ class TrustManager:
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
         """Return the `trust add` command prefix for extending a node's permissions on `agent`.
 
-        For a fleet member it selects a tag, preferring one that already allows `agent`.
+        The command extends the trust entry or tag rule that already allows `agent`. If neither
+        does, it extends the node's entry, or one of its tags if it is a member without an entry.
         """
+        for_entry = f"akshi-node trust add {Did(public_key)}"
         member = self._member(public_key)
-        rules = self._tag_rules(public_key, agent) if agent is not None else ()
-        entry_allows = self._sources_allowing(public_key, agent).entry is not None
-        prefers_entry = entry_allows or (self.has_entry(public_key) and not rules)
-        if member is None or prefers_entry:
-            return f"akshi-node trust add {Did(public_key)}"
-        if agent and rules:
-            # "*" sorts first, so `max` prefers a specific tag to the rule for all members.
-            tag = max(rule.tag for rule in rules)
-        else:
-            tag = min(member.tags, default=EVERY_MEMBER)
-        return self.command_for_tag(self._store.fleets[member.fleet], tag)
+        if member is None:
+            return for_entry
+        fleet = self._store.fleets[member.fleet]
+        sources = self._sources(public_key)
+        if agent is not None:
+            allowing = sources.allowing("a2a", agent)
+            if allowing.tag_rules and allowing.entry is None:
+                # "*" sorts first, so `max` prefers a specific tag to the rule for all members.
+                return self.command_for_tag(fleet, max(rule.tag for rule in allowing.tag_rules))
+        if sources.entry is not None:
+            return for_entry
+        return self.command_for_tag(fleet, min(member.tags, default=EVERY_MEMBER))
 
     def command_for_tag(self, fleet: Fleet, tag: str) -> str:
         """Return the start of the `trust add` command that gives permissions to a fleet's `tag`.
@@ -217,19 +226,15 @@ class TrustManager:
         Return None if the node is not a fleet member, has no budget, or uses its own budget.
         """
         member = self._member(public_key)
-        scope = self.scope(public_key, target, act)
+        sources = self._sources(public_key).allowing(act, target)
+        scope = sources.scope()
         if member is None or scope is None or scope.spend is None:
             return None
-        entry, grant = self._sources_allowing(public_key, target, act)
-        own_sources = (entry, grant and grant.last)
-        if any(source and source.scope.spend == scope.spend for source in own_sources):
+        if any(own.spend == scope.spend for own in sources.own_scopes()):
             return None
-        line = next(
-            rule
-            for rule in self._tag_rules(public_key, target, act)
-            if rule.scope.spend == scope.spend
-        )
-        return self._store.fleets[member.fleet], line
+        # A union of scopes has the budget of one of them, so a tag rule must have it.
+        rule = next(rule for rule in sources.tag_rules if rule.scope.spend == scope.spend)
+        return self._store.fleets[member.fleet], rule
 
     def find(self, who: str) -> bytes:
         """Resolve a DID, petname or NAME@FLEET to a public key.
@@ -256,12 +261,12 @@ class TrustManager:
         itself. Combining them therefore never gives an agent a capability that no single source
         allows for it. If `target` is None, all sources count.
         """
-        entry, grant = self._sources_allowing(public_key, target, act)
-        scopes = [source.scope for source in (entry, grant and grant.last) if source]
-        lines = self._tag_rules(public_key, target, act)
-        if lines or (target is None and self._member(public_key)):
-            scopes.append(_merge_rules(lines).scope)
-        return reduce(Scope.join, scopes) if scopes else None
+        sources = self._sources(public_key)
+        if target is not None:
+            return sources.allowing(act, target).scope()
+        if not sources.tag_rules and self._member(public_key):
+            return reduce(Scope.join, [*sources.own_scopes(), NOTHING])  # trusted without any rule
+        return sources.scope()
 
     def budget_delegations(
         self, public_key: bytes, target: str, act: str = "a2a"
@@ -272,7 +277,7 @@ class TrustManager:
         its last link, which is the grant to the node itself. It is empty if the budget was not
         delegated.
         """
-        entry, grant = self._sources_allowing(public_key, target, act)
+        entry, grant, _ = self._sources(public_key).allowing(act, target)
         if grant is None or grant.last.scope.spend is None:
             return ()
         if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
@@ -283,23 +288,8 @@ class TrustManager:
 
     def entry_allows(self, public_key: bytes, agent: str) -> bool:
         """Return whether the trust file lets a node send tasks to `agent`."""
-        entry = self._sources_allowing(public_key, agent).entry
-        return bool(entry or self._tag_rules(public_key, agent))
-
-    def _sources_allowing(self, key: bytes, target: str | None, act: str = "a2a") -> _OwnSources:
-        """Return a node's (trust entry, grant). Each is None unless it covers `target`.
-
-        If `target` is None, any valid entry or grant is returned.
-        """
-        now_ms = self.now_ms()
-        entry = self._entry(key, now_ms)
-        grant = self._presented_grant(key, now_ms)
-        if target is not None:
-            if entry and not _allows(entry.rights, target, act):
-                entry = None
-            if grant and not _allows(grant.last.rights, target, act):
-                grant = None
-        return _OwnSources(entry, grant)
+        sources = self._sources(public_key).allowing("a2a", agent)
+        return bool(sources.entry or sources.tag_rules)
 
     def sponsor_of(self, public_key: bytes) -> bytes:
         """Return the key whose quotas `public_key` counts against.
@@ -320,11 +310,6 @@ class TrustManager:
         """Return the time used for expiry checks, which ignores small backward clock steps."""
         self._latest_ms = latest_ms(self._clock_ms(), self._latest_ms)
         return self._latest_ms
-
-    def _presented_grant(self, public_key: bytes, now_ms: int) -> Grant | None:
-        if self.grants is None or public_key not in self.grants.shown:
-            return None
-        return self.grants.of(public_key, self._store, now_ms)
 
     def is_trusted(self, public_key: bytes) -> bool:
         return self.lookup(public_key) is not None
@@ -349,11 +334,8 @@ class TrustManager:
         For a delegated grant, every link in the chain must list `right` exactly. Otherwise the
         holder of a wildcard could delegate a specific name that the owner never chose.
         """
-        now_ms = self.now_ms()
-        entry = self._entry(public_key, now_ms)
-        grant = self._presented_grant(public_key, now_ms)
-        sources = (entry, *self._tag_rules(public_key))
-        if any(source and right in source.rights for source in sources):
+        entry, grant, tag_rules = self._sources(public_key)
+        if any(source and right in source.rights for source in (entry, *tag_rules)):
             return True
         return grant is not None and all(right in hop.rights for hop in grant.links)
 
@@ -378,80 +360,6 @@ class TrustManager:
         for source in sources:
             yield from source.rights
 
-    def listen(self, listener: Listener) -> None:
-        """Register `listener` to be called after each change has taken effect."""
-        self._listeners.append(listener)
-
-    def before_write(self, listener: Listener) -> None:
-        """Register `listener` to be called before each change is written. It may raise to abort."""
-        self._before_write.append(listener)
-
-    def add_check(self, check: Listener) -> None:
-        """Register `check`, which has no side effects and raises to refuse a change.
-
-        Checks run before the `before_write` listeners, which may write to the audit log.
-        """
-        self._checks.append(check)
-
-    def check(self, store: TrustStore) -> None:
-        """Run the registered checks on `store` without saving it. Raises if one refuses it."""
-        for check in self._checks:
-            check(self._store, store)
-
-    def replace(self, store: TrustStore) -> None:
-        """Durably replace the trust store, then notify the listeners.
-
-        Raises:
-            StoreFull, StoreReadOnly, StoreUnreadable: the write failed, and nothing was changed.
-            Exception: whatever a check or a `before_write` listener raises.
-        """
-        if store == self._store:
-            return
-        before = self._store
-        self.check(store)
-        for listener in self._before_write:
-            listener(before, store)
-        try:
-            self._save(store)
-        except StoreFull:
-            if self.reserve is None:
-                raise
-            with self.reserve.lent():
-                self._save(store)
-        self._apply(store)
-
-    def _apply(self, store: TrustStore) -> None:
-        before = self._store
-        self._store = store
-        for listener in self._listeners:
-            listener(before, store)
-
-    def _save(self, store: TrustStore) -> None:
-        try:
-            save_trust(self._home, store)
-        except KeyFileError as failure:
-            # Convert the error: an identity error would be blamed on the peer that sent the
-            # revocation.
-            raise StoreReadOnly(str(self._home), str(failure)) from failure
-        except OSError as failure:
-            raise store_error(str(self._home), failure) from failure
-
-    def revoke(self, public_key: bytes) -> bool:
-        """Apply a verified key revocation. Return False if it was already known.
-
-        Raises:
-            StorageUnavailable: the write failed; the revocation applies until this process exits.
-        """
-        if public_key in self._store.revoked:
-            return False
-        after = self._store.revoke(public_key)
-        try:
-            self.replace(after)
-        except StorageUnavailable:
-            self._apply(after)
-            raise
-        return True
-
 
 @lru_cache(maxsize=1_024)
 def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
@@ -473,5 +381,5 @@ def _with_permissions(
     return replace(trusted, rights=rights, scope=scope)
 
 
-def _allows(rights: Collection[Right], target: str, act: str) -> bool:
+def _allows(rights: Collection[Right], act: str, target: str) -> bool:
     return any(right.covers(act, target) for right in rights)

@@ -424,7 +424,7 @@ def _facts(trusted: Trusted) -> tuple[tuple[str, str], ...]:
 
 
 def noting(audit: AuditLog) -> Callable[[TrustStore, TrustStore], None]:
-    """Return a `TrustManager.precede` listener that audits each trust change.
+    """Return a `TrustFile.before_write` listener that audits each trust change.
 
     If the audit record cannot be written, the listener raises, which aborts the change.
     """

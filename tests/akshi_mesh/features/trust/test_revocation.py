@@ -100,7 +100,7 @@ def test_revocation_holds_although_the_trust_file_cannot_be_written(
         raise KeyFileError(str(home), "lets others in") if why is None else OSError(why, "no")
 
     with monkeypatch.context() as patch:
-        patch.setattr("akshi_mesh.features.trust.manager.save_trust", refuses)
+        patch.setattr("akshi_mesh.features.trust.trust_file.save_trust", refuses)
         with pytest.raises(StorageUnavailable):
             revocations.take(LOST, b"proof")
         assert book.lookup(LOST) is None
