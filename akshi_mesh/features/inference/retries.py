@@ -63,7 +63,7 @@ class ProviderUnreachable(ActFailed):
 
 @dataclass(eq=False, repr=False)
 class RetryLoop:
-    """The retry loop for one prompt. It only retries requests that were certainly not processed."""
+    """The retry loop for one prompt."""
 
     context: PromptContext  # replaced when a retry changes the token limit or the format
     state: RouteState
@@ -104,6 +104,7 @@ class RetryLoop:
                     continue
                 if retry := self._retry_context(refused.refusal):
                     self.context = retry
+                    # The only server error that gets here is a free model's, so nothing is owed.
                     sent.has_left = False
                     record_limit(self.original, retry.route)
                     continue
@@ -198,7 +199,10 @@ class RetryLoop:
         return ModelRefused(code, why, facts)
 
     def _detail_for_agent(self, refusal: ErrorBody, message: str, error_codes: str) -> str:
-        """Return the part of the provider's `message` and `error_codes` that the agent may see."""
+        """Return the part of the provider's `message` and `error_codes` that the agent may see.
+
+        A remote provider's message may echo an API key, so only `safe_reason` of it is passed on.
+        """
         facts = refusal.facts
         if not self._spec.is_local:
             is_unexplained = facts.status in _INVALID_PROMPT and not facts.code
