@@ -11,13 +11,14 @@ that amount. So each such row gets points as evidence:
 A row with two points is a total. With fewer, it is a total only if the table then adds up to its
 last row. Otherwise the row is counted, and reported as doubtful.
 
-Start with `verdicts`. `_Evidence` awards the points, and `_Scan` finds the sums.
+Start with `verdicts`. `_Evidence` awards the points, `_scan` finds the sums, and `_best_scan`
+decides how many points to require.
 """
 
 import re
 from decimal import Decimal
 from enum import Enum
-from itertools import accumulate
+from itertools import accumulate, dropwhile
 
 from akshi_assistant.files.cells import is_value
 from akshi_assistant.files.names import folded
@@ -129,6 +130,7 @@ class _Evidence:
         """Return the points of an entry whose amount is the sum of `rows` other entries."""
         if entry in self.declared:
             return _TOTAL_POINTS
+        # Equal amounts often follow each other, but an undated "Total" may sum up a single row.
         is_repetition = rows == 1 and (entry.has_date or entry not in self.labeled)
         return self.points(entry) - 1 if is_repetition else self.points(entry)
 
@@ -138,78 +140,132 @@ class _Evidence:
         return entry.is_formula or self.points(entry) > ordinary_points
 
 
+class _RunningSum:
+    """The sum and number of the ordinary rows so far, which are divided into sections."""
+
+    def __init__(self) -> None:
+        self.amount = Decimal(0)
+        self.rows = 0
+        self._rows_by_amount = {self.amount: self.rows}  # at the start of each section
+
+    def add(self, amount: Decimal) -> None:
+        self.amount += amount
+        self.rows += 1
+
+    def start_section(self) -> None:
+        self._rows_by_amount[self.amount] = self.rows
+
+    def rows_adding_up_to(self, amount: Decimal) -> int:
+        """Return how many rows, from the start of a section to here, add up to `amount`, or 0."""
+        rows_before = self._rows_by_amount.get(self.amount - amount)
+        return 0 if rows_before is None or amount == 0 else self.rows - rows_before
+
+
 class _Scan:
-    """One pass over a table that treats each sum with at least `points_min` points as a total.
+    """The result of one pass over a table.
 
     Attributes:
         totals: The totals, each with the number of rows that it was found to add up.
         suspects: The same for the entries that equal a sum, but have too few points.
         footer: The entries below the last total that are not part of the table.
-        is_complete: The table ends with a correct total, which leaves no suspect unexplained.
+        adds_up: The table ends with a correct total, which leaves no suspect unexplained.
     """
 
-    def __init__(self, entries: list[Entry], evidence: _Evidence, points_min: int) -> None:
+    def __init__(self) -> None:
         self.totals: dict[Entry, int] = {}
         self.suspects: dict[Entry, int] = {}
         self.footer: list[Entry] = []
-        self.is_complete = False
-        running = Decimal(0)  # the sum of the ordinary entries so far
-        count = 0  # the number of those entries
-        # Maps `running` to `count` at the start of each section. An entry is the sum of the rows
-        # since such a start if subtracting it from `running` gives that start's key.
-        starts = {running: count}
-        for seen, entry in enumerate(entries, 1):
-            if entry in evidence.headings:
-                starts[running] = count
-                continue
-            value = entry.value or Decimal(0)
-            # The number of rows that this entry is the sum of, or 0 if it is not a sum.
-            rows = count - starts.get(running - value, count) if value else 0
-            if rows or entry in evidence.declared:
-                points = evidence.points_as_sum(entry, rows)
-                rest = list(filter(_has_amount, entries[seen : seen + _FOOTER_ROWS_MAX + 1]))
-                is_last = (
-                    count > 0
-                    and len(entries) - seen <= _FOOTER_ROWS_MAX
-                    and _is_footer(rest, running, evidence)
-                )
-                is_grand_total = is_last and points > 0 and value == running
-                if points >= points_min or is_grand_total:
-                    self.totals[entry] = rows
-                    starts[running] = count
-                    if is_last:
-                        self.footer = rest
-                        self.is_complete = value == running or (rows > 0 and not self.suspects)
-                        return
-                    continue
-                if points >= 0:
-                    self.suspects[entry] = rows
-            running += value
-            count += 1
+        self.adds_up = False
+
+
+def _scan(entries: list[Entry], evidence: _Evidence, points_min: int) -> _Scan:
+    """Add up the entries in order, and treat each sum with at least `points_min` points as a total.
+
+    Every heading and every total starts a section. A total may span several sections, so subtotals
+    and the grand total are found in the same way. The scan stops at a total that ends the table.
+    """
+    scan = _Scan()
+    running = _RunningSum()
+    for index, entry in enumerate(entries):
+        if entry in evidence.headings:
+            running.start_section()
+            continue
+        amount = entry.value or Decimal(0)
+        rows = running.rows_adding_up_to(amount)
+        if rows == 0 and entry not in evidence.declared:
+            running.add(amount)
+            continue
+
+        points = evidence.points_as_sum(entry, rows)
+        is_near_end = running.rows > 0 and len(entries) - (index + 1) <= _FOOTER_ROWS_MAX
+        below = list(filter(_has_amount, entries[index + 1 :])) if is_near_end else []
+        ends_table = is_near_end and _is_footer(below, running.amount, evidence)
+        # A last row that equals the whole table's sum is rarely chance, so one point is enough.
+        is_grand_total = ends_table and amount == running.amount and points > 0
+        if points < points_min and not is_grand_total:
+            if points >= 0:
+                scan.suspects[entry] = rows
+            running.add(amount)
+            continue
+
+        scan.totals[entry] = rows
+        running.start_section()
+        if ends_table:
+            scan.footer = below
+            # The total of the last section says nothing about the suspects in earlier sections.
+            scan.adds_up = amount == running.amount or (rows > 0 and not scan.suspects)
+            break
+    return scan
+
+
+def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[Entry]]:
+    """Return the scan that best explains a table, and the entries that remain in doubt.
+
+    Subtotals that look like ordinary rows have too few points for the strict scan. It counts them,
+    so the table does not add up. Scans that require fewer points are then tried, and the first one
+    under which the table adds up wins. If there is none, the strict scan stands, and the sums that
+    the other scans found are only doubts.
+    """
+    strict = _scan(entries, evidence, _TOTAL_POINTS)
+    if strict.adds_up or not strict.suspects:
+        return strict, []
+    doubtful = [
+        entry for entry, rows in strict.suspects.items() if rows > 1 or evidence.stands_out(entry)
+    ]
+    for points_min in (1, 0):
+        lenient = _scan(entries, evidence, points_min)
+        sums_of_several = [entry for entry, rows in lenient.totals.items() if rows > 1]
+        if not sums_of_several and len(lenient.totals) <= 2:
+            continue  # these are probably just repeated amounts
+        # One ordinary row can equal a sum by chance, but several are unlikely to.
+        may_be_chance = sum(evidence.points(entry) == 0 for entry in lenient.totals) == 1
+        if lenient.adds_up and not may_be_chance:
+            return lenient, []
+        doubtful += sums_of_several
+    return strict, doubtful
 
 
 def _totals(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
     """Return the verdicts that follow from the sums in one group of entries."""
-    scan, suspects = _best_scan(entries, evidence)
-    if not scan.totals and not suspects:  # totals may also be above their rows
+    scan, doubtful = _best_scan(entries, evidence)
+    if not scan.totals and not doubtful:  # totals may also be above their rows
         backward, _ = _best_scan(entries[::-1], evidence)
-        suspects = list(backward.totals) if backward.is_complete else []
-    found = dict.fromkeys(suspects, Verdict.EQUALS_SUM)
-    if not scan.is_complete:
+        doubtful = list(backward.totals) if backward.adds_up else []
+    # If an entry gets several verdicts, the later one wins.
+    found = dict.fromkeys(doubtful, Verdict.EQUALS_SUM)
+    if not scan.totals:
+        return found
+    if not scan.adds_up:
         # Undated rows after a total near the end may be a footer that the scan did not recognize.
-        tail = entries[-_FOOTER_ROWS_MAX - 1 :]
-        first = next((at for at, entry in enumerate(tail) if entry in scan.totals), len(tail))
-        found |= {entry: Verdict.AFTER_TOTAL for entry in tail[first:] if not entry.has_date}
+        tail = dropwhile(lambda entry: entry not in scan.totals, entries[-_FOOTER_ROWS_MAX - 1 :])
+        found |= {entry: Verdict.AFTER_TOTAL for entry in tail if not entry.has_date}
     found |= dict.fromkeys(scan.footer, Verdict.FOOTER)
-    if scan.totals:
-        # A total is certain only if it has more points than every row that is counted.
-        excluded = {*scan.totals, *scan.footer, *evidence.headings}
-        counted_points_max = max(
-            (evidence.points(entry) for entry in entries if entry not in excluded), default=0
-        )
-        for entry in scan.totals:
-            is_certain = entry.is_formula or evidence.points(entry) > counted_points_max
-            found[entry] = Verdict.TOTAL if is_certain else Verdict.LIKELY_TOTAL
+    # A total is certain only if it has more points than every row that is counted.
+    counted = set(entries).difference(scan.totals, scan.footer, evidence.headings)
+    counted_points_max = max(map(evidence.points, counted), default=0)
+    for entry in scan.totals:
+        is_certain = entry.is_formula or evidence.points(entry) > counted_points_max
+        found[entry] = Verdict.TOTAL if is_certain else Verdict.LIKELY_TOTAL
     return found
 
 
@@ -219,36 +275,16 @@ def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
     incomplete = evidence.incomplete.intersection(entries)
     if incomplete <= {*entries[:1], *entries[-2:]}:  # where banks put balances
         found = dict.fromkeys(incomplete, Verdict.INCOMPLETE)
-    dated = [number for number, entry in enumerate(entries, 1) if entry.has_date]
-    if dated:
+    dated_rows = [number for number, entry in enumerate(entries, 1) if entry.has_date]
+    if dated_rows:
         undated = {entry for entry in entries if not entry.has_date}
         # Some people date only the first row of each day. If many rows above the last date have
         # none, a missing date is suspicious only together with another missing cell.
-        gaps = dated[-1] - len(dated)
-        if gaps > max(2, dated[-1] / 3):
+        last_dated_row = dated_rows[-1]
+        if last_dated_row - len(dated_rows) > max(2, last_dated_row / 3):
             undated &= incomplete
         found |= dict.fromkeys(undated, Verdict.UNDATED)
     return found
-
-
-def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[Entry]]:
-    """Return the strictest scan that adds up, or else the strictest, and the entries in doubt."""
-    strict = _Scan(entries, evidence, _TOTAL_POINTS)
-    if strict.is_complete or not strict.suspects:
-        return strict, []
-    suspects = [
-        entry for entry, rows in strict.suspects.items() if rows > 1 or evidence.stands_out(entry)
-    ]
-    for points_min in (1, 0):
-        scan = _Scan(entries, evidence, points_min)
-        # One or two totals of a single row each are probably just repeated amounts.
-        if len(scan.totals) > 2 or any(rows > 1 for rows in scan.totals.values()):
-            # One ordinary row can equal a sum by chance, but several are unlikely to.
-            ordinary = [entry for entry in scan.totals if not evidence.points(entry)]
-            if scan.is_complete and len(ordinary) != 1:
-                return scan, []
-            suspects += [entry for entry, rows in scan.totals.items() if rows > 1]
-    return strict, suspects
 
 
 def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
