@@ -63,22 +63,29 @@ def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
         raise NotCalled("this is a folder; search it with find_files")
     is_inside = any(full_path.startswith(f"{folder}/") for folder in grants.folders)
     has_suffix = "." in path.rpartition("/")[2]
-    matches: list[str] = []
-    if not (is_inside and has_suffix):  # the model wrote a name, such as "the lease"
-        matches, _ = search.named(grants.folders, path)
+    if is_inside and has_suffix:
+        return _text_at(grants, full_path, part)
+
+    # The model may have written a name, such as "the lease", instead of a path.
+    matches, _ = search.named(grants.folders, path)
     if len(matches) == 1 and matches[0] != full_path:
         return f"File {matches[0]}\n{_text_of(grants, matches[0], part)}"
-    if grants.documents and not (matches or is_inside):  # a documents agent may have it
-        found, file = _locate(grants, path)
-        return f"File {found}\n{document_part(file, part)}"
-    if not (matches or is_inside or "/" in path):
-        raise NotCalled("no file has this name; use find_files or list_files")
+    if not matches and not is_inside:
+        if grants.documents:
+            found, file = _locate(grants, path)
+            return f"File {found}\n{document_part(file, part)}"
+        if "/" not in path:
+            raise NotCalled("no file has this name; use find_files or list_files")
+    return _text_at(grants, full_path, part)  # if this is not a file either, the node says why
+
+
+def _text_at(grants: "Grants", path: str, part: int) -> str:
+    """Like `_text_of`, but the stored name may be in another Unicode normalization form."""
     try:
-        return _text_of(grants, full_path, part)
+        return _text_of(grants, path, part)
     except Fault as fault:
-        # The stored name may encode its accents in another Unicode normalization form.
         is_missing = fault.code == "invalid"
-        if is_missing and (stored := search.in_other_form(grants.folders, full_path)):
+        if is_missing and (stored := search.in_other_form(grants.folders, path)):
             return _text_of(grants, stored, part)
         raise
 
@@ -162,22 +169,24 @@ def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
     Raises NotCalled if no file or several files match, or if the search was incomplete.
     """
     address, name = remote.split(typed, grants.documents)
-    paths, notes = ([], []) if address else search.named(grants.folders, name)
+    paths, warnings = ([], []) if address else search.named(grants.folders, name)
     if len(paths) == 1 and folded(paths[0]).endswith(folded(absolute(name))):
-        return paths[0], paths[0]
+        return paths[0], paths[0]  # a local file has this very name, so no agent is asked
     # The value is None for a remote file that its agent listed, but did not attach.
     files: dict[str, str | Json | None] = {path: path for path in paths}
     for agent in [address] if address else grants.documents:
         answer = remote.Request(agent, "send", name).answer()
         files |= dict.fromkeys(answer.found, answer.file)
-        notes += answer.notes
+        warnings += answer.notes
     best = best_named(files, name)
-    # If there are notes, the search was incomplete, so the user may mean a file that was not seen.
-    if len(best) == 1 and not notes and (file := files[best[0]]):
+    file = files[best[0]] if len(best) == 1 else None
+    # After a warning, the search was incomplete, so the user may mean a file that was not seen.
+    if file and not warnings:
         return best[0], file
-    if len(best) > 1 or any(files[path] for path in best):
-        notes.append(f"give the whole path of one of these files:\n{_untrusted(best[:FOUND_MAX])}")
-    raise NotCalled("\n".join(notes).rstrip(".") or "no file has this name; use find_files")
+    if file or len(best) > 1:
+        choices = _untrusted(best[:FOUND_MAX])
+        warnings.append(f"give the whole path of one of these files:\n{choices}")
+    raise NotCalled("\n".join(warnings).rstrip(".") or "no file has this name; use find_files")
 
 
 def _attach(file: Json) -> None:
