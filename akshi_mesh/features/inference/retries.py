@@ -199,10 +199,7 @@ class RetryLoop:
         return ModelRefused(code, why, facts)
 
     def _detail_for_agent(self, refusal: ErrorBody, message: str, error_codes: str) -> str:
-        """Return the part of the provider's `message` and `error_codes` that the agent may see.
-
-        A remote provider's message may echo an API key, so only `safe_reason` of it is passed on.
-        """
+        """Return the part of the provider's `message` and `error_codes` that the agent may see."""
         facts = refusal.facts
         if not self._spec.is_local:
             is_unexplained = facts.status in _INVALID_PROMPT and not facts.code

@@ -13,11 +13,7 @@ Listener = Callable[[TrustStore, TrustStore], None]  # takes the old and the new
 
 
 class TrustFile:
-    """The current trust store of the node in `home`.
-
-    A change is on disk before it takes effect. The one exception is a revocation, which also takes
-    effect if it cannot be saved.
-    """
+    """A node's trust store. Except in `revoke`, a change takes effect only once it is on disk."""
 
     def __init__(self, home: Path) -> None:
         self._home = home
