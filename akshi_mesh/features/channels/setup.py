@@ -44,7 +44,10 @@ class ChannelSetup:
         is_trusted: bool,
         is_conversational: bool,
     ) -> PairingLink:
-        """Store a channel without an owner, and start pairing. A failure leaves nothing behind.
+        """Store a channel without an owner, and start pairing.
+
+        An unpaired channel of the same name is erased first. After a failure, the name is free,
+        unless that channel `awaits_new_pairing`: then its row is put back for the next attempt.
 
         Raises:
             BadRequest: An argument is invalid, the name is taken, or the messenger refused.
@@ -58,31 +61,47 @@ class ChannelSetup:
             raise BadRequest(f"--api-url does not apply to {messenger}")
         target = self._find_agent(agent)
         row = ChannelRow(name, messenger, target, is_trusted, is_conversational=is_conversational)
-        async with self._adding:
-            old = self._replaceable(name)
-            await self.service.erase(old or row)
-            # If a restore has unpaired the old channel, the new one delivers its unsent posts.
-            restored = old if old and old.awaits_new_pairing else None
-            if restored:
-                row = replace(row, post_number=restored.post_number, polled_ms=restored.polled_ms)
-            try:
-                wanted = replace(row, api_url=api_url or kind.api_url)
-                row = await kind.set_up(self.node, wanted, credential.strip())
-                ChannelStore(self.node.database, name).save(row)
-                pairing = ChatPairing()
-                self.manager.start(row, pairing)
-                await pairing.has_link.wait()
-                pairing.check()
-            except BaseException as failure:
-                with trio.CancelScope(shield=True):
-                    await self.service.erase(row)
-                if restored:
-                    ChannelStore(self.node.database, name).save(restored)
-                cause = first_of(failure) if isinstance(failure, Exception) else None
-                if isinstance(cause, MessengerFailed):
-                    raise BadRequest(str(cause), hint=cause.hint) from None
-                raise
+        row = replace(row, api_url=api_url or kind.api_url)
+        try:
+            async with self._adding:
+                pairing = await self._replace_channel(row, credential.strip())
+        except Exception as failure:
+            if isinstance(cause := first_of(failure), MessengerFailed):
+                raise BadRequest(str(cause), hint=cause.hint) from None
+            raise
         return PairingLink(name, pairing.link, PAIRING_S)
+
+    async def _replace_channel(self, new: ChannelRow, credential: str) -> ChatPairing:
+        """Start pairing `new` in place of any unpaired channel of its name, or roll back."""
+        old = next((row for row in all_channels(self.node.database) if row.name == new.name), None)
+        if old and old.owner:
+            hint = f"choose another --name, or run: akshi-node channels remove {new.name}"
+            raise BadRequest(f"the channel {new.name} already exists", hint=hint)
+        if old and old.awaits_new_pairing:
+            # The new channel delivers the posts that the old one still owes the chat.
+            new = replace(new, post_number=old.post_number, polled_ms=old.polled_ms)
+        pairing = ChatPairing()
+        try:
+            # Even without an old row, a crash during `add` may have left a token or an account.
+            await self._erase_shielded(old or new)
+            with_account = await KINDS[new.messenger].set_up(self.node, new, credential)
+            ChannelStore(self.node.database, new.name).save(with_account)
+            self.manager.start(with_account, pairing)
+            await pairing.has_link.wait()
+            pairing.check()
+        except BaseException:
+            try:
+                await self._erase_shielded(new)
+            finally:
+                if old and old.awaits_new_pairing:
+                    ChannelStore(self.node.database, old.name).save(old)
+            raise
+        return pairing
+
+    async def _erase_shielded(self, row: ChannelRow) -> None:
+        """Erase a channel even if cancelled, so that its token does not outlive its row."""
+        with trio.CancelScope(shield=True):
+            await self.service.erase(row)
 
     def _find_agent(self, agent: str) -> str:
         """Return the address "DID/NAME" of an agent, which is local unless it names a device."""
@@ -93,14 +112,6 @@ class ChannelSetup:
             why = f"found no agent {agent[:100]!r}; for one on another device, write DEVICE/AGENT"
             raise NotFound(why, hint="to list the agents: akshi-node chat")
         return found
-
-    def _replaceable(self, name: str) -> ChannelRow | None:
-        """Return the unpaired channel `name`, if it exists. Raises BadRequest if it is paired."""
-        old = next((row for row in all_channels(self.node.database) if row.name == name), None)
-        if old and old.owner:
-            hint = f"choose another --name, or run: akshi-node channels remove {name}"
-            raise BadRequest(f"the channel {name} already exists", hint=hint)
-        return old
 
     def pairing_of(self, name: str) -> ChatPairing:
         """Return a channel's pairing in progress. Raises NotFound."""

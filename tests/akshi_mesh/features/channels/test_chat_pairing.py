@@ -1,5 +1,7 @@
 """Who becomes the owner of a chat, and what everyone else can do."""
 
+from contextlib import suppress
+
 import pytest
 import telegram
 import trio
@@ -8,6 +10,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.channels import operations
 from akshi_mesh.features.channels.deltachat import DeltaChat
 from akshi_mesh.features.channels.operations import MESSENGERS
+from akshi_mesh.features.channels.store import ChannelStore, all_channels
 from tests.akshi_mesh.features.channels.fake_telegram import new_message
 from tests.akshi_mesh.features.channels.in_memory import OWNER, STRANGER
 
@@ -113,6 +116,41 @@ async def test_adding_replaces_an_unpaired_channel_but_not_a_paired_one(
         with pytest.raises(BadRequest, match="already exists"):
             await chat.add(messenger)
         assert [info.state for info in chat.service.listed()] == ["ready"]
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+async def test_interrupted_erase_keeps_the_post_position_of_a_restored_channel(
+    unpaired, mock_clock, is_cancelled
+):
+    async with unpaired(mock_clock, "telegram") as chat:
+        await chat.add("telegram")
+        ChannelStore(chat.node.database, "phone").update(post_number=7, polled_ms=1)
+
+        def interrupt(_name):
+            if not is_cancelled:
+                raise BadRequest("the secret store is locked")
+            scope.cancel()
+
+        chat.node._secrets_remove = interrupt
+        with trio.CancelScope() as scope, suppress(BadRequest):
+            await chat.add("telegram")
+            pytest.fail("adding was not interrupted")
+        assert [row.post_number for row in all_channels(chat.node.database)] == [7]
+        chat.node.database.execute("DELETE FROM channels")  # the fixture forbids its warning
+
+
+async def test_failed_add_removes_the_token_that_it_has_stored(unpaired, mock_clock):
+    async with unpaired(mock_clock, "telegram") as chat:
+        keep = chat.node.hooks.secret_keeper()
+
+        async def keep_and_fail(*args, **kwargs):
+            await keep(*args, **kwargs)
+            raise BadRequest("could not reload the secrets")
+
+        chat.node.hooks.secret_keeper = lambda: keep_and_fail
+        with pytest.raises(BadRequest, match="reload"):
+            await chat.add("telegram")
+        assert chat.node.secrets.injections() == []
 
 
 async def test_api_url_is_refused_for_a_messenger_without_an_api(unpaired, mock_clock):
