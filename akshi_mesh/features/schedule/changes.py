@@ -92,7 +92,8 @@ class ScheduleChanges:
         except MalformedInput:
             return False
         moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
-        return self.schedules.undo.covers(task, confirmation(moved, "moved"), found[0], moved)
+        sentence = confirmation(moved, "moved")
+        return self.schedules.undo.may_skip_approval(task, sentence, found[0], moved)
 
     def _is_unambiguous(self, found: list[StoredSchedule]) -> bool:
         """Return whether the first of the matches is the one to change."""
@@ -107,24 +108,28 @@ class ScheduleChanges:
         return is_same and self._is_in_place(schedule, moved)
 
     def _find(self, agent: str, words: str, when: str | None) -> tuple[list[StoredSchedule], Label]:
-        """Return the schedules that `words` select, and the label of all that were searched."""
+        """Return the schedules that `words` select, and the label of all that were searched.
+
+        A move also searches the last day's delivered reminders, to snooze one. A delay selects the
+        reminder that has just fired. Older reminders only count if nothing else matches.
+        """
         now_ms = self._stored.clock.now_ms()
         pending = self._stored.of_agent(agent, limit=SEARCHED_MAX)
         delivered = []
         if when is not None:
-            since_ms = now_ms - moving.SNOOZABLE_MS
-            delivered = self._stored.delivered.since(agent, since_ms, limit=SEARCHED_MAX)
+            day_ago_ms = now_ms - moving.SNOOZABLE_MS
+            delivered = self._stored.delivered.since(agent, day_ago_ms, limit=SEARCHED_MAX)
         searched = [*pending, *delivered]
         label = CLEAN
         for schedule in searched:
             label |= schedule.label or Label.unknown(HISTORY)
         matches = moving.matching(words, searched)
-        fired = [item for item in matches if moving.has_fired(item, now_ms - moving.JUST_FIRED_MS)]
-        if when and moving.as_delay(when) and len({item.text for item in fired}) == 1:
-            return fired[-1:], label  # a delay snoozes the reminder that has just fired
-        # Reminders that were delivered longer ago only count if nothing else matches.
-        older = {item.number for item in delivered} - {item.number for item in fired}
-        return [item for item in matches if item.number not in older] or matches, label
+        since_ms = now_ms - moving.JUST_FIRED_MS
+        just_fired = [match for match in matches if moving.has_fired(match, since_ms)]
+        if when and moving.as_delay(when) and len({match.text for match in just_fired}) == 1:
+            return just_fired[-1:], label
+        current = [match for match in matches if match in just_fired or match in pending]
+        return current or matches, label
 
     @refuse_without_storage()
     def change(
@@ -152,7 +157,7 @@ class ScheduleChanges:
             if _target(schedule, is_snooze=self._is_snooze(schedule, moved)) != target:
                 raise MalformedInput("the schedules have changed in the meantime; try again")
             if moved is not None:
-                return ScheduleReport(others + self._move(task, schedule, moved, label))
+                return ScheduleReport(others + self._store_move(task, schedule, moved, label))
         except MalformedInput as malformed:
             raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
         self.schedules.remove(task, schedule)
@@ -183,11 +188,11 @@ class ScheduleChanges:
     def _is_in_place(self, schedule: StoredSchedule, moved: StoredSchedule) -> bool:
         """Return whether a move replaces the schedule. Otherwise it snoozes a copy."""
         if not isinstance(schedule.rule, Once):
-            return not isinstance(moved.rule, Once)
-        pending = self._stored.find(schedule.id)
+            return not isinstance(moved.rule, Once)  # a single time leaves the repetition alone
+        pending = self._stored.find(schedule.id)  # a delivered reminder is no longer pending
         return pending is not None and pending.number == schedule.number
 
-    def _move(
+    def _store_move(
         self, task: TaskRun, schedule: StoredSchedule, moved: StoredSchedule, label: Label | None
     ) -> str:
         """Store and confirm a move or a snooze, and return the report for the agent."""
@@ -196,21 +201,20 @@ class ScheduleChanges:
         if schedule.kind == "remind":
             combined = None if label is None or schedule.label is None else label | schedule.label
             moved = replace(moved, label=combined)
-        verb = "moved"
         repetition = ""
-        old = schedule if self._is_in_place(schedule, moved) else None
-        saved = self.schedules.undo.save(old) if old else {}
-        if old:
+        replaced = schedule if self._is_in_place(schedule, moved) else None
+        before = self.schedules.undo.snapshot(replaced) if replaced else None
+        verb = "moved" if replaced else "snoozed"
+        if replaced:
             moved = self._stored.move(moved)
         else:
-            verb = "snoozed"
             moved = self._stored.add(replace(moved, name="", last_ms=None, is_by_agent=True))
             if not isinstance(schedule.rule, Once):
                 repetition = f" It still repeats {describe_rule(str(schedule.rule))}."
         with self._stored.runs.database.transaction():
             self._stored.delivered.forget(schedule)
         self.schedules.count_added(task.agent)
-        self.schedules.undo.record(task, confirmation(moved, verb), old, moved, saved)
+        self.schedules.undo.record(task, confirmation(moved, verb), replaced, moved, before)
         return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{repetition}"
 
     @refuse_without_storage()

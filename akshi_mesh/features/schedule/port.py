@@ -106,7 +106,7 @@ class AgentSchedules:
             schedule = self.stored.add(planned)
         except MalformedInput as full:
             raise ActFailed(FaultCode.INVALID, full.why) from full
-        self.undo.record(task, confirmation(schedule, "set"), None, schedule, {})
+        self.undo.record(task, confirmation(schedule, "set"), None, schedule, None)
         self.count_added(task.agent)
         is_told = self.will_tell_owner(task.agent, schedule.creator)
         is_utc = datetime.now().astimezone().utcoffset() == timedelta(0)
@@ -167,12 +167,12 @@ class AgentSchedules:
         return schedule is not None and self.can_undo_removal(task, schedule)
 
     def can_undo_removal(self, task: TaskRun, schedule: StoredSchedule) -> bool:
-        return self.undo.covers(task, confirmation(schedule, "canceled"), schedule, None)
+        return self.undo.may_skip_approval(task, confirmation(schedule, "canceled"), schedule, None)
 
     def remove(self, task: TaskRun, schedule: StoredSchedule) -> None:
-        saved = self.undo.save(schedule)
+        before = self.undo.snapshot(schedule)
         self.stored.remove(schedule)
-        self.undo.record(task, confirmation(schedule, "canceled"), schedule, None, saved)
+        self.undo.record(task, confirmation(schedule, "canceled"), schedule, None, before)
 
     def _plan(self, task: TaskRun, request: ScheduleRequest) -> StoredSchedule:
         """Validate a request against the clock and the limits."""

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Self
 
 from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.moments import Once
@@ -14,13 +14,32 @@ from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import MalformedInput
 from sandbox.ports import TaskRun
 from sandbox.rules import undoable
+from sync.storage.database import Database
 
-# The tables that have a row for a schedule, with their columns and the column that selects the row.
-_TABLES: Final = {
-    "stored_schedules": (f"number, {COLUMN_NAMES}", "number"),
-    "schedule_outcomes": ("schedule, post, failed_ms", "schedule"),
-}
-SavedRows = dict[str, dict[str, Any]]  # by table and column; see `_to_json` for the values
+
+@dataclass(frozen=True, slots=True)
+class ScheduleSnapshot:
+    """A copy of a schedule's database rows."""
+
+    rows: dict[str, dict[str, Any]]  # by table and column; see `_to_json` for the values
+
+    @classmethod
+    def take(cls, database: Database, schedule: StoredSchedule) -> Self:
+        rows = {}
+        for table, columns, key_column, key in (
+            ("stored_schedules", f"number, {COLUMN_NAMES}", "number", schedule.number),
+            ("schedule_outcomes", "schedule, post, failed_ms", "schedule", schedule.id),
+        ):
+            sql = f"SELECT {columns} FROM {table} WHERE {key_column} = ?"  # noqa: S608 - constants
+            if row := database.row(sql, (key,)):
+                rows[table] = dict(zip(columns.split(", "), map(_to_json, row), strict=True))
+        return cls(rows)
+
+    def write(self, database: Database) -> None:
+        for table, values in self.rows.items():
+            marks = ", ".join("?" * len(values))
+            sql = f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})"  # noqa: S608 - from `take`
+            database.execute(sql, [_from_json(value) for value in values.values()])
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +47,16 @@ class _UndoRecord:
     """What is needed to undo a change. It is stored as JSON, in `turn_changes.schedule`."""
 
     number: int  # the schedule's primary key
-    rows: SavedRows  # the rows before the change; empty if the change created the schedule
-    time: list[object] | None  # `_time_of` the changed schedule; None if it was canceled
+    rows: dict[str, dict[str, Any]]  # the `ScheduleSnapshot` from before the change, if any
+    time: list[object] | None  # `_time_of` the schedule after the change, if it still exists
+
+    @property
+    def is_creation(self) -> bool:
+        return not self.rows
+
+    @property
+    def is_move(self) -> bool:
+        return not self.is_creation and self.time is not None
 
 
 @dataclass(eq=False, repr=False)
@@ -47,7 +74,7 @@ class ScheduleUndo:
     def __post_init__(self) -> None:
         self._db = self.stored.runs.database
 
-    def covers(
+    def may_skip_approval(
         self, task: TaskRun, sentence: str, old: StoredSchedule, new: StoredSchedule | None
     ) -> bool:
         """Return whether moving `old` to `new`, or canceling it, needs no approval."""
@@ -65,15 +92,8 @@ class ScheduleUndo:
             task, _described(sentence, old, new), is_schedule=True
         )
 
-    def save(self, schedule: StoredSchedule) -> SavedRows:
-        """Return a schedule's rows. Call this before changing it."""
-        saved = {}
-        keys = {"number": schedule.number, "schedule": schedule.id}
-        for table, (columns, key) in _TABLES.items():
-            row = self._db.row(f"SELECT {columns} FROM {table} WHERE {key} = ?", (keys[key],))  # noqa: S608 - constants
-            if row is not None:
-                saved[table] = dict(zip(columns.split(", "), map(_to_json, row), strict=True))
-        return saved
+    def snapshot(self, schedule: StoredSchedule) -> ScheduleSnapshot:
+        return ScheduleSnapshot.take(self._db, schedule)
 
     def record(
         self,
@@ -81,26 +101,32 @@ class ScheduleUndo:
         sentence: str,
         old: StoredSchedule | None,
         new: StoredSchedule | None,
-        saved: SavedRows,
+        before: ScheduleSnapshot | None,
     ) -> None:
-        """Confirm a change, in the transaction that makes it. `saved` is `save(old)`, or empty."""
+        """Confirm a change, in the transaction that makes it. `before` is the snapshot of `old`."""
         schedule = new or old
         assert schedule is not None, "something has changed"
         if not self.turns().is_recorded(task):
             self.confirm(task, sentence, schedule.text)
             return
+        change = _described(sentence, old, new)
+        if not self._replaces_approval(task, change, new):
+            # The owner need not see this change in full, so a short quote is enough.
+            change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
+        rows = before.rows if before else {}
+        record = _UndoRecord(schedule.number, rows, _time_of(new) if new else None)
+        self.turns().add_schedule_change(task, change, json.dumps(asdict(record)))
+
+    def _replaces_approval(
+        self, task: TaskRun, change: UndoableChange, new: StoredSchedule | None
+    ) -> bool:
+        """Return whether showing `change` in full takes the place of an approval request."""
+        if new is not None and new.kind != "remind":
+            return False  # adding or moving a task or a watcher always needs approval
         turns = self.turns()
         label = turns.ports.labels.current(task.id) if turns.ports.labels else None
         has_read_untrusted = label is None or undoable.has_read_untrusted(label)
-        # Adding or moving a task or a watcher always needs approval, whatever the task has read.
-        was_approved = new is not None and new.kind != "remind"
-        change = _described(sentence, old, new)
-        replaces_approval = has_read_untrusted and not was_approved
-        if not (replaces_approval and turns.may_skip_approval(task, change, is_schedule=True)):
-            # The owner need not see this change in full, so a short quote is enough.
-            change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
-        record = _UndoRecord(schedule.number, saved, _time_of(new) if new else None)
-        turns.add_schedule_change(task, change, json.dumps(asdict(record)))
+        return has_read_untrusted and turns.may_skip_approval(task, change, is_schedule=True)
 
     def revert(self, stored_record: str) -> None:
         """Undo a change, in the caller's transaction.
@@ -109,33 +135,33 @@ class ScheduleUndo:
             MalformedInput: The change can no longer be undone. The caller must roll back.
         """
         record = _UndoRecord(**json.loads(stored_record))
-        number = record.number
-        pending = next(select(self._db, "number = ?", number), None)
-        current = pending or next(
-            select(self._db, "number = ?", number, table="delivered_reminders"), None
-        )
+        pending = self._find("stored_schedules", record.number)
         if pending and _time_of(pending) != record.time:
-            raise MalformedInput(f"the schedule {pending.name} has been moved since")
-        was_moved = record.rows and record.time
-        if current is None and was_moved:
-            raise MalformedInput("a schedule that it moved has ended or been canceled since")
+            raise MalformedInput(f"the schedule {pending.name} has been moved since that turn")
+        current = pending or self._find("delivered_reminders", record.number)
         if current is not None:
             self.stored.remove(current)
-        if not record.rows:  # the change created the schedule
-            return
-        row = record.rows["stored_schedules"]
+        elif record.is_move:
+            raise MalformedInput("a moved schedule has ended or been canceled since that turn")
+        if not record.is_creation:
+            self._restore(ScheduleSnapshot(record.rows), current)
+
+    def _restore(self, snapshot: ScheduleSnapshot, replaced: StoredSchedule | None) -> None:
+        row = snapshot.rows["stored_schedules"]
+        refusal = f"the schedule {row['name']} cannot be restored"
         if self.stored.is_taken(f"{row['agent']}/{row['name']}"):
-            raise MalformedInput(f"another schedule now has the name {row['name']}")
-        if current is not None and current.last_ms != row["last_ms"] and row["rule"] != "once":
+            raise MalformedInput(f"{refusal}, because another schedule now has its name")
+        if replaced and replaced.last_ms != row["last_ms"] and row["rule"] != "once":
             # It has run at its new time, so the scheduler must compute the next due time again.
-            row |= {"last_ms": current.last_ms, "due_ms": None}
-        for table, values in record.rows.items():
-            marks = ", ".join("?" * len(values))
-            sql = f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})"  # noqa: S608 - from `save`
-            self._db.execute(sql, [_from_json(value) for value in values.values()])
-        if why := self.stored.obstacle_to(next(select(self._db, "number = ?", number))):
-            raise MalformedInput(f"the schedule {row['name']} cannot return, because {why}")
+            row.update(last_ms=replaced.last_ms, due_ms=None)
+        snapshot.write(self._db)
+        (restored,) = select(self._db, "number = ?", row["number"])
+        if why := self.stored.obstacle_to(restored):
+            raise MalformedInput(f"{refusal}, because {why}")
         self.stored.resume_paused()
+
+    def _find(self, table: str, number: int) -> StoredSchedule | None:
+        return next(select(self._db, "number = ?", number, table=table), None)
 
 
 def _to_json(value: object) -> object:
