@@ -154,27 +154,33 @@ def split_clock(
     found = _OFF_THE_HOUR.search(text)
     if found is None:
         return _split_clock(text, is_meant)
-    minutes = int(found[1]) if found[2] else -int(found[1])
+    # For "15 minutes to 7", read "at 7" in its place, and then apply the offset.
+    count, past, hour_text = found.groups()
+    offset_minutes = int(count) if past else -int(count)
     rest = f"{text[: found.start()]} {text[found.end() :]}".split()
 
     def is_next(hour: int) -> bool:
         assert now is not None
-        minute_of_day = (hour * 60 + minutes) % _DAY_MINUTES
+        minute_of_day = (hour * 60 + offset_minutes) % _DAY_MINUTES
         minutes_ahead = (minute_of_day - now.hour * 60 - now.minute) % _DAY_MINUTES
         return minute_of_day // 60 not in _NIGHT_HOURS and 0 < minutes_ahead <= _DAY_MINUTES // 2
 
     is_alone = now is not None and _FILLER.issuperset(rest)
-    text = " ".join((*rest, "at", found[3]))
-    days, hour = _split_clock(text, is_next if is_alone else is_meant, minutes)
-    if hour is None:
+    text = " ".join((*rest, "at", hour_text))
+    days, on_the_hour = _split_clock(text, is_next if is_alone else is_meant, offset_minutes)
+    if on_the_hour is None:
         raise ValueError(text)
-    return days, time(*divmod(hour.hour * 60 + minutes, 60))
+    return days, time(*divmod(on_the_hour.hour * 60 + offset_minutes, 60))
 
 
 def _split_clock(
-    text: str, is_meant: Callable[[int], bool], minutes: int | None = None
+    text: str, is_meant: Callable[[int], bool], offset_minutes: int | None = None
 ) -> tuple[str, time | None]:
-    """Like `split_clock`, without the `minutes` off the hour, which only an error message shows."""
+    """Like `split_clock`, for text without "past" or "to". Only errors show `offset_minutes`.
+
+    A part of the day, such as "evening", supplies a default time and limits the possible hours. A
+    written time or a bare hour overrides that default, and must be one of those hours.
+    """
     clock = None
     hours: Sequence[int] = range(24)
     if part := _DAY_PART.search(text):
@@ -183,48 +189,56 @@ def _split_clock(
         is_meant = hours.__contains__
         text = " ".join(_DAY_PART.sub(f"at {part[1]}" if part[1] else "", text, 1).split())
     if found := _CLOCK.search(text):
-        hour = int(found["hour"])
-        if found["half"]:
-            if not 1 <= hour <= 12:
-                raise ValueError(text)
-            hour = hour % 12 + (12 if found["half"] == "pm" else 0)
-        elif hour not in hours and hour + 12 in hours:
-            hour += 12
+        hour = _clock_hour(found, hours)
         clock = time(hour, int(found["minute"] or 0), int(found["second"] or 0))
     elif found := _BARE_HOUR.search(text):
-        hour = int(found[1] or found[2])
-        readings = [hour]
-        if 1 <= hour <= 12:
-            readings = list(filter(is_meant, (hour % 12, hour % 12 + 12)))
-        if len(readings) != 1:
-            early, minute = divmod((hour * 60 + (minutes or 0)) % (_DAY_MINUTES // 2), 60)
-            choice = f"{early:02}:{minute:02} or {early + 12}:{minute:02}"
-            if minutes is None:
-                # The assistant's tools need the leading zero for a time at night.
-                night = f" (at night, 0{early}:00)" if early in _NIGHT_HOURS else ""
-                choice = f"{early}:00 or {early + 12}:00{night}"
-            raise MalformedInput(f"is ambiguous; write {choice}")
-        clock = time(readings[0])
+        clock = time(_meant_hour(int(found[1] or found[2]), is_meant, offset_minutes))
     if (clock is not None and clock.hour not in hours) or "midnight" in text:
         raise MalformedInput("is ambiguous; write the day, and the time on the 24-hour clock")
     rest = text if found is None else f"{text[: found.start()]} {text[found.end() :]}"
     return " ".join(word for word in rest.split() if word not in _FILLER), clock
 
 
+def _clock_hour(found: re.Match[str], possible: Sequence[int]) -> int:
+    """Return the hour of a `_CLOCK` match on the 24-hour clock."""
+    hour = int(found["hour"])
+    if not found["half"]:  # "8:30" is 20:30 only if the part of the day requires that
+        return hour + 12 if hour not in possible and hour + 12 in possible else hour
+    if not 1 <= hour <= 12:
+        raise ValueError(found[0])
+    return hour % 12 + (12 if found["half"] == "pm" else 0)
+
+
+def _meant_hour(hour: int, is_meant: Callable[[int], bool], offset_minutes: int | None) -> int:
+    """Return the only reading of a bare hour that `is_meant`, or raise an error that shows both."""
+    if not 1 <= hour <= 12:
+        return hour
+    readings = list(filter(is_meant, (hour % 12, hour % 12 + 12)))
+    if len(readings) == 1:
+        return readings[0]
+    early, minute = divmod((hour * 60 + (offset_minutes or 0)) % (_DAY_MINUTES // 2), 60)
+    choice = f"{early:02}:{minute:02} or {early + 12}:{minute:02}"
+    if offset_minutes is None:
+        # The assistant's tools need the leading zero for a time at night.
+        night = f" (at night, 0{early}:00)" if early in _NIGHT_HOURS else ""
+        choice = f"{early}:00 or {early + 12}:00{night}"
+    raise MalformedInput(f"is ambiguous; write {choice}")
+
+
 def days_named(text: str, today: date) -> list[date]:
-    """Return the days that `text` can mean, nearest first."""
-    offsets: Sequence[int] | None = _DAYS_AHEAD.get(text)
+    """Return the days that `text` can mean, nearest first. On a Friday, `friday` includes today."""
+    if text in _DAYS_AHEAD:
+        return [today + timedelta(days=offset) for offset in _DAYS_AHEAD[text]]
     if (weekday := index_of(re.sub("^next week | next week$", "", text), WEEKDAYS)) is not None:
         ahead = (weekday - today.weekday()) % 7
         offsets = (7 + weekday - today.weekday(),) if "next" in text else (ahead, ahead + 7)
+        return [today + timedelta(days=offset) for offset in offsets]
     if later := _LATER.fullmatch(text):
         start = days_named(later["start"] or "", today)[0]
-        count = int(later["count"]) * {"w": 7, "year": 12}.get(later["unit"], 1)
+        count = int(later["count"]) * {"w": 7, "year": 12}.get(later["unit"], 1)  # days or months
         if later["unit"] in ("month", "year"):
             return [months_after(start, count)]
         return [start + timedelta(days=count)]
-    if offsets is not None:
-        return [today + timedelta(days=offset) for offset in offsets]
     if day := _day_of_month(re.sub(r"^(next month) (.+)", r"\2 \1", text), today):
         return [day]
     first, _, rest = text.partition(" ")
@@ -252,10 +266,10 @@ def _day_of_month(text: str, today: date) -> date | None:
     if (month := index_of(found["month"], MONTHS)) is not None:
         months_ahead = [(month + 1 - today.month) % 12 + extra for extra in (0, 12)]
     day = None
-    for count in months_ahead:
+    for count in months_ahead:  # for a named month: this year, then next year if the day has passed
         first = months_after(today.replace(day=1), count)
         days = [first + timedelta(days=offset) for offset in range(31)]
-        days = [day for day in days if day.month == first.month and day.weekday() in weekdays]
+        days = [at for at in days if at.month == first.month and at.weekday() in weekdays]
         nth = len(days) if found["nth"] in (None, "last") else int(found["nth"])
         day = days[nth - 1] if 0 < nth <= len(days) else None
         if day is None or day >= today:
