@@ -5,7 +5,7 @@ from collections.abc import Collection
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import structlog
 import trio
@@ -54,6 +54,13 @@ def usable_base(parts: tuple[MadePart, ...], now_ms: int, *, has_erased: bool) -
     return None if is_old or is_outgrown else full
 
 
+class _NodeState(NamedTuple):
+    """A summary of everything that a copy contains. If it differs, a new copy is needed."""
+
+    database_writes: int
+    files_fingerprint: bytes
+
+
 class CopySender:
     """Makes this node's copies under one set of `settings`, and sends them."""
 
@@ -64,7 +71,7 @@ class CopySender:
         self._node = node
         # What the newest copy and its full part were made from. The owner may have changed or
         # erased something while the node was stopped, so both count as outdated at first.
-        self._copied_state: tuple[int, bytes] | None = None  # database writes, fingerprint
+        self._copied_state: _NodeState | None = None
         self._copied_erasures: int | None = None
         self._has_packer_failed = False  # perhaps because the full part's index is corrupt
         self._confirmed: set[bytes] = set()  # destinations that have the newest copy
@@ -112,15 +119,14 @@ class CopySender:
                 "to see why, run there: akshi-node doctor"
             )
             self._node.hooks.announce_problem("backup", message)
-            self._update(notified_ms=wall_ms())
+            self._set_progress(replace(self.progress, notified_ms=wall_ms()))
 
-    def _update(self, **changes: Any) -> None:
-        """Change and store `progress`. After `stop`, its file may belong to a new sender."""
-        changed = replace(self.progress, **changes)
-        if changed != self.progress and not self._scope.cancel_called:
-            self.progress = changed
+    def _set_progress(self, progress: CopyProgress) -> None:
+        """Replace and store `progress`. After `stop`, its file may belong to a new sender."""
+        if progress != self.progress and not self._scope.cancel_called:
+            self.progress = progress
             with suppress(OSError):  # on a full disk, `status` still reports it
-                changed.save(self._node.home)
+                progress.save(self._node.home)
 
     def link_up(self, peer: bytes) -> None:
         """Offer the copy again to a device that has reconnected, since it may have lost it."""
@@ -136,7 +142,8 @@ class CopySender:
         keys = [key for key in group.members if key != node.me and node.trust.has_entry(key)]
         keys += [FOLDER_KEY] if self.settings.folder else []
         self.destinations = keys if is_ours else ()
-        self._update(holders=tuple(state for state in self.progress.holders if state.key in keys))
+        holders = tuple(state for state in self.progress.holders if state.key in keys)
+        self._set_progress(replace(self.progress, holders=holders))
         return is_ours
 
     async def make_if_changed(self) -> None:
@@ -144,8 +151,8 @@ class CopySender:
         async with self._making:
             try:
                 if await self._find_destinations():
-                    await self._make_if_changed()
-                    self._update(error="")
+                    await self._make_part_if_due()
+                    self._set_progress(replace(self.progress, error=""))
                     self._clear_lag_if_caught_up()
                 else:
                     self._fail(OTHER_GROUP)
@@ -157,20 +164,27 @@ class CopySender:
         why = self._node.cleaned(why)[:ERROR_CHARS_MAX]
         if why != self.progress.error:
             log.warning("copy.failed", why=why)
-        self._update(error=why, behind_since_ms=self.progress.behind_since_ms or wall_ms())
+        behind_since_ms = self.progress.behind_since_ms or wall_ms()
+        self._set_progress(replace(self.progress, error=why, behind_since_ms=behind_since_ms))
 
-    async def _make_if_changed(self) -> None:
+    async def _make_part_if_due(self) -> None:
+        """Make a difference if there is a full part to build on, or else a new full part.
+
+        An unchanged node keeps its copy, however old. The exceptions are a node without a usable
+        copy, and a full part that has held erased data for too long.
+        """
         node = self._node
-        files = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
-        state = (node.database.written, files)
+        fingerprint = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
+        state = _NodeState(node.database.written, fingerprint)
         erasures = node.erasure.requested_rounds
         has_erased = erasures != self._copied_erasures
         parts = () if self._has_packer_failed else self.progress.parts
         base = usable_base(parts, wall_ms(), has_erased=has_erased)
-        is_full_due = base is None and (has_erased or not parts)
-        if state == self._copied_state and not is_full_due:
+        must_drop_erased_data = has_erased and base is None
+        if parts and state == self._copied_state and not must_drop_erased_data:
             return
-        self._update(behind_since_ms=self.progress.behind_since_ms or wall_ms())
+        behind_since_ms = self.progress.behind_since_ms or wall_ms()
+        self._set_progress(replace(self.progress, behind_since_ms=behind_since_ms))
         try:
             part, left_out = await making.make_part(node, self.settings.permit, base)
         except OperatorError:
@@ -181,7 +195,8 @@ class CopySender:
         if base is None:
             self._copied_erasures = erasures
         self._confirmed.clear()
-        self._update(parts=(base, part) if base else (part,), left_out=left_out)
+        new_parts = (base, part) if base else (part,)
+        self._set_progress(replace(self.progress, parts=new_parts, left_out=left_out))
 
     def _outdated_destinations(self) -> list[bytes]:
         """Return the reachable destinations that may lack the newest copy, and are not busy."""
@@ -205,45 +220,53 @@ class CopySender:
                     name = self.health.holder_name(key)
                     log.warning("copy.failed", why=after.error, holder=name)
                 others = (state for state in self.progress.holders if state.key != key)
-                self._update(holders=(*others, after))
+                self._set_progress(replace(self.progress, holders=(*others, after)))
                 if not after.error and after.made_ms == self.progress.made_ms:
                     self._confirmed.add(key)
                 self._clear_lag_if_caught_up()
 
     def _clear_lag_if_caught_up(self) -> None:
         if self.progress.off_machine_ms == self.progress.made_ms and not self.progress.error:
-            self._update(behind_since_ms=0, notified_ms=0)
+            self._set_progress(replace(self.progress, behind_since_ms=0, notified_ms=0))
 
     async def _send(
         self, key: bytes, parts: tuple[MadePart, ...], before: HolderState
     ) -> HolderState:
         """Send `parts` to the holder `key`, and return its new state, even after a failure."""
-        node = self._node
+        home = self._node.home
         made_ms = parts[-1].made_ms
-        files = [(PartOffer(part.id, part.size_bytes), part.path_in(node.home)) for part in parts]
-        copy = None  # stays None if the local files cannot be opened
-        try:
-            with ExitStack() as stack:
+        files = [(PartOffer(part.id, part.size_bytes), part.path_in(home)) for part in parts]
+        with ExitStack() as stack:
+            try:
                 copy = OutgoingCopy(stack, files)
-                if key != FOLDER_KEY:
-                    is_same_machine = await copy.send_to(node, key)
-                    return HolderState(key, made_ms, is_same_machine)
-                folder = Path(self.settings.folder)
-                await trio.to_thread.run_sync(
-                    copy.store_in, folder, node.me, abandon_on_cancel=True
-                )
-                return HolderState(key, made_ms)
-        except (OperatorError, AkshiError, OSError, trio.TooSlowError) as failure:
-            why = str(failure) or "it stopped responding"
-        if copy is None or copy.was_requested:
-            await self._discard_if_corrupt()
-        if key != FOLDER_KEY and key not in node.router.is_linked:
-            why = ""  # a device may simply be off
-        after = replace(before, error=why[:ERROR_CHARS_MAX])
-        # A holder that requests a copy which it had already confirmed has lost that copy.
-        if copy is not None and copy.was_requested and before.made_ms == made_ms:
-            return replace(after, made_ms=0)
-        return after
+            except OSError as failure:
+                await self._discard_if_corrupt()
+                return self._with_failure(before, failure)
+            try:
+                return await self._deliver(copy, key, made_ms)
+            except (OperatorError, AkshiError, OSError, trio.TooSlowError) as failure:
+                if not copy.was_requested:  # nothing was read, so the local files are not at fault
+                    return self._with_failure(before, failure)
+                await self._discard_if_corrupt()
+                after = self._with_failure(before, failure)
+                # A holder that requests a copy which it had already confirmed has lost that copy.
+                return replace(after, made_ms=0) if before.made_ms == made_ms else after
+
+    async def _deliver(self, copy: OutgoingCopy, key: bytes, made_ms: int) -> HolderState:
+        node = self._node
+        if key == FOLDER_KEY:
+            folder = Path(self.settings.folder)
+            await trio.to_thread.run_sync(copy.store_in, folder, node.me, abandon_on_cancel=True)
+            return HolderState(key, made_ms)
+        is_same_machine = await copy.send_to(node, key)
+        return HolderState(key, made_ms, is_same_machine)
+
+    def _with_failure(self, state: HolderState, failure: Exception) -> HolderState:
+        """Record `failure` as the holder's error, unless the holder is a device that is offline."""
+        if state.key != FOLDER_KEY and state.key not in self._node.router.is_linked:
+            return replace(state, error="")
+        why = str(failure) or "it stopped responding"
+        return replace(state, error=why[:ERROR_CHARS_MAX])
 
     async def _discard_if_corrupt(self) -> None:
         """After a failure, start over with a full copy if the local files are the cause."""
@@ -253,7 +276,7 @@ class CopySender:
                 await trio.to_thread.run_sync(sealed.verify_part, part.path_in(self._node.home))
         except (sealed.InvalidCopy, OSError):
             if parts == self.progress.parts:
-                self._update(parts=())
+                self._set_progress(replace(self.progress, parts=()))
 
     def state_of(self, key: bytes) -> HolderState:
         """Return what is known about the holder `key`, which may be nothing yet."""
