@@ -26,6 +26,7 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
     from akshi_mesh.config.model import Config
+    from sandbox.agent_spec import AgentSpec
 
 PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
 STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
@@ -150,21 +151,21 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
     for path in folders.writable_folders(config):
         folder = SavedFolder.of(str(path))
         outer = next((other.path for other in saved if path.is_relative_to(other.path)), None)
-        why = ""
+        warning = f"the backup leaves out {path}"
         if not os.path.isdir(path):  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
-            why = "it is missing, or is not a folder"
+            snapshot.leave_out(f"{warning}: it is missing, or is not a folder")
         elif path.resolve().is_relative_to(home.path.resolve()):
-            why = "it is in the node's home"
-        elif outer is not None:
+            snapshot.leave_out(f"{warning}: it is in the node's home")
+        elif outer is not None:  # already added, unless the listing of `outer` has skipped it
             if path.is_symlink() or any(map(folders.is_skipped, path.relative_to(outer).parts)):
-                why = f"it is a link or a hidden folder in {outer}"
+                snapshot.leave_out(f"{warning}: it is a link or a hidden folder in {outer}")
         elif not folder.is_valid or len(saved) == FOLDERS_MAX:
-            why = f"a backup has up to {FOLDERS_MAX} folders, and never the root directory"
+            snapshot.leave_out(
+                f"{warning}: a backup has up to {FOLDERS_MAX} folders, and never the root directory"
+            )
         else:
             snapshot.add_limited(path, folder.stored, folders.list_folder(path, home.path))
             saved.append(folder)
-        if why:
-            snapshot.leave_out(f"the backup leaves out {path}: {why}")
     if saved:
         snapshot.notes.append("hidden files and links in agents' folders are not backed up")
     return tuple(saved)
@@ -212,26 +213,32 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool
                 database.back_up(copy)
         for path in code:
             snapshot.add(path, f"{home.code_path.name}/{path.name}")
+    _add_agent_databases(home, snapshot, copies_databases=copies_databases)
+    if copy.exists():
+        _catch_up(home, copy)
+    snapshot.add(copy if copies_databases else home.database_path, copy.name)
+
+
+def _add_agent_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
     agent_copies = snapshot.scratch / "agents"  # separate, since an agent may be named "node"
     agent_copies.mkdir()
     # A `.kept` marker records that an agent has a database. List the markers first, because one
     # that is created later would have no database in the backup.
     markers = sorted(home.databases_path.glob("*.kept"))
     for path in sorted(home.databases_path.glob("*.db")):
-        originals = [path, Path(f"{path}-wal")]
-        files = copy_database(path, agent_copies) if copies_databases else originals
-        if not files:
-            snapshot.without_database.append(path.stem)
-        for file in files:
-            snapshot.add(file, f"agents/{file.name}")
-            if not copies_databases:
+        if not copies_databases:
+            for file in (path, Path(f"{path}-wal")):
+                snapshot.add(file, f"agents/{file.name}")
                 snapshot.live_databases.append(BackupEntry(f"agents/{file.name}", file))
+        elif copies := copy_database(path, agent_copies):
+            for copy in copies:
+                snapshot.add(copy, f"agents/{copy.name}")
+        else:
+            snapshot.without_database.append(path.stem)
     for marker in markers:
         # A marker without its database would be reported as data loss.
         if marker.stem not in snapshot.without_database:
             snapshot.add(marker, f"agents/{marker.name}")
-    _catch_up(home, copy)
-    snapshot.add(copy if copies_databases else home.database_path, copy.name)
 
 
 def _catch_up(home: Home, copy: Path) -> None:
@@ -239,8 +246,6 @@ def _catch_up(home: Home, copy: Path) -> None:
 
     The hooks bring over state that has changed in the live database since the copy was made.
     """
-    if not copy.exists():
-        return
     with (
         closing(Database.read_only(str(home.database_path))) as database,
         closing(Database.open(str(copy), schemas=())) as copied,
@@ -291,39 +296,51 @@ def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[st
 
 
 def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "ConfigEdit") -> None:
-    """Add each agent's files to the backup, and adjust their paths in `edit`."""
-    from sandbox.runtimes.python.source import LIBRARIES
+    """Add each agent's code, and make `edit` point to where a restore will put it.
 
-    folder = edit.path.parent.resolve()
-    added: set[str] = set()
+    A restore puts runtime.toml into the home. Code in the directory of runtime.toml keeps its
+    relative path, a deployed package stays a package, and all other code moves to `PROGRAMS`.
+    """
+    config_folder = edit.path.parent.resolve()
+    files: list[tuple[str, Path]] = []
     for spec in config.agents:
-        path = Path(spec.path)
         if spec.ships_with_node:
-            continue  # its source comes with the node
+            continue
+        path = Path(spec.path)
+        package_path = home.package_path(spec.path)
+        program_name = f"{PROGRAMS}/{spec.name}/{path.name}"
         if not path.exists():
             snapshot.leave_out(f"agent {spec.name}: {path} does not exist")
-            continue
-        key = "source" if spec.source else "wasm_path"
-        package_path = home.package_path(spec.path)
-        if not spec.command and package_path.startswith(f"{spec.name}/"):  # `_packages` adds it
-            edit.set((*edit.agent(spec.name), key), f"{home.packages_path.name}/{package_path}")
-            continue
-        if spec.command:  # native agents cannot run inside a home, so keep the original path
-            name = f"{PROGRAMS}/{spec.name}/{path.name}"
+        elif spec.command:  # native agents cannot run inside a home, so keep the original path
             edit.set((*edit.agent(spec.name), "source"), str(path))
+            files += _code_files(spec, program_name)
             snapshot.notes.append(
                 f"agent {spec.name}: only its sources are backed up; back up {path} separately"
             )
-        elif folder in path.parents and not path.is_relative_to(folder / FOLDERS):
-            name = str(path.relative_to(folder))
+        elif package_path.startswith(f"{spec.name}/"):  # `_packages` lists its files
+            _set_code_path(edit, spec, f"{home.packages_path.name}/{package_path}")
+        elif config_folder in path.parents and not path.is_relative_to(config_folder / FOLDERS):
+            files += _code_files(spec, str(path.relative_to(config_folder)))
         else:
-            name = f"{PROGRAMS}/{spec.name}/{path.name}"
-            edit.set((*edit.agent(spec.name), key), name)
-        libraries = path.parent / LIBRARIES
-        paths = {name: path}
-        if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
-            paths[str(PurePosixPath(name).with_name(LIBRARIES))] = libraries
-        for stored_name, source in paths.items():
-            if stored_name not in added:
-                snapshot.add(source, stored_name)
-                added.add(stored_name)
+            _set_code_path(edit, spec, program_name)
+            files += _code_files(spec, program_name)
+    added: set[str] = set()  # agents may share code or libraries
+    for name, path in files:
+        if name not in added:
+            snapshot.add(path, name)
+            added.add(name)
+
+
+def _set_code_path(edit: "ConfigEdit", spec: "AgentSpec", path: str) -> None:
+    edit.set((*edit.agent(spec.name), "source" if spec.source else "wasm_path"), path)
+
+
+def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
+    """Yield the stored name and path of an agent's code, and of the libraries beside a script."""
+    from sandbox.runtimes.python.source import LIBRARIES
+
+    path = Path(spec.path)
+    yield name, path
+    libraries = path.parent / LIBRARIES
+    if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
+        yield str(PurePosixPath(name).with_name(LIBRARIES)), libraries
