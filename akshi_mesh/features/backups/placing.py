@@ -119,25 +119,32 @@ def _plan(
     plan: list[FolderPlacement] = []
     for folder in folders:
         source = staged / folder.stored
-        path = Path(folder.path)
-        if not _overlaps(path, [home.resolve()]) and _has_same_files(path, source, home):
-            plan.append(FolderPlacement(folder, source, path, is_already_restored=True))
+        old_path = Path(folder.path)
+        # Nothing is written to a folder that is already restored, so its path need not be safe.
+        if not _overlaps(old_path, [home.resolve()]) and _has_same_files(old_path, source, home):
+            plan.append(FolderPlacement(folder, source, old_path, is_already_restored=True))
             continue
-        why = why_unsafe(path, home) or why_occupied(path)
-        if not why and folder.path in failed:
-            why = _CANNOT_CREATE
-        if not why and _overlaps(path, [fallback]):
-            why = f"which overlaps {FALLBACK}"
-        if why:
-            if fallback.is_relative_to(home.resolve()):
-                raise Refused(
-                    f"cannot restore folders to {fallback}, which is in the node's home",
-                    hint="choose another home: --home DIR or AKSHI_HOME_DIR",
-                )
-            taken = [home.resolve(), *(placement.destination for placement in plan)]
-            path = _free_path(fallback, device, _safe_name(folder), taken)
-        plan.append(FolderPlacement(folder, source, path, why))
+        why = _why_relocated(old_path, home, fallback, has_failed=folder.path in failed)
+        if why is None:
+            plan.append(FolderPlacement(folder, source, old_path))
+            continue
+        if fallback.is_relative_to(home.resolve()):
+            raise Refused(
+                f"cannot restore folders to {fallback}, which is in the node's home",
+                hint="choose another home: --home DIR or AKSHI_HOME_DIR",
+            )
+        taken = [home.resolve(), *(placement.destination for placement in plan)]
+        new_path = _free_path(fallback, device, _safe_name(folder), taken)
+        plan.append(FolderPlacement(folder, source, new_path, why))
     return plan
+
+
+def _why_relocated(path: Path, home: Path, fallback: Path, *, has_failed: bool) -> str | None:
+    if why := why_unsafe(path, home) or why_occupied(path):
+        return why
+    if has_failed:
+        return _CANNOT_CREATE
+    return f"which overlaps {FALLBACK}" if _overlaps(path, [fallback]) else None
 
 
 def why_occupied(path: Path) -> str | None:
