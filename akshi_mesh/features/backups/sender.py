@@ -158,7 +158,8 @@ class CopySender:
                     self._fail(OTHER_GROUP)
             except (OperatorError, AkshiError, OSError) as failure:
                 self._fail(str(failure))
-            await trio.to_thread.run_sync(self.progress.delete_other_parts, self._node.home)
+            if not self._scope.cancel_called:  # after `stop`, the other parts are a new sender's
+                await trio.to_thread.run_sync(self.progress.delete_other_parts, self._node.home)
 
     def _fail(self, why: str) -> None:
         why = self._node.cleaned(why)[:ERROR_CHARS_MAX]

@@ -209,6 +209,20 @@ async def test_copy_reports_that_copies_were_turned_off_while_it_ran(tmp_path, m
         assert not (await node.call(operations.copy)).is_on
 
 
+async def test_stopped_sender_keeps_the_files_of_its_successor(tmp_path, monkeypatch):
+    async def replaced_meanwhile(*_arguments):
+        copier.stop()
+        unfinished.mkdir()
+        raise OSError("the folder of the part was deleted")
+
+    async with copying(tmp_path) as (node, _):
+        unfinished = node.home.copies_path / "own/new-part"
+        copier = sender.CopySender(node, CopySettings.load(node.home))
+        monkeypatch.setattr(making, "make_part", replaced_meanwhile)
+        await copier.make_if_changed()
+        assert unfinished.exists()
+
+
 async def test_transient_failure_leaves_no_warning_on_an_idle_node(tmp_path, monkeypatch):
     async with copying(tmp_path) as (node, _):
         copier = sender.CopySender(node, CopySettings.load(node.home))
