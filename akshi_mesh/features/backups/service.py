@@ -92,10 +92,14 @@ class BackupsService:
             return await self.copy_now()
         if sender.progress.error:
             raise Damaged(f"could not make a copy: {sender.progress.error}")
+        if not sender.progress.parts:  # a concurrent transfer has found them corrupt
+            return await self.copy_now()
         newest = sender.progress.parts[-1]
         async with trio.open_nursery() as nursery:
             for key in sender.destinations:
                 nursery.start_soon(sender.send, key)
+        if sender is not self._sender:  # a stopped sender does not record its deliveries either
+            return await self.copy_now()
         deliveries = []
         for state in map(sender.state_of, sender.destinations):
             has_copy = state.made_ms >= newest.made_ms and not state.error

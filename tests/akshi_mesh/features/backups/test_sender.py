@@ -209,6 +209,31 @@ async def test_copy_reports_that_copies_were_turned_off_while_it_ran(tmp_path, m
         assert not (await node.call(operations.copy)).is_on
 
 
+async def test_copy_reports_that_copies_were_turned_off_while_it_was_sent(tmp_path, monkeypatch):
+    async def turn_off(*_arguments):
+        CopySettings.path_in(node.home).unlink(missing_ok=True)
+        await node.call(operations.copy)
+
+    async with copying(tmp_path) as (node, _):
+        monkeypatch.setattr(sender.CopySender, "send", turn_off)
+        assert not (await node.call(operations.copy)).is_on
+
+
+async def test_copy_starts_over_if_its_parts_are_discarded_as_corrupt(tmp_path, monkeypatch):
+    make_if_changed = sender.CopySender.make_if_changed
+
+    async def make_and_discard(copier):
+        monkeypatch.setattr(sender.CopySender, "make_if_changed", make_if_changed)
+        await make_if_changed(copier)
+        copier.progress.parts[0].path_in(node.home).unlink()
+        await copier.send(FOLDER_KEY)
+
+    async with copying(tmp_path) as (node, _):
+        monkeypatch.setattr(sender.CopySender, "make_if_changed", make_and_discard)
+        result = await node.call(operations.copy)
+        assert [delivery.has_copy for delivery in result.deliveries] == [True]
+
+
 async def test_stopped_sender_keeps_the_files_of_its_successor(tmp_path, monkeypatch):
     async def replaced_meanwhile(*_arguments):
         copier.stop()
