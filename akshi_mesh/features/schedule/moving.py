@@ -93,8 +93,9 @@ def moved_rule(schedule: StoredSchedule, when: str, now_ms: int, zone: tzinfo | 
     A single time for a repeating reminder snoozes it. Raises MalformedInput.
     """
     rule = schedule.rule
+    due_ms = schedule.due_ms or schedule.after(now_ms)  # a paused schedule has no due time
     # After a change of the time zone, the day and hour that the user once said still apply.
-    old = local_time(schedule.due_ms or now_ms, schedule.zone).replace(second=0, microsecond=0)
+    old = local_time(due_ms or now_ms, schedule.zone).replace(second=0, microsecond=0)
     when = as_delay(when) or re.sub(r"^(to|until) ", "", when)
     if is_repeating(when):
         new = parse_rule(when, now_ms, zone, old.time())

@@ -217,6 +217,14 @@ def test_approval_for_one_schedule_does_not_cover_another(agent):
         agent.changes.change(TASK, "price", "8:00", target="reminder r9", label=CLEAN)
 
 
+def test_move_of_paused_watcher_keeps_its_time_of_day(agent):
+    agent.add("Check the price", "every day at 18:00", "watch")
+    agent.wait(3_600 + 600)
+    (task_id,) = agent.node.tasks()
+    agent.changes.pause(replace(TASK, id=task_id))
+    assert "every Monday at 18:00" in agent.change("price", "every Monday").text
+
+
 def test_run_pauses_only_its_own_watcher_and_the_owner_is_told(agent):
     agent.add("Check the price", "every 1h", "watch")
     agent.add("Check the news", "every 1h", "watch")
