@@ -203,7 +203,10 @@ def _parse_period(text: str, earliest: date, *, has_start: bool) -> tuple[int, _
     days = f"{before} {after[period.end() :]}".replace("every ", "").removesuffix(" month").strip()
     if not days and unit not in ("", "day") and not has_start:
         raise MalformedInput("is ambiguous; write on which day")
-    return int(period["count"] or 1), _parse_days(days, unit, earliest)
+    count = int(period["count"] or 1)
+    if count > 1 and unit == "day" and _weekdays(days):
+        raise MalformedInput("is ambiguous; with a weekday, write the count in weeks")
+    return count, _parse_days(days, unit, earliest)
 
 
 def _parse_days(text: str, unit: str, earliest: date) -> _Days:

@@ -74,6 +74,7 @@ def test_repeating_time_is_resolved_stored_and_described(text, expected):
         ("every month", "which day"),
         ("every week at 9:00", "which day"),
         ("every other weekday", "single day"),
+        ("every 14 days on Monday", "count in weeks"),
         ("every weekday starting March 1", "single day"),
         ("every other Tuesday starting 2026-01-06", "in the past; it is now Friday"),
         ("every day at 8:00 starting tomorrow 9:00", "two times"),
