@@ -69,9 +69,11 @@ class UnshownChanges:
                     await self._added.wait()
                 continue
             self._due_s[oldest] = new_due_s  # the time of the retry, if posting fails
-            task_id, number = oldest
+            task_id, _ = oldest
+            # A post clears all rows of its task, so include any that are waiting for a retry.
+            first = min(number for row_task, number in rows if row_task == task_id)
             with contained("confirmation.not_posted", task=task_id.hex()):
-                await self._post(task_id, number)
+                await self._post(task_id, first)
 
     async def _post(self, task_id: bytes, first: int) -> None:
         """Post a task's confirmations from the number `first` on, if one of them must be seen."""

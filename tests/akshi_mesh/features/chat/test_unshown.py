@@ -108,3 +108,18 @@ async def test_brief_changes_cannot_push_a_whole_one_past_the_end_of_a_post(node
         node.confirm(**WHOLE)
         await trio.sleep(WAIT_S + 1)
     assert node.posts[0].text.splitlines()[1:4] == ["Change 2:", "│ - milk", "│ + eggs"]
+
+
+async def test_change_whose_post_failed_is_included_in_the_next_post(node, autojump_clock):
+    async def fail_once(*_):
+        del node.call
+        raise OSError("the disk is full")
+
+    node.call = fail_once
+    async with node.running():
+        node.confirm(**WHOLE)
+        node.confirm(**WHOLE)
+        await trio.sleep(5 * WAIT_S)
+    (post,) = node.posts
+    assert "Change 1:" in post.text
+    assert "Change 2:" in post.text
