@@ -22,9 +22,10 @@ from sandbox.formats.file_names import portable, with_letters_only
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
 
+_IMAGE_SUFFIX: Final = re.compile(r"\.(?:jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp)")
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 KEPT_SUFFIX: Final = re.compile(
-    r"\.(?:pdf|jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
+    rf"{_IMAGE_SUFFIX.pattern}|\.(?:pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
     r"|ics|vcf|eml|gpx|pkpass|zip|mp[34]|m4a|og[ag]|opus|wav|flac|mov|webm)"
 )
 
@@ -112,7 +113,7 @@ def _in_chat_message(task_id: bytes, parts: Sequence[Mapping[str, Any]]) -> Iter
 
 
 def _best_matches(messages: Sequence[Sequence[Attachment]], name: str) -> Sequence[Attachment]:
-    """Return the attachments that `name` fits, in the newest message that has any.
+    """Return the attachments that `name` fits, in the newest message that has any, or a fallback.
 
     `messages` are ordered newest first. The photos of an album all have the same name.
     """
@@ -130,7 +131,9 @@ def _best_matches(messages: Sequence[Sequence[Attachment]], name: str) -> Sequen
     # words, so fall back to the latest files if the choice is clear.
     latest = next(filter(None, messages), ())
     are_images = all(str(file.part.get("mediaType")).startswith("image/") for file in latest)
-    if latest and (are_images or (len(latest) == 1 and not wanted.suffix)):
+    suffix = wanted.suffix
+    may_be_image = _IMAGE_SUFFIX.fullmatch(suffix) or not KEPT_SUFFIX.fullmatch(suffix)
+    if latest and ((are_images and may_be_image) or (len(latest) == 1 and not suffix)):
         return latest
     raise MalformedInput("this conversation has no attachment of that name")
 

@@ -302,6 +302,15 @@ async def test_each_photo_of_an_album_is_kept_although_they_share_a_name(desk, n
     assert desk.files() == LIST | {"photo.jpg": b"1", "photo (2).jpg": b"2"}
 
 
+@pytest.mark.parametrize(
+    ("name", "stored"), [("lease.pdf", []), ("lease.png", ["photo.jpg"]), ("No. 5", ["photo.jpg"])]
+)
+async def test_photo_is_not_kept_in_place_of_a_missing_document(desk, name, stored):
+    photo = BILL | {"filename": "photo.jpg", "mediaType": "image/jpeg"}
+    await desk.turn("keep it", parts=[photo]).keep(name)
+    assert sorted(desk.files().keys() - LIST.keys()) == stored
+
+
 async def test_folder_that_is_trusted_through_a_link_has_no_exception(desk, tmp_path):
     (link := tmp_path / "vault").symlink_to(desk.folder)
     rules = LabelRules(trusted=("files:/vault",))
