@@ -131,12 +131,12 @@ class ChangeLog:
         """Delete all but the agent's latest `CHANGES_MAX` changes.
 
         The running task keeps all of its rows, because its replay and its limits need them. So
-        does a turn that can be undone as a whole.
+        does a turn that can be undone as a whole. A pending row stays until it is settled.
         """
         self.database.execute(
             "DELETE FROM note_changes WHERE task_id != ? AND id IN (SELECT id FROM"
             " note_changes WHERE agent = ? ORDER BY id DESC LIMIT -1 OFFSET ?)"
-            " AND task_id NOT IN (SELECT task_id FROM turn_changes)",
+            " AND state != 'pending' AND task_id NOT IN (SELECT task_id FROM turn_changes)",
             (running_task, agent, CHANGES_MAX),
         )
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.features.documents.notes import service
+from akshi_mesh.features.documents.notes import changes, service
 from akshi_mesh.features.documents.notes.folder import FolderFile
 from sandbox.capabilities.assistant.notes import WriteRequest
 from sandbox.errors import ActFailed, MalformedInput
@@ -268,3 +268,18 @@ async def test_note_with_a_secret_cannot_be_probed_by_edits(desk):
         request = WriteRequest("edit", str(desk.folder), "shopping", guess, "", mask=mask)
         with pytest.raises(ActFailed, match="secrets"):
             await desk.notes.plan(task(), request)
+
+
+async def test_pruning_keeps_a_change_that_cannot_be_settled_yet(desk, monkeypatch):
+    settle = FolderFile.settle
+
+    def fail_for_log(file, swap):
+        if file.path == "log.md":
+            raise OSError(errno.EIO, "the disk is unavailable")
+        return settle(file, swap)
+
+    monkeypatch.setattr(changes, "CHANGES_MAX", 1)
+    monkeypatch.setattr(FolderFile, "settle", fail_for_log)
+    assert await desk.turn().append("log", "a") == "unknown"
+    assert await desk.turn().append("other", "b") == "done"
+    assert [change.path for change in changes.ChangeLog(desk.database).pending()] == ["log.md"]
