@@ -27,7 +27,9 @@ def note_path(root: str, name: str, *, is_portable: bool) -> str:
 
     Letter case, separators, the extension and a final "list" may differ. A name without a folder
     also finds a note in a subfolder. With `is_portable`, emoji and spaces may differ too, and a
-    new note gets a path that Android and Windows can store.
+    new note gets a path that Android and Windows can store. A new note always ends in ".md".
+
+    The search stops after `ENTRIES_MAX` names. A note beyond them is only found by its exact path.
 
     Raises:
         MalformedInput: The name is not allowed, or fits several notes.
