@@ -21,6 +21,7 @@ from akshi_mesh.features.schedule.times import CRON_CHARACTERS_MAX, Cron, parse_
 from identity.errors import Malformed
 from identity.trust import Scope
 from sandbox.errors import MalformedInput
+from sandbox.rules.destinations import is_typed
 from sandbox.rules.labels import SOURCES_MAX, Label
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.time_zone import LOCAL, zone_named
@@ -94,7 +95,8 @@ def parse_copied(
     else:
         due_ms = None if needs_approval else copied.due_ms  # the approval computes a new one
     # A run reads these URLs without approval, so keep only those in the text that is approved.
-    urls = [url for url in (copied.typed_urls or "").split() if url.strip("(),.") in copied.text]
+    claimed_urls = (copied.typed_urls or "").split()
+    urls = [url for url in claimed_urls if is_typed(url.strip("(),."), copied.text)]
     return StoredSchedule(
         agent=agent,
         name=copied.name if NAME_PATTERN.fullmatch(copied.name) else "",

@@ -82,6 +82,11 @@ def test_job_keeps_only_the_urls_that_its_text_shows():
     assert parse(typed_urls=urls).typed_urls == "https://a.example"
 
 
+def test_job_drops_a_url_that_is_only_the_start_of_one_in_its_text():
+    job = parse(text="read https://a.example.org.", typed_urls="https://a.example")
+    assert job.typed_urls == ""
+
+
 @pytest.mark.parametrize("label", [None, "", "[]", '["", ""]', "[[1], []]", "[" * 5_000])
 def test_malformed_label_becomes_unknown(label):
     assert parse(label=label).label is None
