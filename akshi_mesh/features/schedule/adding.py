@@ -17,7 +17,12 @@ from akshi_mesh.features.schedule.operations import CopiedSchedule
 from akshi_mesh.features.schedule.options import CONVERSATION_CHARS_MAX, CONVERSATION_DEFAULT
 from akshi_mesh.features.schedule.rows import COPIED, Rule, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import STORED_MAX, StoredSchedules
-from akshi_mesh.features.schedule.times import CRON_CHARACTERS_MAX, Cron, parse_repeating
+from akshi_mesh.features.schedule.times import (
+    CRON_CHARACTERS_MAX,
+    Cron,
+    EndingRule,
+    parse_repeating,
+)
 from identity.errors import Malformed
 from identity.trust import Scope
 from sandbox.errors import MalformedInput
@@ -120,10 +125,12 @@ def parse_copied(
 def _parse_rule(copied: CopiedSchedule) -> Rule:
     if copied.rule == "once":
         return Once(copied.due_ms or 0)
-    if copied.rule.startswith("cron "):  # `parse_repeating` trusts its input
-        Cron.parse(copied.rule.removeprefix("cron ").partition(" until ")[0])
+    # `parse_repeating` trusts its input, so check that a node could have stored this rule.
     rule = parse_repeating(copied.rule[: 2 * CRON_CHARACTERS_MAX])
-    if str(rule) != copied.rule:
+    if isinstance(rule, EndingRule) and rule.until.tzinfo is not None:
+        raise MalformedInput("its end is not a local time")
+    times = rule.rule if isinstance(rule, EndingRule) else rule
+    if str(rule) != copied.rule or (isinstance(times, Cron) and Cron.parse(times.text) != times):
         raise MalformedInput("its rule is not canonical")
     rule.after(copied.due_ms or 0)  # fails for an unknown unit, or an interval of 0
     return rule

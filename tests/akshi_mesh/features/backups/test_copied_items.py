@@ -92,6 +92,14 @@ def test_malformed_label_becomes_unknown(label):
     assert parse(label=label).label is None
 
 
+@pytest.mark.parametrize(
+    "rule", ["cron 0 7 * * monday", "cron @DAILY", "every 1h until 2030-01-01T09:00+00:00"]
+)
+def test_rule_that_no_node_stores_is_refused(rule):
+    with pytest.raises(MalformedInput):
+        parse(rule=rule)
+
+
 def test_any_schedule_is_refused_or_can_be_stored_and_computed():
     draw = random.Random(1)
     starts = ("once", "every 1h", "every 0h", "cron 0 7 * * *", "cron x", "cron 0 0 31 2 *", "")
