@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, tzinfo
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.memory.recall_index import (
@@ -60,8 +60,9 @@ def days_in(query: str, today: date) -> tuple[date, date] | None:
         with suppress(ValueError):
             day = date.fromisoformat(written[0])
             return day, day
-    words = set(words_of(query))
-    if {"last", "week"} <= words:
+    words = words_of(query)
+    phrases = set(pairwise(words))
+    if ("last", "week") in phrases:
         monday = today - timedelta(today.weekday() + 7)
         return monday, monday + timedelta(6)
     # A weekday means its latest past occurrence, which is 1 to 7 days ago.
@@ -69,8 +70,10 @@ def days_in(query: str, today: date) -> tuple[date, date] | None:
         name.lower(): (today.weekday() - at - 1) % 7 + 1 for at, name in enumerate(WEEKDAYS)
     }
     days_ago = dict.fromkeys(_YESTERDAY.split(), 1) | weekdays | {"today": 0}
+    if {("day", "before"), ("before", "yesterday")} <= phrases:
+        days_ago["yesterday"] = 2
     for name, count in days_ago.items():
-        if words.issuperset(words_of(name)):
+        if set(words_of(name)).issubset(words):
             day = today - timedelta(count)
             return day, day
     return None

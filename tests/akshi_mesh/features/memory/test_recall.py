@@ -191,6 +191,15 @@ def test_last_week_and_impossible_dates():
     assert recall_search.days_in("2027-02-30", today) is None
 
 
+def test_last_and_week_apart_do_not_mean_last_week():
+    assert recall_search.days_in("the last thing I said this week", date(2027, 3, 3)) is None
+
+
+def test_day_before_yesterday_is_two_days_ago():
+    days = recall_search.days_in("the day before yesterday", date(2027, 3, 3))
+    assert days == (date(2027, 3, 1),) * 2
+
+
 async def test_any_query_is_text(world):
     world.say("NEAR the door")
     world.say("secret", device=PEER)
