@@ -185,9 +185,9 @@ class ConfiguredSchedules:
             is_silent=schedule.notify == "never",
             note=note,
         )
+        recent = self.recent_tasks(schedule_id)  # loaded first, or it would have the new task
         with self.mesh.transaction(fsync=True):
             task_id = self.runs.start(run, rule=str(schedule))
-            self.recent_tasks(schedule_id).appendleft(task_id)
             self.database.execute(
                 "UPDATE schedules SET task = ?, last_ms = ? WHERE agent = ?",
                 (task_id, self.runs.clock().wall_ms, schedule_id),
@@ -195,6 +195,7 @@ class ConfiguredSchedules:
             if done_ms is not None:
                 self._set_plan(schedule_id, DuePlan(done_ms))
             self._mark_seen(schedule_id, new)
+        recent.appendleft(task_id)
 
     # --- entries of journals ----------------------------------------------------------------------
 

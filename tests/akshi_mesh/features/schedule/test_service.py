@@ -17,6 +17,7 @@ from akshi_mesh.features.schedule.configured import JOURNAL_PAUSE_S
 from akshi_mesh.features.schedule.service import ERROR_PAUSE_S
 from akshi_mesh.features.schedule.times import Cron, Interval
 from sync.clock import EARLIEST_MS, Moment
+from sync.errors import StoreFull
 from tests.akshi_mesh.features.schedule.world import DIGEST, START_MS, Node
 
 pytestmark = pytest.mark.slow("long")
@@ -193,6 +194,18 @@ def test_full_disk_delays_a_task() -> None:
     assert node.tasks() == []
     node.poll()
     assert len(node.tasks()) == 1
+
+
+def test_task_that_was_rolled_back_is_not_a_recent_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise StoreFull(node.database.path, "disk full")
+
+    node = Node(digest=ON_THE_HOUR)
+    node.poll()
+    node.passes(HOUR_S)
+    monkeypatch.setattr(node.configured, "_mark_seen", fail)
+    assert node.service.poll() == ERROR_PAUSE_S
+    assert list(node.configured.recent_tasks("digest")) == node.tasks() == []
 
 
 def test_changed_or_removed_rule_restarts_from_now() -> None:
