@@ -34,7 +34,7 @@ _OWN_SERVER_TIMEOUT_S: Final = 600  # without a GPU, transcribing can take as lo
 
 
 def add(session: Session, new: NewRoute, *, price: str | None, budget: str | None) -> None:
-    """Add the transcription route. Nothing changes on failure."""
+    """Add the transcription route. Nothing is saved if its test yields no transcript."""
     if new.name or new.default or new.settings:
         raise UsageError(
             "--transcription cannot be combined with --name, --default or the options for prompts",
