@@ -16,7 +16,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups import folders
-from akshi_mesh.features.backups.contents import FOLDERS, FOLDERS_MAX, BackupContents, SavedFolder
+from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.live_databases import copy_database, copy_entries
 from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
 from akshi_mesh.process.home import Home
@@ -157,7 +157,7 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
         elif path.resolve().is_relative_to(home.path.resolve()):
             snapshot.leave_out(f"{warning}: it is in the node's home")
         elif outer is not None:  # already added, unless the listing of `outer` has skipped it
-            if path.is_symlink() or any(map(folders.is_skipped, path.relative_to(outer).parts)):
+            if path.is_symlink() or _is_skipped_below(Path(outer), path):
                 snapshot.leave_out(f"{warning}: it is a link or a hidden folder in {outer}")
         elif not folder.is_valid or len(saved) == FOLDERS_MAX:
             snapshot.leave_out(
@@ -169,6 +169,11 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
     if saved:
         snapshot.notes.append("hidden files and links in agents' folders are not backed up")
     return tuple(saved)
+
+
+def _is_skipped_below(folder: Path, path: Path) -> bool:
+    """Return whether backups skip one of the names that lead from `folder` to `path`."""
+    return any(map(folders.is_skipped, path.relative_to(folder).parts))
 
 
 def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
@@ -299,7 +304,8 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
     """Add each agent's code, and make `edit` point to where a restore will put it.
 
     A restore puts runtime.toml into the home. Code in the directory of runtime.toml keeps its
-    relative path, a deployed package stays a package, and all other code moves to `PROGRAMS`.
+    relative path, unless backups skip a name in that path. A deployed package stays a package, and
+    all other code moves to `PROGRAMS`.
     """
     config_folder = edit.path.parent.resolve()
     files: list[tuple[str, Path]] = []
@@ -308,7 +314,8 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
             continue
         path = Path(spec.path)
         package_path = home.package_path(spec.path)
-        program_name = f"{PROGRAMS}/{spec.name}/{path.name}"
+        visible_name = f"_{path.name}" if folders.is_skipped(path.name) else path.name
+        program_name = f"{PROGRAMS}/{spec.name}/{visible_name}"
         if not path.exists():
             snapshot.leave_out(f"agent {spec.name}: {path} does not exist")
         elif spec.command:  # native agents cannot run inside a home, so keep the original path
@@ -319,7 +326,7 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
             )
         elif package_path.startswith(f"{spec.name}/"):  # `_packages` lists its files
             _set_code_path(edit, spec, f"{home.packages_path.name}/{package_path}")
-        elif config_folder in path.parents and not path.is_relative_to(config_folder / FOLDERS):
+        elif config_folder in path.parents and not _is_skipped_below(config_folder, path):
             files += _code_files(spec, str(path.relative_to(config_folder)))
         else:
             _set_code_path(edit, spec, program_name)

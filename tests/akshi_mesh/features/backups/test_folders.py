@@ -117,6 +117,17 @@ def test_backup_skips_links_hidden_files_and_the_home(machine):
     assert names(machine.back_up()) == ["user/notes/lists/todo.md"]
 
 
+@pytest.mark.parametrize("source", [".agents/clerk.py", ".clerk.py"])
+def test_agent_code_with_a_hidden_path_is_restored(machine, source):
+    write(machine.old.path / source, "def answer(task): return 1")
+    machine.old.config_path.write_text(f'[[agents]]\nname = "clerk"\nsource = "{source}"\n')
+    machine.back_up()
+    machine.restore()
+    (agent,) = load_config(None, home=machine.new.path).agents
+    assert Path(agent.path).is_relative_to(machine.new.path)
+    assert Path(agent.path).read_text() == "def answer(task): return 1"
+
+
 def test_backup_names_the_folders_that_it_lacks(machine):
     write(machine.notes / ".inner/a.md", "")
     machine.grant(machine.notes, machine.notes / ".inner", machine.user / "gone")
