@@ -6,7 +6,7 @@ The hashes are read from the disk as needed, so memory does not grow with the da
 
 import hashlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple
@@ -48,12 +48,15 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPi
 
 
 def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
-    """Yield the pieces that turn the full copy with this `index` into `entries`."""
+    """Yield the pieces that turn the full copy with this `index` into `entries`.
+
+    A file whose size and modification time are unchanged is not read.
+    """
     stored = json.loads((index / _FILES).read_bytes())
-    files = {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
-    # A file's parents still exist even without entries of their own, which a size limit may drop.
-    paths = [PurePosixPath(entry.name) for entry in entries]
-    is_folder = {str(parent): True for path in paths for parent in path.parents}
+    # A file's parents exist even without entries of their own, which a size limit may drop.
+    files: dict[str, _IndexedFile | None] = dict.fromkeys(_parents(stored))  # None for a folder
+    files |= {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
+    is_folder = dict.fromkeys(_parents(entry.name for entry in entries), True)
     is_folder |= {entry.name: entry.is_folder for entry in entries}
     for name, old in list(files.items()):
         was_folder = old is None
@@ -68,6 +71,11 @@ def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[Back
             old = files[entry.name]
             if old is not None and not _is_untouched(entry, old):
                 yield from _changes(entry, old, hashes)
+
+
+def _parents(names: Iterable[str]) -> Iterator[str]:
+    """Yield the folders that contain these relative paths, except for `.`."""
+    return (str(parent) for name in names for parent in PurePosixPath(name).parents[:-1])
 
 
 def _is_untouched(entry: BackupEntry, old: _IndexedFile) -> bool:

@@ -101,6 +101,18 @@ def test_difference_keeps_the_subfolders_of_a_folder_that_reaches_its_limit(tmp_
     assert tree(target / "home") == tree(source)
 
 
+def test_difference_replaces_a_folder_that_had_no_entry_with_a_file(tmp_path):
+    source, target = tmp_path / "source", tmp_path / "target"
+    (source / "plans").mkdir(parents=True)
+    (source / "plans/old.md").write_text("old")
+    files = [entry for entry in entries(source) if not entry.is_folder]  # as at the file limit
+    transfer(difference.all_pieces(files, tmp_path), target)
+    shutil.rmtree(source / "plans")
+    (source / "plans").write_text("now a file")
+    transfer(difference.changed_pieces(entries(source), tmp_path), target)
+    assert tree(target / "home") == tree(source)
+
+
 @pytest.mark.parametrize("swapped", ["sub/note", "sub"])
 def test_link_that_replaces_a_listed_file_is_not_followed(tmp_path, swapped):
     for folder in ("notes", "private"):
