@@ -134,14 +134,14 @@ def _preview_items(
             why = f"{spec.name} has no memory; to turn it on: akshi-node memory on {spec.name}"
             tally.left_out[_Kind.FACT, why] += 1
         else:
-            _add_item(node, device, spec.name, item, tally)
+            _offer_item(node, device, spec.name, item, tally)
     tally.malformed = copied.malformed
     if copied.configured_schedules:
         why = "they are part of the copy's runtime.toml; create them again with `schedule add`"
         tally.left_out[_Kind.JOB, why] += copied.configured_schedules
 
 
-def _add_item(
+def _offer_item(
     node: Client,
     device: bytes,
     agent: str,
@@ -155,7 +155,8 @@ def _add_item(
     kind = _kind_of(item)
     if outcome == "new":
         description = f"for {agent} ({exact(_details(item))}): {exact(item.text)}"
-        tally.new.append(_NewItem(kind, description, partial(_add_item, node, device, agent, item)))
+        add = partial(_offer_item, node, device, agent, item)
+        tally.new.append(_NewItem(kind, description, add))
     elif outcome == "present":
         tally.present += 1
     elif outcome == "full":
@@ -187,7 +188,10 @@ def _assistants(agents: Sequence[AgentSpec]) -> list[AgentSpec]:
 def _preview_notes(
     tally: _Tally, home: Home, copy: Home, contents: BackupContents, agents: Sequence[AgentSpec]
 ) -> None:
-    """Preview each saved folder's files, for the assistant's writable folder of the same name."""
+    """Preview each saved folder's files, for the assistant's writable folder of the same name.
+
+    If the copy has one folder and this node's assistants have one, the names need not match.
+    """
     assistants = _assistants(agents)
     roots = {os.path.realpath(root) for spec in assistants for root in spec.filesystem_writable}
     for folder in contents.folders:
@@ -197,6 +201,7 @@ def _preview_notes(
         candidates = [root for root in roots if Path(root).name == name]
         if not candidates and len(contents.folders) == 1:
             candidates = list(roots)
+        why: str | None
         if len(files) > FILES_MAX:
             why = f"the folder {exact(name)} has more than {FILES_MAX:,} files"
         elif len(candidates) != 1:
@@ -204,11 +209,11 @@ def _preview_notes(
         else:
             why = _why_labels_would_be_lost(candidates[0], agents)
         for path in files:
-            if why:
+            if why is not None:
                 tally.left_out[_Kind.NOTE, why] += 1
                 continue
             relative = str(path.relative_to(source))
-            _add_note(CopiedNote(path, candidates[0], relative, str(home.path), agents), tally)
+            _offer_note(CopiedNote(path, candidates[0], relative, str(home.path), agents), tally)
 
 
 def _files_in(source: Path, copy: Home) -> Iterator[Path]:
@@ -234,8 +239,8 @@ def _why_no_folder(name: str, assistants: Sequence[AgentSpec], *, has_several: b
     )
 
 
-def _why_labels_would_be_lost(root: str, agents: Sequence[AgentSpec]) -> str:
-    """Return why files in `root` would not count as untrusted and private, or an empty string."""
+def _why_labels_would_be_lost(root: str, agents: Sequence[AgentSpec]) -> str | None:
+    """Return why files in `root` would not count as untrusted and private, or None if they do."""
     for spec in agents:
         exempt = (*spec.labels.trusted, *spec.labels.public) if spec.labels else ()
         for source, path in folders_of(spec).items():
@@ -246,10 +251,10 @@ def _why_labels_would_be_lost(root: str, agents: Sequence[AgentSpec]) -> str:
                     f"{spec.name} lists {source} as trusted or public, so they would lose their "
                     "label; remove it from [agents.labels] in runtime.toml"
                 )
-    return ""
+    return None
 
 
-def _add_note(note: CopiedNote, tally: _Tally) -> None:
+def _offer_note(note: CopiedNote, tally: _Tally) -> None:
     try:
         stored_path = home_hooks().add_note(note, tally.is_preview)
     except (MalformedInput, OSError) as refusal:
@@ -262,7 +267,7 @@ def _add_note(note: CopiedNote, tally: _Tally) -> None:
     description = exact(f"{note.root}/{stored_path}")
     if stored_path != note.below:
         description += f" (beside {exact(note.below)}, which differs and is kept)"
-    tally.new.append(_NewItem(_Kind.NOTE, description, partial(_add_note, note)))
+    tally.new.append(_NewItem(_Kind.NOTE, description, partial(_offer_note, note)))
 
 
 def _counts(tally: _Tally) -> dict[_Kind, int]:
