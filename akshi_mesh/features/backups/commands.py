@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import click
 
-from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
@@ -48,7 +47,7 @@ def backup(
     Example: akshi-node backup --automatic
     """
     from akshi_mesh.features.backups import automatic as copies
-    from akshi_mesh.features.backups import listing
+    from akshi_mesh.features.backups import listing, manual
 
     if to is not None and not automatic:
         raise UsageError("--to only applies to --automatic; pass both, or neither")
@@ -63,7 +62,7 @@ def backup(
     }
     _require_one(modes, hint="akshi-node backup --automatic")
     if file is not None:
-        _write_file(session, file)
+        manual.back_up_node(session, file)
     elif automatic:
         copies.turn_on(session, to, yes=yes)
     elif now:
@@ -90,16 +89,6 @@ def _refuse_combination(choices: Mapping[str, bool]) -> None:
     given = [name for name, is_given in choices.items() if is_given]
     if len(given) > 1:
         raise UsageError(f"{given[0]} cannot be combined with {given[1]}")
-
-
-def _write_file(session: Session, file: Path) -> None:
-    from akshi_mesh.features.backups.backup_file import write_backup
-
-    session.require_home()
-    if file.exists():
-        raise UsageError(f"{file} already exists; choose another name")
-    size = write_backup(session, file)
-    session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
 
 
 def restore(
@@ -135,7 +124,7 @@ def restore(
 
     Example: akshi-node restore --from server
     """
-    from akshi_mesh.features.backups import choosing, inspecting, restoring
+    from akshi_mesh.features.backups import choosing, inspecting, manual, restoring
 
     sources = {"FILE": file is not None, "--from": from_ is not None}
     _require_one(sources, hint="akshi-node backup --list")
@@ -155,7 +144,7 @@ def restore(
     elif data_only:
         _add_data(session, source, yes=yes)
     elif isinstance(source, Path):
-        _restore_file(session, source, in_place=in_place, keeps_chats=keep_chats)
+        manual.restore_node(session, source, in_place=in_place, keeps_chats=keep_chats)
     else:
         restoring.restore_device(
             session, source, is_second_home=from_ is not None, yes=yes, keeps_chats=keep_chats
@@ -168,14 +157,3 @@ def _add_data(session: Session, source: "ChosenCopy | Path", *, yes: bool) -> No
 
     with opened(session, source) as backup:
         add_data(session, backup.home, backup.contents, backup.did.public_key, backup.name, yes=yes)
-
-
-def _restore_file(session: Session, file: Path, *, in_place: bool, keeps_chats: bool) -> None:
-    from akshi_mesh.features.backups.backup_file import read_backup
-    from akshi_mesh.features.backups.installing import RestoreOptions
-    from akshi_mesh.features.backups.report import report_restore
-
-    options = RestoreOptions(keeps_chats=keeps_chats, in_place=in_place)
-    report_restore(session, read_backup(session.home, file, options))
-    output.note("never run the old home again: peers refuse two nodes with one key")
-    output.hint("akshi-node config check")

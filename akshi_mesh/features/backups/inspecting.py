@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed
-from akshi_mesh.features.backups import backup_file, restoring
+from akshi_mesh.features.backups import manual, restoring
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.contents import BackupContents
 from akshi_mesh.process.home import Home, did_of
@@ -35,7 +35,7 @@ def opened(session: Session, source: ChosenCopy | Path) -> Iterator[OpenedBackup
     with TemporaryDirectory(dir=parent, prefix="backup-") as folder:
         home = Home(Path(folder))
         if isinstance(source, Path):
-            backup_file.unpack_backup(source, home.path)
+            manual.unpack_backup(source, home.path)
             name = "the backup's node"
         else:
             source.print_age()

@@ -53,12 +53,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     passphrase.write_text("correct horse")
     passphrase.chmod(0o600)
     monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-    monkeypatch.setattr(
-        backup_file.argon2id, "OPSLIMIT_MODERATE", backup_file.argon2id.OPSLIMIT_MIN
-    )
-    monkeypatch.setattr(
-        backup_file.argon2id, "MEMLIMIT_MODERATE", backup_file.argon2id.MEMLIMIT_MIN
-    )
+    monkeypatch.setattr(backup_file, "KDF_PASSES", backup_file.argon2id.OPSLIMIT_MIN)
+    monkeypatch.setattr(backup_file, "KDF_MEMORY_BYTES", backup_file.argon2id.MEMLIMIT_MIN)
     return lambda home, *argv: main([*argv, "--home", str(tmp_path / home)])
 
 

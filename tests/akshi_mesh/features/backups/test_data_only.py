@@ -250,7 +250,7 @@ def test_full_memory_names_the_facts_that_were_left_out(mesh, tmp_path):
 
 def test_command_adds_a_backup_file_to_an_assistant_with_another_name(mesh, monkeypatch):
     for prompt in ("ask_new", "ask_backup"):
-        monkeypatch.setattr(f"akshi_mesh.features.backups.backup_file.{prompt}", lambda: "secret")
+        monkeypatch.setattr(f"akshi_mesh.features.backups.manual.{prompt}", lambda: "secret")
     with world.directory() as directory:
         file = str(directory / "backup")
         (mesh.notes.parents[1] / "old" / "notes" / "plan.md").write_text("plan")

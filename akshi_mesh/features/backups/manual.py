@@ -1,0 +1,74 @@
+"""The commands `backup FILE` and `restore FILE`. The file format is in `backup_file.py`."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.passphrase import ask_backup, ask_new
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.backups import installing, packing, pieces
+from akshi_mesh.features.backups.backup_file import open_backup, write_backup
+from akshi_mesh.features.backups.health import manual_backup_path
+from akshi_mesh.features.backups.report import report_restore
+from akshi_mesh.presentation.escape import escape_text
+from identity.files import make_private_directory, replacing
+
+
+def back_up_node(session: Session, file: Path) -> None:
+    """Ask for a new passphrase, and back up the session's node to `file`.
+
+    Raises:
+        Refused: The backup was written, but a busy agent's database is missing from it.
+        UsageError: `file` already exists.
+    """
+    session.require_home()
+    if file.exists():
+        raise UsageError(f"{file} already exists; choose another name")
+    config = session.last_config()
+    passphrase = ask_new()
+    with (
+        replacing(file) as target,
+        output.progress("copying the node"),
+        packing.take_snapshot(session.home, config) as snapshot,
+    ):
+        write_backup(target, snapshot.entries, passphrase)
+    # Record the time for `doctor`. The backup has succeeded even if the home's disk is failing.
+    with suppress(OSError):
+        make_private_directory(session.home.copies_path)
+        manual_backup_path(session.home).touch(mode=0o600)
+    for note in (*snapshot.notes, *snapshot.left_out):
+        output.note(escape_text(note))
+    if busy := snapshot.without_database:
+        raise Refused(
+            f"wrote {file} without the database of {', '.join(busy)}, which kept changing",
+            hint=f"stop the agent during the next backup: akshi-node agents stop {busy[0]}",
+        )
+    size = file.stat().st_size
+    session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
+
+
+def restore_node(session: Session, file: Path, *, in_place: bool, keeps_chats: bool) -> None:
+    """Ask for the passphrase of `file`, and install its node in the session's home.
+
+    Raises:
+        Refused: The home already contains a node, the original node is running on this machine, or
+            the disk is too small.
+        UsageError: The file is not a valid backup, or the passphrase is wrong.
+    """
+    installing.refuse_node(session.home)
+    options = installing.RestoreOptions(keeps_chats=keeps_chats, in_place=in_place)
+    # The home is only created once the passphrase is known to be right.
+    with open_backup(file, ask_backup) as content, installing.staging(session.home) as staged:
+        with output.progress("restoring the node"):
+            pieces.unpack(content, staged.path, str(file))
+        restored = installing.install(session.home, staged, options)
+    report_restore(session, restored)
+    output.note("never run the old home again: peers refuse two nodes with one key")
+    output.hint("akshi-node config check")
+
+
+def unpack_backup(file: Path, folder: Path) -> None:
+    """Ask for the passphrase, and unpack `file` into `folder`. Raises UsageError or Refused."""
+    with open_backup(file, ask_backup) as content, output.progress("opening the backup"):
+        pieces.unpack(content, folder, str(file))
