@@ -33,10 +33,6 @@ def back_up_node(session: Session, file: Path) -> None:
         packing.take_snapshot(session.home, config) as snapshot,
     ):
         write_backup(target, snapshot.entries, passphrase)
-    # Record the time for `doctor`. The backup has succeeded even if the home's disk is failing.
-    with suppress(OSError):
-        make_private_directory(session.home.copies_path)
-        manual_backup_path(session.home).touch(mode=0o600)
     for note in (*snapshot.notes, *snapshot.left_out):
         output.note(escape_text(note))
     if busy := snapshot.without_database:
@@ -44,6 +40,10 @@ def back_up_node(session: Session, file: Path) -> None:
             f"wrote {file} without the database of {', '.join(busy)}, which kept changing",
             hint=f"stop the agent during the next backup: akshi-node agents stop {busy[0]}",
         )
+    # Record the time for `doctor`. The backup has succeeded even if the home's disk is failing.
+    with suppress(OSError):
+        make_private_directory(session.home.copies_path)
+        manual_backup_path(session.home).touch(mode=0o600)
     size = file.stat().st_size
     session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
 

@@ -15,6 +15,7 @@ import pytest
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.backups import backup_file, encryption, live_databases, packing, pieces
+from akshi_mesh.features.backups.health import manual_backup_path
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.secrets import known
@@ -156,6 +157,16 @@ def test_constantly_changing_database_does_not_spoil_rest_of_backup(
     assert "no database for agent clerk" in capsys.readouterr().err
     assert (tmp_path / "new" / "tasks.py").read_text() == AGENT
     assert not list(Home(tmp_path / "new").databases_path.glob("clerk.*"))
+
+
+def test_backup_without_a_database_is_not_recorded_for_doctor(
+    tmp_path: Path, run: Run, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    marker = manual_backup_path(Home(tmp_path / "old"))
+    marker.unlink()  # the complete backup in `file` created it
+    monkeypatch.setattr(live_databases, "ATTEMPTS_MAX", 0)
+    assert run("old", "backup", f"{file}2") != 0
+    assert not marker.exists()
 
 
 def test_restore_hints_how_to_end_grants_and_spending(
