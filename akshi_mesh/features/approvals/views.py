@@ -113,7 +113,7 @@ class ApprovalViews:
                 if not is_owner and self.find(id)["capability"] == DEPLOYMENT:
                     raise Denied(ONLY_THE_OWNER)
                 state = self._answer(id, subject, approves=approves, note=note)
-            except (SandboxError, StoreError, NotFound, Denied) as refusal:
+            except (SandboxError, StoreError, BadRequest, Malformed, NotFound, Denied) as refusal:
                 if len(ids) == 1:
                     raise
                 answered.append({"id": id, "ok": False, "state": "", "why": str(refusal)})

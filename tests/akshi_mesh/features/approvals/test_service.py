@@ -12,6 +12,7 @@ from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.commands import page
 from akshi_mesh.features.approvals.operations import ApprovalChange
 from akshi_mesh.features.approvals.service import ApprovalService
+from identity.keys import Did
 from sandbox.errors import ApprovalClosed
 from sandbox.pacing.rate import charge
 from sandbox.rules.approvals import Approval, ApprovalDenied, ApprovalState, Approved
@@ -180,6 +181,16 @@ async def test_late_answer_is_refused_with_reason(
 def deny(service: ApprovalService, id: str) -> None:
     hash = bytes.fromhex(service.views.find(id)["hash"])
     service.views.answer([id], [hash], approves=False, note="")
+
+
+@pytest.mark.parametrize("malformed", ["apr-0", "did:key:x/apr-0011"])
+def test_malformed_id_in_batch_does_not_hide_other_answers(malformed: str) -> None:
+    views = service_with_history().views
+    views.key_of = lambda did: Did.parse(did).public_key
+    ids = ["apr-0011", malformed, "apr-77aa"]
+    hashes = [bytes.fromhex(views.find(id)["hash"]) for id in ("apr-0011", "apr-0011", "apr-77aa")]
+    answers = views.answer(ids, hashes, approves=False, note="")
+    assert [answer["ok"] for answer in answers] == [True, False, True]
 
 
 def test_find_needs_an_unambiguous_id() -> None:
