@@ -47,12 +47,13 @@ def note_blocked_endpoints(name: str, rights: Sequence[str]) -> None:
     Such a permission needs the `private` flag, so also print the command that adds the flag.
     """
     targets = read_allowed(rights).get(Capability.HTTP_FETCH, ())
+    without_scheme = [EndpointRule.parse(target) for target in targets if "://" not in target]
     for rule, why in blocked_endpoints([EndpointRule.parse(target) for target in targets]):
         right = shlex.quote(f"http_fetch:private {rule}")
         output.note(f"{rule} is not a public address ({why}), so its rule needs 'private'")
         output.hint(f"akshi-node agents allow {shlex.quote(name)} {right}")
         # A rule without a scheme means HTTPS, which local servers rarely use.
-        if rule.scheme == "https" and not any("https://" in target for target in targets):
+        if rule.scheme == "https" and rule in without_scheme:
             port = PORTS["http"] if rule.port == PORTS["https"] else rule.port
             right = shlex.quote(f"http_fetch:private {replace(rule, scheme='http', port=port)}")
             output.note("that rule allows only HTTPS; for plain HTTP, add the scheme")
