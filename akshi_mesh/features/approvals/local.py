@@ -327,7 +327,7 @@ class LocalApprovals:
         with self._changes() as changed:
             changed += [self._keep(row.withdrawn(CLOCK_CORRECTED, now_ms=now_ms)) for row in ahead]
             changed += [self._keep(row.at(now_ms)) for row in self.table.overdue(now_ms)]
-            self.table.close_unreadable(now_ms)
+            self.table.close_expired_rows(now_ms)
 
     def asking(self) -> list[bytes]:
         """Return the IDs of tasks that await approval, or are next in line to request it."""

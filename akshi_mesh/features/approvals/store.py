@@ -140,10 +140,11 @@ class ApprovalStore:
             (limit,),
         )
 
-    def close_unreadable(self, now_ms: int) -> None:
-        """Mark every expired row as closed, without decoding it.
+    def close_expired_rows(self, now_ms: int) -> None:
+        """Mark every expired row as closed, without updating the request that it holds.
 
-        Normal expiry skips rows that cannot be decoded, so they would otherwise stay open forever.
+        This is for rows that cannot be decoded, which `overdue` skips. The caller must first save
+        the requests from `overdue` as expired, or they would be closed while still pending.
         """
         self._database.execute(
             "UPDATE approvals SET is_open = 0 WHERE is_open AND expires_ms <= ?", (now_ms,)
