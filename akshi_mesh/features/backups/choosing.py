@@ -48,7 +48,8 @@ def choose_copy(
 ) -> ChosenCopy:
     """Find and verify the copy at `path`, or else this node's copy of the device `device_name`.
 
-    If there are several copies, the newest is used. With `ask_owner`, the owner chooses instead.
+    The device's newest copy is used, and a current member takes precedence over removed devices of
+    the same name. With `ask_owner`, the owner chooses among the copies of all of them instead.
 
     Raises:
         UsageError: There is no such copy, it is invalid, or the choice is ambiguous.
