@@ -242,3 +242,15 @@ def test_tolerated_remedies_have_the_wording_of_the_reader(guest):
     remedies = [text._AS_UTF8, outline.AS_PDF, open_document._REPEATED.remedy, NO_RESULTS.remedy]
     for remedy, prefix in zip(remedies, _TOLERATED_REMEDIES, strict=True):
         assert remedy.startswith(prefix)
+
+
+@pytest.mark.parametrize(
+    "period", ["1 to 15 March 2026", "March 2026 to 4", "1 to 3", "2025-2026", "Q1-Q1 2026"]
+)
+def test_ambiguous_period_is_refused(desk, period):
+    assert "period must be" in total(desk, PLAIN, period=period)
+
+
+@pytest.mark.parametrize("period", ["3", "03/2026", "1 March 2026 to 15 March 2026", "Feb - Mar"])
+def test_period_may_give_its_month_by_number_or_name(desk, period):
+    assert sums(total(desk, PLAIN, period=period)) == ["1200.30"]

@@ -159,10 +159,14 @@ def conventions(readings: Iterable[dict[str, Decimal] | dict[str, date]]) -> set
 def period_of(text: str) -> tuple[str, str] | None:
     """Return the first and the last day, month or year of a period, in ISO form.
 
-    `text` is a day, month, quarter or year, or two of these joined by "to", "-" or "..".
-    A month without a year has the year `NO_YEAR`. Return None if `text` is not understood.
+    `text` is a day, month, quarter or year, or two of these joined by " to ", " - " or "..".
+    A hyphen without spaces does not join them, because it also separates the fields of a date.
+    A month without a year has the year `NO_YEAR`. Return None if `text` is not understood, or if an
+    end of a range is a bare number that could be a day or a month, as in "1 to 15 March 2026".
     """
     parts = re.split(r" to | - |\.\.", re.sub(r"^(in|from) ", "", folded(text)))
+    if len(parts) > 1 and any(re.fullmatch(r"\W*\d\d?\W*", part) for part in parts):
+        return None
     ends = [_period_end(parts[0], quarter_month=1), _period_end(parts[-1], quarter_month=3)]
     if len(parts) > 2 or not all(ends):
         return None
@@ -177,9 +181,9 @@ def _period_end(text: str, quarter_month: int) -> str:
 
     A quarter is replaced by its month number `quarter_month`, from 1 to 3.
     """
-    text = re.sub(r"q([1-4])\b", lambda found: f" {3 * int(found[1]) - 3 + quarter_month}", text)
     if days := set(date_readings(text).values()):
         return str(days.pop()) if len(days) == 1 else ""
+    text = re.sub(r"q([1-4])\b", lambda found: f" {3 * int(found[1]) - 3 + quarter_month}", text)
     fields = re.findall(r"[0-9]+|[^\W\d]+", text)
     years = [field for field in fields if re.fullmatch("[0-9]{4}", field)]
     months = [str(_MONTHS.get(field, field)).zfill(2) for field in fields if field not in years]
