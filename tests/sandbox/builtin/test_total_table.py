@@ -254,3 +254,8 @@ def test_ambiguous_period_is_refused(desk, period):
 @pytest.mark.parametrize("period", ["3", "03/2026", "1 March 2026 to 15 March 2026", "Feb - Mar"])
 def test_period_may_give_its_month_by_number_or_name(desk, period):
     assert sums(total(desk, PLAIN, period=period)) == ["1200.30"]
+
+
+def test_grouped_amount_is_not_a_date(desk):
+    content = "Amount;Date\n1,005.50;2026-03-02\n2,010.25;2026-04-03\n"
+    assert sums(total(desk, content, period="2026-03")) == ["1005.50"]

@@ -145,7 +145,8 @@ def _date_of(year: str, month: str, day: str) -> date | None:
     """Return the date with these fields, or None if they are not numbers or are out of range."""
     if len(year) == 2:
         year = ("19" if year >= "69" else "20") + year  # as in POSIX
-    if len(year) == 4:
+    # The length limits keep the fields of an amount such as "1,005.50" from forming a date.
+    if len(year) == 4 and len(day) <= 2 and (len(month) <= 2 or month in _MONTHS):
         with suppress(ValueError, OverflowError):
             return date(int(year), int(_MONTHS.get(month, month)), int(day))
     return None
