@@ -256,6 +256,18 @@ def test_period_may_give_its_month_by_number_or_name(desk, period):
     assert sums(total(desk, PLAIN, period=period)) == ["1200.30"]
 
 
+@pytest.mark.parametrize("name", ["JAN 2026", "2026 JAN", "ACT 2026", "INV-1001"])
+def test_capitals_and_a_number_may_name_a_column(desk, name):
+    result = total(desk, f"Item;{name}\na;1\nb;5\n", column=name)
+    assert sums(result, f"Total of {name}") == ["6"]
+
+
+def test_amount_may_have_a_rare_currency(desk):
+    result = total(desk, "Item;Amount\na;BTC 0.5\nb;100 XPF\nc;INV-1001\n")
+    assert sums(result) == ["0.5 BTC", "100 XPF"]
+    assert "1 rows that could not be read" in result
+
+
 def test_grouped_amount_is_not_a_date(desk):
     content = "Amount;Date\n1,005.50;2026-03-02\n2,010.25;2026-04-03\n"
     assert sums(total(desk, content, period="2026-03")) == ["1005.50"]

@@ -84,7 +84,7 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
         marks = [plain[1]] if plain[1] else list(_NUMBERS)  # an integer fits either mark
         return dict.fromkeys(marks, value), ""
     found = _AMOUNT.fullmatch(cell.translate(_PLAIN)) if len(cell) <= _CELL_CHARS_MAX else None
-    if found is None:
+    if found is None or _is_label(found):
         return {}, ""
     signs = "".join(found[key] or "" for key in ("before", "inner", "close", "after"))
     if signs not in _SIGNS:  # several signs, or an unmatched parenthesis
@@ -96,6 +96,19 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
             value = Decimal(f"{whole}.{number[2] or ''}{found['power'] or ''}")
             readings[mark] = value.copy_negate() if _SIGNS[signs] < 0 else value
     return readings, currency(found["unit"] or found["late_unit"] or "")
+
+
+def _is_label(amount: re.Match[str]) -> bool:
+    """Return whether a match of `_AMOUNT` is really a label, such as "INV-1001" or "2026 JAN".
+
+    An unknown code may be a rare currency, as in "BTC 0.5" and "100 XPF". It is a label if it comes
+    before a plain integer, or names a month.
+    """
+    unit = amount["unit"] or amount["late_unit"]
+    if not unit or is_currency(unit):
+        return False
+    is_prefix = amount["unit"] is not None
+    return (is_prefix and amount["digits"].isdigit()) or unit.lower() in _MONTHS
 
 
 @lru_cache
@@ -111,7 +124,7 @@ def is_currency(cell: str) -> bool:
 
 
 def is_value(cell: str) -> bool:
-    """Return whether a cell is an amount or a date, and so not a name."""
+    """Return whether a cell is an amount or a date, and so not a name. A year is a name."""
     is_year = re.fullmatch(r"(19|20)\d\d", cell)  # a header, as in a budget with a column per year
     return not is_year and bool(amount_readings(cell)[0] or date_readings(cell))
 
