@@ -249,3 +249,9 @@ def test_offline_device_is_named_and_no_similar_file_is_sent(desk, lease):
     assert desk.attached == {}
     assert len(desk.calls("a2a.cancel")) == 1
     assert "/notes/lease notes.md" in desk.call("find_files", query="lease")
+
+
+@pytest.mark.parametrize("filler", ["한국어 ", "e\u0301\u0301 ", "Maße "])
+def test_excerpt_has_the_word_although_folding_changes_the_length(desk, filler):
+    desk.note("a.md", f"{filler * 100}deposit {filler * 100}\n")
+    assert "deposit" in desk.call("find_files", query="deposit")

@@ -7,6 +7,7 @@ import io
 import mimetypes
 import re
 import unicodedata
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 
 import akshi
@@ -98,10 +99,16 @@ def excerpt(words: list[str], text: str) -> str:
     """Return the passage around the longest of `words` that occurs in `text`, or ""."""
     for word in sorted(words, key=len, reverse=True):
         for line in text.splitlines():
-            if (at := folded(line).find(word)) >= 0:
+            if (folded_at := folded(line).find(word)) >= 0:
+                at = _unfolded_offset(line, folded_at)
                 start = max(0, min(at - _EXCERPT_CHARS // 2, len(line) - _EXCERPT_CHARS))
                 return line[start : start + _EXCERPT_CHARS].strip()
     return ""
+
+
+def _unfolded_offset(text: str, folded_at: int) -> int:
+    """Convert an offset in `folded(text)` to one in `text`. Folding can change a text's length."""
+    return bisect_left(range(len(text)), folded_at, key=lambda at: len(folded(text[:at])))
 
 
 def part_of(path: str) -> Json:
