@@ -193,7 +193,8 @@ class McpServerSpec:
             if _RESERVED_ENV.fullmatch(name):
                 why = f"{name} is reserved and cannot be passed to a program"
                 raise self._malformed("env", why)
-        for name, value in self.env_values:
+        secret_variables = [(name, "") for name, _ in self.env_secrets]  # values are in the vault
+        for name, value in (*self.env_values, *secret_variables):
             if problem := variable_error(name, value):
                 raise self._malformed("env", problem)
 

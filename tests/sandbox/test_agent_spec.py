@@ -141,3 +141,9 @@ def test_server_accepts_and_validates_env_and_path_lists() -> None:
 def test_mcp_server_refuses_an_invalid_literal_variable(variable):
     with pytest.raises(MalformedInput):
         McpServerSpec("tools", argv=("server",), env_values=(variable,))
+
+
+@pytest.mark.parametrize("name", ["LD_PRELOAD", "A B"])
+def test_mcp_server_refuses_an_invalid_name_for_a_secret_variable(name):
+    with pytest.raises(MalformedInput):
+        McpServerSpec("tools", argv=("server",), env_secrets=((name, "token"),))
