@@ -52,23 +52,23 @@ class Request:
 
     def __init__(self, address: str, action: str, text: str) -> None:
         self._address = address
-        self._refusal = ""  # why the request was not sent, in which case there is no `_id`
+        self._sent: str | Fault  # the ID of the task, or why the node refused to send it
         part = {"text": _FALLBACK_TEXTS[action] + text, "metadata": {"documents": {action: text}}}
         try:
-            self._id = akshi.a2a.send(address, [part], continues=True)
+            self._sent = akshi.a2a.send(address, [part], continues=True)
         except Fault as fault:
             if fault.code == "cancelled":
                 raise
-            self._refusal = str(fault)
+            self._sent = fault
 
     def answer(self) -> Answer:
         """Wait for the agent. If it cannot help, the answer has only a note that says why."""
         address = self._address
-        if self._refusal:
-            return Answer({}, [f"{address} was not asked:\n{marked('files', self._refusal)}"])
-        ended = akshi.a2a.wait([self._id], WAIT_MS)
+        if isinstance(self._sent, Fault):
+            return Answer({}, [f"{address} was not asked:\n{marked('files', str(self._sent))}"])
+        ended = akshi.a2a.wait([self._sent], WAIT_MS)
         if ended is None or ended.question is not None:
-            akshi.a2a.cancel(self._id)
+            akshi.a2a.cancel(self._sent)
             note = f"{address} is offline or busy, so its files are not available now."
             return Answer({}, [note])
         if not ended.completed:
