@@ -80,9 +80,11 @@ def currency_around(number: str) -> str:
 
 
 def is_column_sum(formula: str, column: str) -> bool:
-    """Return whether `formula` adds up other cells of its own `column`, such as "C".
+    """Return whether `formula` summarizes other cells of its own `column`, such as "C".
 
-    A tax on such a sum, or a copy of one cell, does not count, because it is a separate amount.
+    Besides a sum, that is an average, or any formula that combines several of those cells without
+    multiplying or dividing, such as a difference. Adding it would count those cells twice. A tax on
+    a sum, or a copy of one cell, does not count, because it is a separate amount.
 
     >>> [is_column_sum(text, "C") for text in ("SUM(C2:C9)", "C5+$C$9", "of:=SUM([.C2:.C9])")]
     [True, True, True]
