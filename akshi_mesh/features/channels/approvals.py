@@ -62,7 +62,7 @@ class ChatApprovals:
                 if not request.is_open:
                     self._answerable.pop(reference, None)
                     self.waiting_tasks.pop(reference, None)
-                    await self._outcomes.close_ended(reference)
+                    await self._outcomes.close_ended(request.id)
                 elif not request.is_held:  # otherwise the owner sees it in a terminal
                     await self._outbox.wait_for_room()
                     with suppress(NotFound):

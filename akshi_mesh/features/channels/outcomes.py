@@ -88,12 +88,12 @@ class ChatOutcomes:
                 self._store.forget(f"outcome {token}")
             self._store.mark_open(f"open {token}", identifier)
 
-    async def close_ended(self, reference: str = "") -> None:
-        """Close every request that has ended, or only the request `reference` ("NODE/ID")."""
+    async def close_ended(self, request_id: str | None = None) -> None:
+        """Close every request that has ended, or only those with the ID `request_id`."""
         async with self.answering:
             for identifier in self._store.open_approvals():
-                if reference in identifier:  # `close` leaves a message alone if it is still open
-                    await self.close(identifier)
+                if request_id is None or f"/{request_id} " in identifier:
+                    await self.close(identifier)  # this leaves an open request's message alone
 
     async def close(self, identifier: str, allowed_text: str = "") -> None:
         """Edit a message to show its outcomes, if all of its requests have ended.

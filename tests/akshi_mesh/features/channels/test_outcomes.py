@@ -50,6 +50,17 @@ async def test_request_that_ends_elsewhere_is_edited(paired, mock_clock, change,
         assert edit["text"].startswith(f"⚙️ {outcome}")
 
 
+async def test_own_request_is_edited_although_its_message_has_the_nodes_did(paired, mock_clock):
+    async with paired(mock_clock) as chat:
+        node = chat.node
+        # A real node announces its own requests under "self", and describes them with its DID.
+        request_id = node.ask(node=str(node.did))
+        node.requests[f"{node.did}/{request_id}"] = node.requests[f"self/{request_id}"]
+        request = await chat.reply()
+        node.end_request(request_id, state="expired")
+        assert [sent["edits"] for sent in await sent_after(chat, request)] == [id_of(request)]
+
+
 async def test_outcome_shows_no_values_to_a_chat_that_could_not_answer(paired, mock_clock):
     async with paired(mock_clock, is_trusted=False) as chat:
         request_id, notice = await chat.ask()
