@@ -43,15 +43,18 @@ class ReferenceFinder:
 
     node: NodeContext
     store: ChannelStore
-    _album: str = ""  # the album ID of the previous message
+    _album_start: ChatEvent | None = None  # the first message of the latest album
 
     def resolve(self, event: ChatEvent, *, seen_context_id: str) -> ChatEvent:
         """Return `event` with its references. Call this before the chat changes its conversation.
 
         Posts in the conversation `seen_context_id` are skipped, as they are in the agent's history.
         """
-        is_same_album = bool(event.album) and event.album == self._album
-        self._album = event.album
+        start = self._album_start
+        # The caller resolves the first message again if it could not store the result.
+        is_same_album = start is not None and start.album == event.album and start.key != event.key
+        if not is_same_album:
+            self._album_start = event if event.album else None
         if not self.store.row.is_conversational:
             return replace(event, author="", quoted=None, location="")
         if event.quoted is None:

@@ -8,7 +8,9 @@ import telegram
 from akshi_mesh.api.errors import PeerSilent
 from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.features.channels.operations import MESSENGERS
+from akshi_mesh.features.channels.store import ChannelStore
 from sandbox.rules.origins import origin_of
+from sync.errors import StoreError
 
 PLACE = "latitude 52.520000, longitude 13.405000"
 EVE = telegram.User(7, "Eve", is_bot=False)
@@ -180,6 +182,22 @@ async def test_album_has_its_quote_once(talking, mock_clock, messenger):
         answer, task_id = await active(chat)
         for name in ("a.txt", "b.txt"):
             chat.owner.send_file(None, name, b"x", media_group_id="1", reply_to=answer)
+        assert [origin for _, origin in await latest(chat)] == [task_id, "", ""]
+
+
+@only_telegram
+async def test_album_keeps_its_quote_after_a_storage_error(talking, mock_clock, monkeypatch):
+    def fail_once(*_):
+        monkeypatch.setattr(ChannelStore, "set_route", set_route)
+        raise StoreError("node.db", "the disk is full")
+
+    set_route = ChannelStore.set_route
+    async with talking() as chat:
+        answer, task_id = await active(chat)
+        monkeypatch.setattr(ChannelStore, "set_route", fail_once)
+        for name in ("a.txt", "b.txt"):
+            chat.owner.send_file(None, name, b"x", media_group_id="1", reply_to=answer)
+        await chat.settle(120)
         assert [origin for _, origin in await latest(chat)] == [task_id, "", ""]
 
 
