@@ -119,8 +119,9 @@ def _second_home(first: Home, device: bytes) -> Home:
 
 def _data_only_hint(copy: ChosenCopy) -> str:
     # Name the device's folder if there is one, so that the owner can choose an earlier copy.
-    folder = copy.path.parent if store.is_device_folder(copy.path.parent) else copy.path
-    path = shlex.quote(str(folder))
+    parent = copy.path.parent
+    is_device_folder = parent == store.folder_of(parent.parent, copy.device)
+    path = shlex.quote(str(parent if is_device_folder else copy.path))
     return f"recover its facts, reminders and notes: akshi-node restore {path} --data-only"
 
 

@@ -67,11 +67,6 @@ def folder_of(root: Path, device: bytes) -> Path:
     return root / str(Did(device)).removeprefix(_PREFIX)
 
 
-def is_device_folder(path: Path) -> bool:
-    """Return whether `path` is a folder in which a device's copies were received."""
-    return (path / _INCOMING).is_dir()
-
-
 def copies_in(folder: Path) -> list[StoredCopy]:
     """Return the copies in a device's folder, newest first."""
     times = {path: received_ms_of(path) for path in folder.glob("*Z/")}

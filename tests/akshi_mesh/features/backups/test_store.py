@@ -12,7 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups import sealed, store, transfer
+from akshi_mesh.features.backups import restoring, sealed, store, transfer
+from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, copies_to_keep
 from akshi_mesh.features.backups.transfer import parse_offers
 from akshi_mesh.process.home import Home
@@ -79,6 +80,16 @@ def test_interrupted_transfer_continues(root, part):
     assert stored(root) == []
     assert deliver(root, [full], START_MS) == full.size_bytes - 1_000
     assert list(map(ids_of, stored(root))) == [[full.id]]
+
+
+def test_hint_for_a_stolen_device_names_all_its_copies_after_a_failed_transfer(root, part):
+    full = part()
+    deliver(root, [full], START_MS)
+    with pytest.raises(sealed.InvalidCopy):
+        deliver(root, [part(key=THIEF)], START_MS + 1)
+    (copy,) = stored(root)
+    hint = restoring._data_only_hint(ChosenCopy(copy.path, [full], []))
+    assert hint.endswith(f"restore {copy.path.parent} --data-only")
 
 
 def test_damaged_part_is_requested_again(root, part):
