@@ -107,8 +107,10 @@ class CopyHolder:
     def __init__(self, node: "NodeContext") -> None:
         self._node = node
         self._root = store.held_folder(node.home)
-        self._busy: set[bytes] = set()  # the devices whose folders are being changed
-        self._thread = trio.CapacityLimiter(1)  # devices cannot use up the node's other threads
+        self._busy: set[bytes] = set()  # the devices that are sending a copy
+        # With one thread, devices cannot use up the node's other threads, and a transfer that
+        # begins during `prune` waits for the deletion.
+        self._thread = trio.CapacityLimiter(1)
 
     def check(self, stream: LinkStream) -> None:
         """Raise StreamRefused unless the stream's peer may store copies here."""
