@@ -3,7 +3,9 @@
 Start with `total` in `totals.py`. The modules are:
 
     totals.py     answers a question about a file, table by table
-    sheets.py     reads a file, and finds its tables and headers
+    sheets.py     reads the rows of a file
+    layout.py     finds the tables in those rows, and their headers
+    quotes.py     quotes rows in results and refusals
     table.py      turns rows into entries, each with an amount and a date
     report.py     writes the answer for one table, using the three modules below
     summaries.py  finds the entries that are totals or balances

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from akshi_assistant.files.cells import NO_YEAR, period_of
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.sheets import column_in
+from akshi_assistant.files.tables.layout import column_in
 from akshi_assistant.files.tables.table import Entry, Table
 from akshi_assistant.tools.base import NotCalled
 

@@ -5,7 +5,8 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from akshi_assistant.files.tables import matching, splits, summaries
-from akshi_assistant.files.tables.sheets import column_in, shown
+from akshi_assistant.files.tables.layout import column_in
+from akshi_assistant.files.tables.quotes import shown
 from akshi_assistant.files.tables.summaries import LEFT_OUT, Verdict
 from akshi_assistant.files.tables.table import Entry, Table
 

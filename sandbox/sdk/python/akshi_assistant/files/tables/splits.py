@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from akshi_assistant.files import cells
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.sheets import TOP_ROWS
+from akshi_assistant.files.tables.layout import TOP_ROWS
 from akshi_assistant.files.tables.table import Entry, Table
 
 _DISTINCT_MAX = 60  # a column with more distinct values holds neither currencies nor marks

@@ -10,7 +10,9 @@ from decimal import Decimal
 from typing import TypeVar
 
 from akshi_assistant.files import cells
-from akshi_assistant.files.tables.sheets import TOP_ROWS, Row, column_in, problem, shown
+from akshi_assistant.files.tables.layout import TOP_ROWS, column_in
+from akshi_assistant.files.tables.quotes import problem, shown
+from akshi_assistant.files.tables.sheets import Row
 from akshi_assistant.tools.base import NotCalled
 
 _ValueT = TypeVar("_ValueT", Decimal, date)
@@ -57,15 +59,12 @@ class Table:
         # Some banks give their last column no name.
         lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
         usual_length = lengths[len(lengths) // 2]
-        used_fields = min(header.fields, lengths[-1])  # a header can end with empty fields
+        used_fields = min(header.field_count or 0, lengths[-1])  # including unnamed ones
         width = max(len(header.cells), usual_length, used_fields)
         self.header = _padded(header.cells, width)
         self.entries = [Entry(_padded(row.cells, width)) for row in rows]
-        # A line with too many fields has an unquoted delimiter, so its columns may have shifted.
         self.shifted = {
-            entry
-            for entry, row in zip(self.entries, rows, strict=True)
-            if row.fields > header.fields and len(row.cells) > len(header.cells)
+            entry for entry, row in zip(self.entries, rows, strict=True) if _is_shifted(row, header)
         }
         self.amount_column = self.column(column, "column")
         self.date_column = next(filter(self._has_dates, range(width)), None)
@@ -140,6 +139,13 @@ class Table:
 
     def _first_rows(self) -> str:
         return shown([self.header, *(entry.cells for entry in self.entries[:_SAMPLE_ROWS])])
+
+
+def _is_shifted(row: Row, header: Row) -> bool:
+    """Return whether a line has too many fields, which is the sign of an unquoted delimiter."""
+    if row.field_count is None or header.field_count is None:
+        return False
+    return row.field_count > header.field_count and len(row.cells) > len(header.cells)
 
 
 def _padded(texts: list[str], width: int) -> list[str]:

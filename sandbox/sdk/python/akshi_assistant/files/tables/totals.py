@@ -2,7 +2,7 @@
 
 from decimal import localcontext
 
-from akshi_assistant.files.tables import sheets
+from akshi_assistant.files.tables import layout, quotes, sheets
 from akshi_assistant.files.tables.report import Question, report
 from akshi_assistant.files.tables.table import Table
 from akshi_assistant.tools.base import NotCalled
@@ -23,14 +23,15 @@ def total(file: str | Json, question: Question) -> str:
         NotCalled: The file is too large or incomplete, or no table can answer the question.
         Fault: The file cannot be read.
     """
-    tables, warnings = sheets.read(file)
+    rows_by_sheet, warnings = sheets.read(file)
+    tables = layout.tables_in(rows_by_sheet)
     if not question.column.strip():
         return f"The columns and first rows:\n{_first_rows(tables)}"
     lines = []
     problems = []
     has_total = False
     for name, rows in tables.items():
-        start = sheets.header_in(rows, question.column)
+        start = layout.header_in(rows, question.column)
         if start is None:
             continue
         if len(tables) > 1:
@@ -47,13 +48,13 @@ def total(file: str | Json, question: Question) -> str:
         return "\n".join([*warnings, *lines])
     if problems:
         raise problems[0]
-    raise sheets.problem("column must name exactly one of these columns", _first_rows(tables))
+    raise quotes.problem("column must name exactly one of these columns", _first_rows(tables))
 
 
 def _first_rows(tables: dict[str, list[sheets.Row]]) -> str:
     """Quote the start of each table: from its header, or from the top if it has none."""
     samples = []
     for rows in list(tables.values())[:_SAMPLE_TABLES]:
-        start = sheets.header_in(rows, "") or 0
-        samples.append(sheets.shown(row.cells for row in rows[start : start + _SAMPLE_ROWS]))
+        start = layout.header_in(rows, "") or 0
+        samples.append(quotes.shown(row.cells for row in rows[start : start + _SAMPLE_ROWS]))
     return "\n\n".join(samples)
