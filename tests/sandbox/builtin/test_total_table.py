@@ -204,6 +204,19 @@ def test_word_does_not_match_within_others_if_it_occurs_by_itself(desk):
     assert "part of a longer one:\nCurrent account fee" in result
 
 
+def test_number_does_not_match_within_a_longer_number(desk):
+    result = total(desk, "Item;Amount\nRent flat 1;900\nRent flat 12;50\n", match="flat 1")
+    assert sums(result) == ["900"]
+    assert "part of a longer one:\nRent flat 12" in result
+
+
+@pytest.mark.parametrize(
+    ("name", "line"), [("Monthly plan", "2026-04: 5 in 1 rows"), ("Tax month", "Food: 1205.30")]
+)
+def test_month_means_a_column_only_if_its_name_has_that_word(desk, name, line):
+    assert line in total(desk, PLAIN.replace("Category", name), group_by="month")
+
+
 def test_workbook_row_with_a_remark_beside_it_counts(desk):
     data = xlsx(sheet(["Item", "Amount"], ["a", 1], ["b", 2, "ask Ann"], ["c", 4]))
     assert sums(total(desk, data, "a.xlsx")) == ["7"]

@@ -10,6 +10,8 @@ from akshi_assistant.files.tables.layout import column_in
 from akshi_assistant.files.tables.table import Entry, Table
 from akshi_assistant.tools.base import NotCalled
 
+_NOT_IN_NUMBER = r"(?!(?<=\d)\d)"  # any position except between two digits
+
 
 def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entry], list[Entry]]:
     """Return the entries that match all terms in `match`, and the entries that almost do.
@@ -18,8 +20,8 @@ def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entr
     joined by "or". An empty `match` matches every entry.
 
     A term matches whole cells if any cell equals it, so that "food" leaves out "pet food". Failing
-    that, it matches whole words, so that "rent" leaves out "current". The second list has the
-    entries that were left out in this way.
+    that, it matches whole words and numbers, so that "rent" leaves out "current". Failing that too,
+    it matches any substring. The second list has the entries that were left out in this way.
 
     Raises:
         NotCalled: COLUMN does not name exactly one column.
@@ -59,7 +61,8 @@ def _search(texts: list[str], wanted: str) -> tuple[set[int], set[int]]:
     """Return the indexes of the strictest matches in `texts`, and of all substring matches."""
     cell = _searchable([wanted.strip(" \"'")])  # its tabs match only a whole cell
     substring = cell.strip()
-    word = re.compile(rf"(?<![a-z]){re.escape(substring)}s?(?![a-z])")
+    whole = f"{_NOT_IN_NUMBER}{re.escape(substring)}{_NOT_IN_NUMBER}"
+    word = re.compile(rf"(?<![a-z]){whole}s?(?![a-z])")
     found = {at for at, text in enumerate(texts) if substring in text}
     as_cell = {at for at in found if cell in texts[at]}
     strictest = as_cell or {at for at in found if word.search(texts[at])} or found

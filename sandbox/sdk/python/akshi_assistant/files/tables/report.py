@@ -1,5 +1,6 @@
 """Answer a question about one table: the sums, the rows in doubt, and the rows left out."""
 
+import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import NamedTuple
@@ -162,9 +163,12 @@ class _Sums:
 
     def _grouping(self, group_by: str) -> Callable[[Entry], str]:
         """Return a function that gives the name of an entry's group."""
-        # A year or month is a prefix of an ISO date. A column with that name takes precedence.
-        length = {"year": 4, "month": 7}.get(group_by.strip().lower())
-        if length and column_in(self._table.header, group_by) is None:
+        unit = group_by.strip().lower()
+        length = {"year": 4, "month": 7}.get(unit)  # of a prefix of an ISO date
+        # A column such as "Tax year" takes precedence over the dates, but "Yearly fee" does not.
+        named = column_in(self._table.header, group_by)
+        words = [] if named is None else re.findall(r"[a-z]+", self._table.header[named].lower())
+        if length and unit not in words:
             return lambda entry: self._table.day(entry)[:length] or "(no date)"
         column = self._table.column(group_by, "group_by")
         return lambda entry: entry.cells[column][:_NAME_CHARS] or _EMPTY
