@@ -197,6 +197,45 @@ def test_spacer_column_does_not_split_a_table(desk):
     assert sums(total(desk, content, match="shop")) == ["10"]
 
 
+SPACED = "Payee;Amount;;Category;Balance\nShop;10;;Food;90\nBar;25;;Fun;65\nInn;7;;Food;58\n"
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "March;;;;\n" + SPACED,
+        SPACED + "Total;42;;;\n",
+        SPACED.replace("Shop", ";;;;100\nShop"),
+        SPACED.replace("Bar", "Fun"),
+    ],
+    ids=["title", "total", "opening balance", "payee named like its category"],
+)
+def test_table_with_a_spacer_column_stays_whole(desk, content):
+    assert sums(total(desk, content, match="Food")) == ["17"]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "Item;Amount;;Account;Balance\nFood;10;;Bank;5\nBus;25;;;\nFood;7;;;\n",
+        "Item;Amount;;Budget;100\nFood;10;;Spent;42\nBus;25;;Left;58\nFood;7;;;\n",
+        "Item;Amount;;Kind;Sum\nFood;10;;Bus;25\nBus;25;;Food;17\nFood;7;;All;42\n",
+    ],
+    ids=["shorter", "no header", "repeated names"],
+)
+def test_table_beside_the_data_is_kept_apart(desk, content):
+    result = total(desk, content, match="Food")
+    assert "table 1 from the left" in result
+    assert sums(result) == ["17"]
+
+
+def test_shifted_row_is_reported_in_a_table_beside_another(desk):
+    rows = "Item;Amount;;Kind;Sum\na;100;;Food;5\n" + "b;1;;;\n" * 60 + "c;7;50;;;\n"
+    result = total(desk, rows)
+    assert sums(result) == ["160"]
+    assert "1 rows that could not be read" in result
+
+
 @pytest.mark.parametrize(("last", "expected"), [("300", []), (2.5, []), ("300,00", ["13950.00"])])
 def test_text_cells_of_a_workbook_have_their_own_decimal_mark(desk, last, expected):
     data = workbook(["Item", "Amount"], ["a", "1.250"], ["b", "12.400"], ["c", last])

@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from akshi_assistant.files.cells import amount_readings, is_value
+from akshi_assistant.files.cells import amount_readings, date_readings, is_value
 from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.sheets import Row
 
@@ -21,7 +21,7 @@ def tables_in(sheets: dict[str, list[Row]]) -> dict[str, list[Row]]:
 
 
 def _side_by_side(rows: list[Row]) -> list[list[Row]]:
-    """Split a sheet at each empty column that has both names and amounts on either side."""
+    """Split a sheet at each empty column with names and amounts on both sides, except spacers."""
     top = [row.cells for row in rows[:TOP_ROWS]]
     used = {at for cells in top for at, cell in enumerate(cells) if cell}
     # The first column of each run of used columns.
@@ -31,22 +31,50 @@ def _side_by_side(rows: list[Row]) -> list[list[Row]]:
         for start, end in pairwise(edges)
         if any(_has_name_and_amount(cells[start:end]) for cells in top)
     ]
-    if len(starts) < 2:
+    blocks = [slice(start, end) for start, end in pairwise([0, *starts[1:], None])]
+    cuts = [right.start for left, right in pairwise(blocks) if not _is_one_table(rows, left, right)]
+    if not cuts:
         return [rows]
-    parts = [
-        [
-            Row(row.cells[start:end], row.types[start:end])
-            for row in rows
-            if any(row.cells[start:end])
-        ]
-        for start, end in pairwise([0, *starts[1:], None])
-    ]
-    # An empty column may just be a spacer within one table, and then both sides have equally many
-    # rows. A separate summary can be equally long too, but it repeats names from the data.
-    left, right = ({cell for row in part[:TOP_ROWS] for cell in row.cells} for part in parts[:2])
-    shares_names = any(cell and not is_value(cell) for cell in left & right)
-    lengths_differ = len(set(map(len, parts))) > 1
-    return parts if shares_names or lengths_differ else [rows]
+    return [_cropped(rows, slice(start, end)) for start, end in pairwise([0, *cuts, None])]
+
+
+def _is_one_table(rows: list[Row], left: slice, right: slice) -> bool:
+    """Return whether the empty column between two blocks of columns is only a spacer.
+
+    The blocks of one table share a header row, end together, and do not repeat each other's names.
+    """
+    start = header_in(rows, "")
+    if start is None:
+        return False
+
+    def spans_both(row: Row) -> bool:
+        return any(row.cells[left]) and any(row.cells[right])
+
+    header = rows[start]
+    # A last row without a date may be a total, which is often below only one of the blocks.
+    last_rows = rows[-1:] if any(map(date_readings, rows[-1].cells)) else rows[-2:]
+    if not (spans_both(header) and any(map(spans_both, last_rows))):
+        return False
+    # A second table repeats names of columns, and a summary repeats names from other rows. A name
+    # that occurs twice in one row, such as a payee and its category, is no evidence.
+    left_cells = set(header.cells[left])
+    right_cells = set(header.cells[right])
+    for row in rows[start + 1 : TOP_ROWS]:
+        left_cells |= set(row.cells[left]) - set(row.cells[right])
+        right_cells |= set(row.cells[right]) - set(row.cells[left])
+    return not any(cell and not is_value(cell) for cell in left_cells & right_cells)
+
+
+def _cropped(rows: list[Row], columns: slice) -> list[Row]:
+    """Return the rows that have text in `columns`, with only those columns."""
+    cropped = []
+    for row in rows:
+        cells = row.cells[columns]
+        while cells and not cells[-1]:
+            cells.pop()
+        if cells:
+            cropped.append(Row(cells, row.types[columns], row.field_count))
+    return cropped
 
 
 def _has_name_and_amount(cells: list[str]) -> bool:
