@@ -98,6 +98,10 @@ def test_doubtful_row_is_counted_and_the_other_total_given(desk, content, counte
     assert sums(result, WITHOUT) == [without]
 
 
+def test_equal_amounts_without_dates_are_not_totals_of_each_other(desk):
+    assert sums(total(desk, "Member;Amount\nAnn;10\nBob;10\nCy;10\nDi;10\n")) == ["40"]
+
+
 def test_last_row_without_dates_may_be_an_expense(desk):
     result = total(desk, "Item;Amount\nCoffee;3\nTea;3\nLunch;6\n")
     assert sums(result, "Only if those are ordinary rows") == ["12"]

@@ -235,7 +235,7 @@ def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[E
     for points_min in (1, 0):
         lenient = _scan(entries, evidence, points_min)
         sums_of_several = [entry for entry, rows in lenient.totals.items() if rows > 1]
-        if not sums_of_several and len(lenient.totals) <= 2:
+        if not sums_of_several and len({entry.value for entry in lenient.totals}) <= 2:
             continue  # these are probably just repeated amounts
         # One ordinary row can equal a sum by chance, but several are unlikely to.
         may_be_chance = sum(evidence.points(entry) == 0 for entry in lenient.totals) == 1
