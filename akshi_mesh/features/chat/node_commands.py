@@ -1,7 +1,7 @@
 """Answer /status, /cost, /model, /reminders, /memory and /undo, briefly enough for a phone."""
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
@@ -179,8 +179,15 @@ class NodeCommands:
         self._require_trust("switch the model")
         self._require_assistant()
         name = self.spec.name
+        usable = self.node.hooks.prompt_models()
         routes = await self.node.call(inference.routes)
-        model = _model_named(typed, self.node.hooks.prompt_models(), routes)
+        # A phone capitalizes words, and the list also shows the provider's name for each model.
+        spellings = {route.model.lower(): route.name for route in routes if route.name in usable}
+        spellings |= {model.lower(): model for model in usable}
+        spellings.setdefault("default", "")
+        model = typed if typed in usable else spellings.get(typed.lower())
+        if model is None:
+            raise NotFound(f"there is no model {typed[:64]!r} to chat with; /model lists them")
         for route in routes:
             price = Money.parse(route.price_in) if route.price_in else None
             if route.name == model and price and price.micro and self.spec.spend is None:
@@ -384,22 +391,6 @@ class NodeCommands:
             return str(zone)
         port = self.node.ports.assistant
         return (port.local_zone_name() if port else "") or f"{datetime.now().astimezone():%Z}"
-
-
-def _model_named(typed: str, usable: Collection[str], routes: Iterable[inference.RouteInfo]) -> str:
-    """Return the route in `usable` that `typed` means, or "" for the default."""
-    if typed in usable:
-        return typed
-    # A phone capitalizes words, and /model also shows the provider's name for each model.
-    word = typed.lower()
-    names = [name for name in usable if name.lower() == word] or [
-        route.name for route in routes if route.name in usable and route.model.lower() == word
-    ]
-    if len(names) > 1:
-        raise BadRequest(f"{typed[:64]!r} is ambiguous; choose one of {', '.join(names)}")
-    if not names and word != "default":
-        raise NotFound(f"there is no model {typed[:64]!r} to chat with; /model lists them")
-    return names[0] if names else ""
 
 
 def _first_screen(lines: Sequence[str]) -> list[str]:

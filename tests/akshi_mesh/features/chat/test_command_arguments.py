@@ -1,11 +1,10 @@
-"""A command does not guess what an unclear argument means."""
+"""How the node's chat commands read an unclear argument."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.chat.node_commands import NodeCommands
 from sandbox.builtin import ASSISTANT
 
@@ -21,9 +20,9 @@ def commands():
     return NodeCommands(node, spec, requester=bytes(32), is_trusted=True)
 
 
-async def test_model_that_several_routes_serve_is_refused(commands):
-    with pytest.raises(BadRequest, match="home, host"):
-        await commands.answer("model", "Qwen3")
+async def test_model_that_several_routes_serve_selects_the_last_as_in_0_7(commands):
+    await commands.answer("model", "Qwen3")
+    assert commands.node.call.call_args.kwargs == {"model": "host"}
 
 
 async def test_route_name_wins_over_the_providers_name(commands):

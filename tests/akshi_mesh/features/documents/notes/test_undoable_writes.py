@@ -150,7 +150,7 @@ async def test_edit_of_text_that_a_note_app_may_run_asks(desk, note, old, new):
 
 
 async def test_change_that_undo_would_not_restore_exactly_asks(desk, monkeypatch):
-    monkeypatch.setattr(planning, "restored", lambda note, _: note)
+    monkeypatch.setattr(planning, "undo_exact", lambda note, _: note)
     assert await attended(desk).append("list", "gin") == DENIED
 
 
