@@ -47,7 +47,7 @@ _ENDING: Final = re.compile(
 )
 # Nodes store and exchange targets, so these nouns must not change, even if `NOUNS` does.
 _TARGET_NOUNS: Final = {"remind": "reminder", "run": "scheduled task", "watch": "watcher"}
-_TARGET: Final = re.compile(rf"({'|'.join(_TARGET_NOUNS.values())}) [\w-]+: (.+)", re.DOTALL)
+_TARGET: Final = re.compile(r"(reminder|scheduled task|watcher) [\w-]+: (.+)", re.DOTALL)
 
 
 def format_target(kind: str, name: str, text: str) -> str:

@@ -22,12 +22,12 @@ from sandbox.formats.file_names import portable, with_letters_only
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
 
-_IMAGE_SUFFIX: Final = re.compile(r"\.(?:jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp)")
 # Types that are neither notes nor programs, and that load nothing when they are opened.
 KEPT_SUFFIX: Final = re.compile(
-    rf"{_IMAGE_SUFFIX.pattern}|\.(?:pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
+    r"\.(?:pdf|jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp|docx?|xlsx?|pptx?|od[tsp]|rtf|epub|csv|tsv"
     r"|ics|vcf|eml|gpx|pkpass|zip|mp[34]|m4a|og[ag]|opus|wav|flac|mov|webm)"
 )
+_IMAGE_SUFFIX: Final = re.compile(r"\.(?:jpe?g|png|gif|webp|hei[cf]|avif|tiff?|bmp)")
 
 
 @dataclass(frozen=True, slots=True)

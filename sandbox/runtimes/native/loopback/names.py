@@ -28,14 +28,7 @@ class NameServer:
         self._names: list[str] = []
 
     def name_of(self, address: str) -> str | None:
-        """Return the hostname that was assigned `address`, or None.
-
-        >>> names = NameServer()
-        >>> names.address_of("api.example.org")
-        '127.64.0.1'
-        >>> names.name_of("127.64.0.1")
-        'api.example.org'
-        """
+        """Return the hostname that was assigned `address`, or None."""
         number = int.from_bytes(map(int, address.split("."))) - _FIRST
         return self._names[number] if 0 <= number < len(self._names) else None
 
