@@ -10,7 +10,7 @@ import string
 import tomllib
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -28,7 +28,6 @@ _OTHER_MARKS = {
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
-_TOO_DEEP = "the file's values are nested too deeply"
 _END_OF_FILE = "\x1a"  # some DOS programs write it at the end
 # Typographic characters that word processors put in place of the TOML ones.
 _LOOK_ALIKE_CHARACTERS = {
@@ -38,6 +37,7 @@ _LOOK_ALIKE_CHARACTERS = {
     "＝": "=",
 }
 _NOT_AFTER_NUMBER = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
+Match = Callable[[str, int], re.Match[str] | None]  # a compiled pattern's `match` method
 _SYNTAX_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 _BLANK = re.compile(r"(?:[ \t\r\n]|#[^\n]*\n)*(?:#[^\n]*)?")
 _SPACE = re.compile(r"[ \t]*")
@@ -74,13 +74,14 @@ class Problem:
 class ConfigError(UsageError):
     """The configuration is invalid. `problems` lists every error in line order."""
 
-    def __init__(self, problems: Sequence[Problem]) -> None:
+    def __init__(self, problems: Sequence[Problem], *, hint: str = "") -> None:
         assert problems, "a ConfigError needs at least one problem"
-        super().__init__("; ".join(map(str, problems)))
+        super().__init__("; ".join(map(str, problems)), hint=hint)
         self.problems = tuple(problems)
 
     @property
     def line(self) -> int | None:
+        """Return the line of the first problem."""
         return self.problems[0].line
 
 
@@ -126,7 +127,9 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
     try:
         return values, key_lines(text)
     except RecursionError as failure:
-        raise ConfigError([Problem(file, 1, _TOO_DEEP)]) from failure
+        raise ConfigError(
+            [Problem(file, 1, "the file's values are nested too deeply")]
+        ) from failure
 
 
 def toml_values(text: str, *, file: str) -> dict[str, Any]:
@@ -140,7 +143,9 @@ def toml_values(text: str, *, file: str) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as failure:
         raise ConfigError([_syntax_problem(failure, text, file)]) from failure
     except RecursionError as failure:
-        raise ConfigError([Problem(file, 1, _TOO_DEEP)]) from failure
+        raise ConfigError(
+            [Problem(file, 1, "the file's values are nested too deeply")]
+        ) from failure
     except ValueError as failure:  # a number with more digits than Python accepts
         raise ConfigError([Problem(file, 1, str(failure).split(";")[0].lower())]) from failure
 
@@ -207,7 +212,8 @@ def key_lines(text: str) -> dict[KeyPath, int]:
     >>> key_lines('[[agents]]\nname = "a"\n')
     {('agents',): 1, ('agents', 0): 1, ('agents', 0, 'name'): 2}
 
-    The result is undefined unless `tomllib.loads` accepts `text`.
+    Args:
+        text: TOML that `tomllib.loads` accepts; for other text the result is undefined.
     """
     return _Scan(text).run()
 
@@ -224,13 +230,13 @@ class _Scan:
 
     def run(self) -> dict[KeyPath, int]:
         table: KeyPath = ()
-        self._take(_BLANK)
+        self._skip(_BLANK.match)
         while self._at < len(self._text):
             if self._text[self._at] == "[":
                 table = self._header()
             else:
                 self._pair(table)
-            self._take(_BLANK)
+            self._skip(_BLANK.match)
         return self._found
 
     def _header(self) -> KeyPath:
@@ -270,20 +276,20 @@ class _Scan:
             path = (*path, part)
             self._note(path, opening)
         self._at += 1  # the "="
-        self._take(_SPACE)
+        self._skip(_SPACE.match)
         self._value(path)
 
     def _key(self) -> list[str]:
         """Consume a TOML key such as ``a.b`` and any trailing whitespace, and return its parts."""
         parts: list[str] = []
         while True:
-            self._take(_SPACE)
+            self._skip(_SPACE.match)
             if self._text[self._at] in "\"'":
-                quoted = self._take(_STRING)
+                quoted = self._take(_STRING.match)
                 parts.append(str(tomllib.loads(f"key = {quoted}")["key"]))
             else:
-                parts.append(self._take(_BARE_KEY))
-            self._take(_SPACE)
+                parts.append(self._take(_BARE_KEY.match))
+            self._skip(_SPACE.match)
             if self._text[self._at] != ".":
                 return parts
             self._at += 1
@@ -291,46 +297,51 @@ class _Scan:
     def _value(self, path: KeyPath) -> None:
         first = self._text[self._at]
         if first in "\"'":
-            self._take(_STRING)
+            self._take(_STRING.match)
         elif first == "[":
             self._array(path)
         elif first == "{":
             self._inline_table(path)
         else:
-            self._take(_BARE_VALUE)
+            self._take(_BARE_VALUE.match)
 
     def _array(self, path: KeyPath) -> None:
         self._at += 1
         number = 0
         while True:
-            self._take(_BLANK)
+            self._skip(_BLANK.match)
             if self._text[self._at] == "]":
                 self._at += 1
                 return
             self._note((*path, number), self._at)
             self._value((*path, number))
             number += 1
-            self._take(_BLANK)
+            self._skip(_BLANK.match)
             if self._text[self._at] == ",":
                 self._at += 1
 
     def _inline_table(self, path: KeyPath) -> None:
         self._at += 1
         while True:
-            self._take(_BLANK)
+            self._skip(_BLANK.match)
             if self._text[self._at] == "}":
                 self._at += 1
                 return
             self._pair(path)
-            self._take(_BLANK)
+            self._skip(_BLANK.match)
             if self._text[self._at] == ",":
                 self._at += 1
 
     def _note(self, path: KeyPath, at: int) -> None:
         self._found.setdefault(path, bisect_right(self._starts, at))
 
-    def _take(self, pattern: re.Pattern[str]) -> str:
-        match = pattern.match(self._text, self._at)
+    def _skip(self, read: Match) -> None:
+        match = read(self._text, self._at)
+        assert match is not None, "the pattern matches the empty text"
+        self._at = match.end()
+
+    def _take(self, read: Match) -> str:
+        match = read(self._text, self._at)
         assert match is not None, "tomllib accepted this text"
         self._at = match.end()
         return match.group()
