@@ -115,6 +115,8 @@ class RunningChannel:
                 if self.pairing is None or await self._pair(self.pairing):
                     await self._serve()
         finally:
+            if self.pairing is not None and self.pairing.failure is None:  # wake whoever waits
+                self.pairing.fail(MessengerFailed("the channel was stopped or removed"))
             self._has_ended.set()
 
     async def stop(self) -> None:

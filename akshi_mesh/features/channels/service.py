@@ -85,6 +85,8 @@ class ChannelService:
 
     async def remove(self, name: str) -> None:
         row = self.get(name)
+        if self._manager is not None:
+            self._manager.setup.notice_removal(name)
         with trio.CancelScope(shield=True):
             try:
                 if row.owner:

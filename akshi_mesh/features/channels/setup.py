@@ -32,6 +32,7 @@ class ChannelSetup:
     service: "ChannelService"
     manager: "ChannelManager"
     _adding: trio.Lock = field(default_factory=trio.Lock)
+    _restorable: ChannelRow | None = None  # the row that the current `add` puts back if it fails
 
     async def add(
         self,
@@ -46,11 +47,13 @@ class ChannelSetup:
     ) -> PairingLink:
         """Store a channel without an owner, and start pairing.
 
-        An unpaired channel of the same name is erased first. After a failure, the name is free,
-        unless that channel `awaits_new_pairing`: then its row is put back for the next attempt.
+        An unpaired channel of the same name is erased first, and a failure leaves the name free.
+        The exception is a channel that a restore has unpaired. It keeps its post position after a
+        failed `add`, so that the next attempt still delivers the posts that its chat has missed.
 
         Raises:
-            BadRequest: An argument is invalid, the name is taken, or the messenger refused.
+            BadRequest: An argument is invalid, the name is taken, the messenger refused, or the
+                channel was removed while it was connecting.
             NotFound: There is no such agent.
         """
         name = name or messenger
@@ -77,7 +80,9 @@ class ChannelSetup:
         if old and old.owner:
             hint = f"choose another --name, or run: akshi-node channels remove {new.name}"
             raise BadRequest(f"the channel {new.name} already exists", hint=hint)
+        self._restorable = None
         if old and old.awaits_new_pairing:
+            self._restorable = old
             # The new channel delivers the posts that the old one still owes the chat.
             new = replace(new, post_number=old.post_number, polled_ms=old.polled_ms)
         pairing = ChatPairing()
@@ -93,10 +98,18 @@ class ChannelSetup:
             try:
                 await self._erase_shielded(new)
             finally:
-                if old and old.awaits_new_pairing:
-                    ChannelStore(self.node.database, old.name).save(old)
+                if self._restorable is not None:
+                    ChannelStore(self.node.database, new.name).save(self._restorable)
             raise
         return pairing
+
+    def notice_removal(self, name: str) -> None:
+        """Keep a failing `add` from putting back a channel that the user is removing.
+
+        A removal does not take the lock, because cutting off a lost phone must not wait for `add`.
+        """
+        if self._restorable is not None and self._restorable.name == name:
+            self._restorable = None
 
     async def _erase_shielded(self, row: ChannelRow) -> None:
         """Erase a channel even if cancelled, so that its token does not outlive its row."""

@@ -11,6 +11,7 @@ from akshi_mesh.features.channels import operations
 from akshi_mesh.features.channels.deltachat import DeltaChat
 from akshi_mesh.features.channels.operations import MESSENGERS
 from akshi_mesh.features.channels.store import ChannelStore, all_channels
+from akshi_mesh.features.channels.telegram import Telegram
 from tests.akshi_mesh.features.channels.fake_telegram import new_message
 from tests.akshi_mesh.features.channels.in_memory import OWNER, STRANGER
 
@@ -137,6 +138,29 @@ async def test_interrupted_erase_keeps_the_post_position_of_a_restored_channel(
             pytest.fail("adding was not interrupted")
         assert [row.post_number for row in all_channels(chat.node.database)] == [7]
         chat.node.database.execute("DELETE FROM channels")  # the fixture forbids its warning
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_removing_a_connecting_channel_fails_its_add_and_is_not_rolled_back(
+    unpaired, mock_clock, monkeypatch, is_restored
+):
+    async def add():
+        with pytest.raises(BadRequest, match="stopped"):
+            await chat.add("telegram")
+
+    async with unpaired(mock_clock, "telegram") as chat:
+        if is_restored:
+            await chat.add("telegram")
+            ChannelStore(chat.node.database, "phone").update(post_number=7, polled_ms=1)
+        monkeypatch.setattr(Telegram, "invite", lambda _: trio.sleep_forever())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(add)
+            await chat.settle()
+            await chat.call(operations.remove, "phone")
+            await chat.settle()
+            assert not nursery.child_tasks, "`add` is still waiting"
+        assert chat.service.listed() == []
+        assert chat.node.secrets.injections() == []
 
 
 async def test_failed_add_removes_the_token_that_it_has_stored(unpaired, mock_clock):
