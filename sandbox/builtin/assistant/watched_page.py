@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import akshi
 from akshi_assistant.tools.base import NotCalled, Tool
-from akshi_assistant.tools.release_0_6 import PART_CHARS
+from akshi_assistant.tools.pagination import PART_CHARS
 from akshi_assistant.tools.reminders import WATCHED_PAGE
 from akshi_assistant.tools.web import is_page_text
 from akshi_attachments import marked

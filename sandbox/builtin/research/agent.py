@@ -4,7 +4,8 @@ import time
 
 import akshi
 from akshi_assistant.profile import profile_of
-from akshi_assistant.tools.release_0_6 import SOURCES_HEADING, PageReader
+from akshi_assistant.tools.pages import PageReader
+from akshi_assistant.tools.research import SOURCES_HEADING
 from akshi_assistant.tools.web import LinkedPageReader
 
 from sandbox.builtin.research import search, settings

@@ -17,14 +17,16 @@ from akshi_assistant.files.tables.report import Question
 from akshi_assistant.messages import blob_size_bytes
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_assistant.tools.release_0_6 import PART_CHARS, document_part, text_part
+from akshi_assistant.tools.listing import listing_tool
+from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part
 from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
 from akshi_values import Fault, Json
 
 # isort: split
 # These names are unused here, but agents written for earlier releases may import them.
-from akshi_assistant.tools.release_0_6 import LISTED_MAX, list_files, read_file  # noqa: F401
+from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
+from akshi_assistant.tools.release_0_6 import read_file  # noqa: F401
 from akshi_values import Document  # noqa: F401
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ def tools(grants: "Grants") -> list[Tool]:
         return release_0_6.file_tools(grants)
     offered = []
     if grants.folders:
-        offered += [release_0_6.listing_tool(grants), _READ_ANY_FILE(grants)]
+        offered += [listing_tool(grants), _READ_ANY_FILE(grants)]
     if grants.folders or grants.documents:
         offered += [build(grants) for build in _SEARCHING_TOOLS]
     if offered or grants.is_owner:

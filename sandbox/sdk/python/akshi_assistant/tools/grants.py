@@ -13,7 +13,7 @@ from akshi_assistant.node import call_node
 from akshi_assistant.profile import Profile, profile_of
 from akshi_assistant.tools import agents, files, memory, notes, recall, schedules, skills, web
 from akshi_assistant.tools.base import Tool
-from akshi_assistant.tools.release_0_6 import SOURCES_HEADING
+from akshi_assistant.tools.research import SOURCES_HEADING
 from akshi_values import Json
 
 # Each module has a function `tools(grants)`, which makes no host calls. It should build its tools

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from akshi_assistant.node import call_node
 from akshi_assistant.tools.base import Tool, tool_of
-from akshi_assistant.tools.release_0_6 import text_part
+from akshi_assistant.tools.pagination import text_part
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants

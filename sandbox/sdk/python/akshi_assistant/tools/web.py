@@ -18,15 +18,9 @@ import akshi
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import Tool
 from akshi_assistant.tools.offers import Offers
-from akshi_assistant.tools.release_0_6 import (
-    PART_CHARS,
-    PageReader,
-    checked_url,
-    document_part,
-    file_of,
-    sendable,
-    text_part,
-)
+from akshi_assistant.tools.pages import PageReader, checked_url, file_of, page_tools, sendable
+from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part
+from akshi_assistant.tools.research import research_tool
 from akshi_values import Document, Json, Response
 
 # isort: split
@@ -34,7 +28,8 @@ from akshi_values import Document, Json, Response
 from urllib.parse import urlsplit  # noqa: F401
 
 from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result, tool_of  # noqa: F401
-from akshi_assistant.tools.release_0_6 import HOSTS_SHOWN_MAX, SOURCES_HEADING  # noqa: F401
+from akshi_assistant.tools.pages import HOSTS_SHOWN_MAX  # noqa: F401
+from akshi_assistant.tools.research import SOURCES_HEADING  # noqa: F401
 from akshi_schema import object_schema, problem_in  # noqa: F401
 
 if TYPE_CHECKING:
@@ -61,10 +56,10 @@ def tools(grants: "Grants") -> list[Tool]:
         return release_0_6.web_tools(grants)
     # With a grant for the whole web, the node itself follows redirects between public hosts.
     reader = LinkedPageReader(() if grants.has_web else grants.hosts)
-    offered = release_0_6.page_tools(grants, _READ_PAGE, reader)
+    offered = page_tools(grants, _READ_PAGE, reader)
     if not grants.research:
         return offered
-    research = replace(release_0_6.research_tool(grants, _RESEARCH), starts_first=True)
+    research = replace(research_tool(grants, _RESEARCH), starts_first=True)
     if not grants.has_offers:
         return [*offered, research]
     offers = Offers("research")
@@ -125,8 +120,7 @@ class LinkedPageReader(PageReader):
         return response
 
 
-# Deriving a tool from a signature is slow, so a task only does that if its model reads a page.
-_READ_PAGE = LinkedPageReader().tool()
+_READ_PAGE = LinkedPageReader().tool()  # the template for `page_tools`
 
 
 def is_page_text(result: str) -> bool:
