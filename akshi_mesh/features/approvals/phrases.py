@@ -15,7 +15,8 @@ from akshi_mesh.features.approvals.operations import ALLOW_ONCE, ApprovalInfo
 from akshi_mesh.presentation.exact import SPACE_SIGN, numeric_escape
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
-from sandbox.formats.schedule_words import describe_rule, parse_target
+from sandbox.formats.schedule_target import parse_target
+from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.labels import THE_WEB

@@ -25,7 +25,8 @@ from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
-from sandbox.formats.schedule_words import NOUNS, describe_rule, format_target
+from sandbox.formats.schedule_target import format_target
+from sandbox.formats.schedule_words import NOUNS, describe_rule
 from sandbox.ports import TaskRun
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
