@@ -21,11 +21,6 @@ from akshi_values import Json
 
 # isort: split
 # These names are unused here, but existing agents may import them.
-from collections.abc import Callable  # noqa: F401
-from dataclasses import replace  # noqa: F401
-from functools import partial  # noqa: F401
-from urllib.parse import quote, unquote, urlsplit  # noqa: F401
-
 from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result  # noqa: F401
 from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
 from akshi_assistant.tools.pages import (  # noqa: F401
