@@ -8,13 +8,15 @@ a footer or the label of the next list. Front matter and Obsidian's `%%` comment
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final
-
-from markdown_it import MarkdownIt
-from markdown_it.rules_block import StateBlock, lheading
+from functools import cache
+from typing import TYPE_CHECKING, Final
 
 from sandbox.errors import MalformedInput
 from sandbox.formats.note_text import LIST_ITEM, indent_of
+
+if TYPE_CHECKING:
+    from markdown_it import MarkdownIt
+    from markdown_it.rules_block import StateBlock
 
 # The node parses notes itself, in a thread. These limits keep the worst note to a second or two.
 LINES_MAX: Final = 10_000
@@ -64,7 +66,7 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
     visible = list(visible_lines(lines))
     # An empty item could otherwise be taken for the underline of a heading.
     source = [f"{line} ." if line.strip() == "-" else line for line in visible]
-    tokens = _PARSER.parse("\n".join(source), {"blocks": 0})
+    tokens = _parser().parse("\n".join(source), {"blocks": 0})
     sections = [NoteSection("", level=0, start=0, body=0, end=len(lines))]
     indents = [indent_of(line) if line.strip() else None for line in visible]
     parents: list[Item] = []  # the list items that enclose the current token
@@ -117,7 +119,7 @@ def _item_end(indents: Sequence[int | None], start: int, end: int) -> int:
     return end
 
 
-def _count_block(state: StateBlock, _start: int, _end: int, _silent: bool) -> bool:
+def _count_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> bool:
     """A parser rule that matches nothing, and only enforces the limits. Raises TooComplex."""
     state.env["blocks"] += 1
     if state.env["blocks"] > BLOCKS_MAX or state.level > 2 * _DEPTH_MAX:
@@ -125,17 +127,25 @@ def _count_block(state: StateBlock, _start: int, _end: int, _silent: bool) -> bo
     return False
 
 
-def _line_of_text(state: StateBlock, start: int, end: int, silent: bool) -> bool:
+def _line_of_text(state: "StateBlock", start: int, end: int, silent: bool) -> bool:
     """Parse one line as a paragraph, so that it never absorbs the lines below it."""
+    from markdown_it.rules_block import lheading
+
     if not lheading(state, start, min(start + 2, end), silent):
         state.push("text", "", 0)
         state.line = start + 1
     return True
 
 
-# Without quotes, references and inline markup, the cost is linear in the size of the note.
-_PARSER: Final = MarkdownIt("zero", {"maxNesting": 4 * _DEPTH_MAX})
-_PARSER.core.ruler.enableOnly(["block"])
-_PARSER.block.ruler.enable(["fence", "heading", "hr", "list"])
-_PARSER.block.ruler.before("fence", "count", _count_block)
-_PARSER.block.ruler.at("paragraph", _line_of_text)
+@cache
+def _parser() -> "MarkdownIt":
+    """Build the parser on first use, because importing it would slow down every node's start."""
+    from markdown_it import MarkdownIt
+
+    # Without quotes, references and inline markup, the cost is linear in the size of the note.
+    parser = MarkdownIt("zero", {"maxNesting": 4 * _DEPTH_MAX})
+    parser.core.ruler.enableOnly(["block"])
+    parser.block.ruler.enable(["fence", "heading", "hr", "list"])
+    parser.block.ruler.before("fence", "count", _count_block)
+    parser.block.ruler.at("paragraph", _line_of_text)
+    return parser
