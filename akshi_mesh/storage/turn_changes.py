@@ -121,7 +121,8 @@ class TurnLog:
     def latest(self, agent: str, conversation: bytes | None) -> bytes | None:
         """Return the agent's last task with changes to undo, in any conversation if None."""
         task_id: bytes | None = self.database.value(
-            "SELECT task_id FROM turn_changes WHERE agent = ?1 AND state IN ('made', 'undoing')"
+            "SELECT task_id FROM turn_changes WHERE agent = ?1"
+            " AND state IN ('pending', 'made', 'undoing')"
             " AND (?2 IS NULL OR conversation = ?2) ORDER BY id DESC LIMIT 1",
             (agent, conversation),
         )
@@ -141,10 +142,10 @@ class TurnLog:
         return [task_id for (task_id,) in self.database.rows(sql)]
 
     def of_task(self, agent: str, task_id: bytes) -> list[TurnChange]:
-        """Return a task's changes, except pending ones, oldest first."""
+        """Return a task's changes, oldest first."""
         rows = self.database.rows(
             "SELECT state, confirmation, schedule FROM turn_changes"
-            " WHERE agent = ? AND task_id = ? AND state != 'pending' ORDER BY id",
+            " WHERE agent = ? AND task_id = ? ORDER BY id",
             (agent, task_id),
         )
         return [

@@ -171,8 +171,9 @@ class ChangeLog:
         return int(self.database.value(sql, (task_id,)))
 
     def latest_to_undo(self, agent: str) -> RecordedChange | None:
-        condition = "agent = ? AND state IN ('made', 'confirmed') ORDER BY id DESC LIMIT 1"
-        return next(iter(self._where(condition, agent)), None)
+        """Return the agent's latest change that is not closed. It may still be pending."""
+        condition = "agent = ? AND state != 'closed' AND kind != ? ORDER BY id DESC LIMIT 1"
+        return next(iter(self._where(condition, agent, _UNDO)), None)
 
     def quote_if_older(self, agent: str) -> str:
         """Return the quote of the agent's latest change that is not closed.

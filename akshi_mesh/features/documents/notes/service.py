@@ -142,6 +142,7 @@ class NoteService:
             change = self._log.latest_to_undo(agent)
             if change is None:
                 return None
+            _require_settled([change])
             return UndoOutcome(change.quote, why_skipped=await self._revert(change))
 
     async def undo_task(self, task_id: bytes, begin: Callable[[], None]) -> None:
@@ -154,6 +155,7 @@ class NoteService:
         refusal = None  # `_exclusive` would turn it into a fault
         async with self._exclusive():
             changes = self._log.to_undo(task_id)
+            _require_settled(changes)
             try:
                 await trio.to_thread.run_sync(_check_reversible, self._planner, changes)
                 begin()
@@ -342,6 +344,14 @@ def _is_same_change(request: WriteRequest, current: NoteChange, *, judged: NoteC
     if judged.exemption is None:  # the gate did not rely on one
         current = replace(current, exemption=None)
     return replace(current, is_undoable=current.is_undoable and judged.is_undoable) == judged
+
+
+def _require_settled(changes: Sequence[RecordedChange]) -> None:
+    """Refuse to undo a change that may not have been made. Skipping it would undo the wrong one."""
+    for change in changes:
+        if change.state == "pending":
+            why = f"the write to {change.path} was interrupted, and its folder is unavailable"
+            raise PortRefused(FaultCode.UNAVAILABLE, why)
 
 
 def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> None:
