@@ -124,6 +124,11 @@ class DevicesService:
                 del self._state.pending[pending.id]
         self.changed.notify()
 
+    def agents_changed(self) -> None:
+        """Update the devices' budgets now, because `agents add` checks them as its next step."""
+        self.try_to(self.entries.apply)
+        self.changed.notify()
+
     def _on_records(self, has_new_members: bool) -> None:
         if has_new_members:
             self.try_to(self._settle)
@@ -412,7 +417,7 @@ def build(node: NodeContext) -> DevicesService:
     node.hooks.is_retired_device.fill(service.is_retired)
     node.starts.append(lambda: service.try_to(service.entries.apply))  # before any peer connects
     node.listening += service.run, service.reviews.run
-    node.agent_added.append(lambda _agent: service.changed.notify())
-    node.follow(lambda _config: service.changed.notify(), after_agents=True)
+    node.agent_added.append(lambda _agent: service.agents_changed())
+    node.follow(lambda _config: service.agents_changed(), after_agents=True)
     node.warnings.append(service.listing.warnings)
     return service

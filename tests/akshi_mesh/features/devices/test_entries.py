@@ -11,13 +11,14 @@ from akshi_mesh.cli.main import main
 from akshi_mesh.features.devices.contacts import dialable
 from akshi_mesh.features.devices.entries import GroupEntries
 from akshi_mesh.features.devices.exchange import GroupExchange, GroupMessage, Welcome
-from akshi_mesh.features.devices.service import DevicesService
+from akshi_mesh.features.devices.service import DevicesService, build
 from akshi_mesh.features.devices.state import FILE_NAME, GroupState
 from akshi_mesh.features.trust.service import TrustService
 from identity import cbor
 from identity.device_records import DeviceContact, DeviceRole, DeviceRoster
 from identity.errors import BadSignature, Malformed, NewerFormat, TrustRefused
 from identity.trust import DailySpend
+from sandbox.rules.budget import Money
 from sync.errors import StoreFull
 from tests.akshi_mesh.features.devices.member import Member
 from tests.device_groups import (
@@ -148,6 +149,21 @@ def test_device_budget_follows_agents_unless_owner_set_one(server):
         server.restart()
         assert server.entry("laptop").scope.spend == server.budget
     assert str(server.entry("desktop").scope.spend) == "1.00EUR/day"
+
+
+@pytest.mark.parametrize("event", ["agent added", "reload"])
+def test_device_budget_changes_without_waiting_for_the_background_task(server, event):
+    node = MagicMock(me=key("server"), trust=server.trust, agents={}, agent_added=[])
+    node.home.security = server.path.parent
+    build(node)
+    node.agents["documents"] = MagicMock(spend=MagicMock(daily=Money.parse_written("2.00EUR")))
+    if event == "reload":
+        (on_reload,) = node.follow.call_args.args
+        on_reload(node.config)
+    else:
+        (on_added,) = node.agent_added
+        on_added("documents")
+    assert str(server.entry("laptop").scope.spend) == "2.00EUR/day"
 
 
 @pytest.mark.parametrize(("content", "error"), [({1: 3}, NewerFormat), ({1: 1}, Malformed)])
