@@ -70,7 +70,7 @@ from sandbox.gate import (
     is_hashed,
     read_request,
 )
-from sandbox.hostcall import TEXT_BYTES_MAX, Call, is_long
+from sandbox.hostcall import Call, is_long
 from sandbox.hostcall import Answer as AnswerFrame
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
@@ -82,6 +82,7 @@ from sandbox.rules.labels import Egress, remedy
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
 KEPT_BYTES_MAX = 16 << 20  # stored call results per task
+_INLINE_BYTES_MAX = 256 << 10  # hashing a larger call would hold the event loop for over 1 ms
 _EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
@@ -306,7 +307,7 @@ class Attempt:
             is_held = function is not None and holds(self.context.agent, function)
             # Parse small calls on the event loop. Every value takes at least one byte, so a short
             # prompt cannot contain more values than other calls may.
-            if call.size <= (VALUES_MAX if is_long(call.function) else TEXT_BYTES_MAX):
+            if call.size <= (VALUES_MAX if is_long(call.function) else _INLINE_BYTES_MAX):
                 return read_request(call, is_held=is_held)
         return await in_thread(partial(read_request, call, is_held=is_held), share.charge)
 

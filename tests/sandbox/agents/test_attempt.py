@@ -90,6 +90,19 @@ async def test_every_host_function_has_its_effect(tmp_path: Path) -> None:
     assert await call("task.is-cancelled") == "true"
 
 
+@pytest.mark.parametrize(("size_bytes", "is_on_loop"), [(48_000, True), (1_000_000, False)])
+async def test_only_small_calls_are_hashed_on_the_event_loop(monkeypatch, size_bytes, is_on_loop):
+    on_loop = []
+
+    def read_request(call, **options):
+        on_loop.append(trio.lowlevel.in_trio_run())
+        return gate.read_request(call, **options)
+
+    monkeypatch.setattr(attempts, "read_request", read_request)
+    assert await guest(FakeNode())("task.log", "info", "x" * size_bytes) == ""
+    assert on_loop == [is_on_loop]
+
+
 async def test_effect_audit_record_and_result_commit_in_one_transaction() -> None:
     node = FakeNode()
     call = guest(node)
