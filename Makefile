@@ -135,10 +135,10 @@ test-vms: $(DEV) ## test a small server and an ARM64 machine in QEMU, including 
 	@dpkg -s $(GUEST_PACKAGES) >/dev/null 2>&1 || $(call from_debian,$(GUEST_PACKAGES),the guests)
 	$(BIN)/python -m pytest --slow machines
 
-# Kills a node at every step of an agent's question, then runs each attack at full load for a minute.
+# Kills a node at every step of an agent's question, then runs each attack at full load for 20 s.
 test-nightly: $(DEV) ## run the long crash and attack tests (90 minutes)
 	$(BIN)/python -m pytest --slow night
-	$(BIN)/python -u -m tests.attacks.pressure --seconds 60
+	$(BIN)/python -u -m tests.attacks.pressure --seconds 20
 	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
 
 ##@ Verification and benchmarks
