@@ -2,6 +2,8 @@
 
 A change takes two calls: `search` names the schedule for the approval request, and `change` acts
 only if the words still select that schedule. Spec: "Changing schedules" in docs/spec/schedules.md.
+
+A *label* says which untrusted or private sources a text may come from; see docs/spec/labels.md.
 """
 
 from collections.abc import Awaitable, Callable
@@ -13,14 +15,11 @@ from typing import Final, Self
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.schedule import moving
 from akshi_mesh.features.schedule.conversational import parse_conversational
+from akshi_mesh.features.schedule.matching import are_duplicates, matching
 from akshi_mesh.features.schedule.moments import Once, describe_moment
-from akshi_mesh.features.schedule.port import (
-    LISTED_MAX,
-    PENDING_MAX,
-    AgentSchedules,
-    confirmation,
-)
-from akshi_mesh.features.schedule.rows import COPIED, PAUSED, Rule, StoredSchedule
+from akshi_mesh.features.schedule.port import LISTED_MAX, PENDING_MAX, AgentSchedules
+from akshi_mesh.features.schedule.rows import COPIED, PAUSED, Rule, StoredSchedule, combined_label
+from akshi_mesh.features.schedule.undoing import ScheduleChange
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
@@ -28,7 +27,7 @@ from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_target import format_target
 from sandbox.formats.schedule_words import NOUNS, describe_rule
 from sandbox.ports import TaskRun
-from sandbox.rules.labels import CLEAN, HISTORY, Label
+from sandbox.rules.labels import Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 
 SEARCHED_MAX: Final = 2 * PENDING_MAX  # leaves room for schedules that the owner added
@@ -72,13 +71,11 @@ class ScheduleChanges:
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         found, label = self._find(agent, words, when)
         if self._is_unambiguous(found):
-            schedule = found[0]
             # `change` reports an invalid time, once the task has the label of what was searched.
             with suppress(MalformedInput):
-                moved = None if when is None else self._moved(schedule, when)
-                if not self._changes_nothing(schedule, moved):
-                    is_snooze = self._is_snooze(schedule, moved)
-                    return ScheduleSearch(_target(schedule, is_snooze=is_snooze), label, is_snooze)
+                change = self._plan(found[0], when)
+                if not self._changes_nothing(change):
+                    return ScheduleSearch(_target(change), label, _is_snooze(change))
         return ScheduleSearch("", label)
 
     @refuse_without_storage()
@@ -86,27 +83,54 @@ class ScheduleChanges:
         found, _ = self._find(task.agent, words, when)
         if not self._is_unambiguous(found):
             return False
-        if when is None:
-            return self.schedules.can_undo_removal(task, found[0])
         try:
-            moved = self._moved(found[0], when)
+            change = self._plan(found[0], when)
         except MalformedInput:
             return False
-        moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
-        sentence = confirmation(moved, "moved")
-        return self.schedules.undo.may_skip_approval(task, sentence, found[0], moved)
+        if change.verb == "snoozed":  # it has to meet the conditions for a move
+            change = ScheduleChange("moved", change.schedule, moved_from=found[0])
+        return self.schedules.undo.may_skip_approval(task, change)
+
+    @refuse_without_storage()
+    def change(
+        self, task: TaskRun, words: str, when: str | None, *, target: str, label: Label | None
+    ) -> ScheduleReport:
+        found, _ = self._find(task.agent, words, when)
+        if not found:
+            stored = self.overview(task.agent).stored
+            rest = "These exist:" if stored else "Nothing is scheduled."
+            return ScheduleReport(f"Nothing changed: no reminder has that word. {rest}", stored)
+        if not self._is_unambiguous(found):
+            text = f"Nothing changed: {len(found)} match. A word of the time also selects one."
+            return ScheduleReport(text, "\n".join(_listing(found)))
+        schedule = found[0]
+        try:
+            change = self._plan(schedule, when)
+            if self._changes_nothing(change):
+                return ScheduleReport(
+                    f"Nothing changed: its time already is {schedule.describe_times()}. If the "
+                    "user wants another time, call again with that one."
+                )
+            if _target(change) != target:
+                raise MalformedInput("the schedules have changed in the meantime; try again")
+            report = self._apply(task, schedule, change, label)
+        except MalformedInput as malformed:
+            raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
+        if len(found) > 1:
+            others = f"One of {len(found)} identical ones changed; call again for another."
+            return ScheduleReport(f"{others} {report.text}", report.stored)
+        return report
 
     def _is_unambiguous(self, found: list[StoredSchedule]) -> bool:
         """Return whether the first of the matches is the one to change."""
-        return len(found) == 1 or (self.is_conversational and moving.are_duplicates(found))
+        return len(found) == 1 or (self.is_conversational and are_duplicates(found))
 
-    def _changes_nothing(self, schedule: StoredSchedule, moved: StoredSchedule | None) -> bool:
-        """Return whether `moved` has the time that the schedule already has."""
-        if moved is None or not self.is_conversational or schedule.held:
+    def _changes_nothing(self, change: ScheduleChange) -> bool:
+        """Return whether `change` moves a schedule to the time that it already has."""
+        old = change.moved_from
+        if old is None or old.held or not self.is_conversational:
             return False
-        moved = replace(moved, due_ms=moved.after(self._stored.clock.now_ms()))
-        is_same = moving.are_duplicates((schedule, moved)) and moved.timezone == schedule.timezone
-        return is_same and self._is_in_place(schedule, moved)
+        return are_duplicates((old, change.schedule)) and change.schedule.timezone == old.timezone
 
     def _find(self, agent: str, words: str, when: str | None) -> tuple[list[StoredSchedule], Label]:
         """Return the schedules that `words` select, and the label of all that were searched.
@@ -121,10 +145,8 @@ class ScheduleChanges:
             day_ago_ms = now_ms - moving.SNOOZABLE_MS
             delivered = self._stored.delivered.since(agent, day_ago_ms, limit=SEARCHED_MAX)
         searched = [*pending, *delivered]
-        label = CLEAN
-        for schedule in searched:
-            label |= schedule.label or Label.unknown(HISTORY)
-        matches = moving.matching(words, searched)
+        label = combined_label(searched)
+        matches = matching(words, searched)
         since_ms = now_ms - moving.JUST_FIRED_MS
         just_fired = [match for match in matches if moving.has_fired(match, since_ms)]
         if when and moving.as_delay(when) and len({match.text for match in just_fired}) == 1:
@@ -132,40 +154,10 @@ class ScheduleChanges:
         current = [match for match in matches if match in just_fired or match in pending]
         return current or matches, label
 
-    @refuse_without_storage()
-    def change(
-        self, task: TaskRun, words: str, when: str | None, *, target: str, label: Label | None
-    ) -> ScheduleReport:
-        found, _ = self._find(task.agent, words, when)
-        if not found:
-            stored = self.overview(task.agent).stored
-            rest = "These exist:" if stored else "Nothing is scheduled."
-            return ScheduleReport(f"Nothing changed: no reminder has that word. {rest}", stored)
-        if not self._is_unambiguous(found):
-            text = f"Nothing changed: {len(found)} match. A word of the time also selects one."
-            return ScheduleReport(text, "\n".join(_listing(found)))
-        schedule, *duplicates = found
-        others = ""
-        if duplicates:
-            others = f"One of {len(found)} identical ones changed; call again for another. "
-        try:
-            moved = None if when is None else self._moved(schedule, when)
-            if self._changes_nothing(schedule, moved):
-                return ScheduleReport(
-                    f"Nothing changed: its time already is {moving.times_of(schedule)}. If the "
-                    "user wants another time, call again with that one."
-                )
-            if _target(schedule, is_snooze=self._is_snooze(schedule, moved)) != target:
-                raise MalformedInput("the schedules have changed in the meantime; try again")
-            if moved is not None:
-                return ScheduleReport(others + self._store_move(task, schedule, moved, label))
-        except MalformedInput as malformed:
-            raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
-        self.schedules.remove(task, schedule)
-        return ScheduleReport(f"{others}{NOUNS[schedule.kind]} canceled:", _listing(found)[0])
-
-    def _moved(self, schedule: StoredSchedule, when: str) -> StoredSchedule:
-        """Return the schedule with its new rule, without storing it. Raises MalformedInput."""
+    def _plan(self, schedule: StoredSchedule, when: str | None) -> ScheduleChange:
+        """Return the change that `when` asks for, without making it. Raises MalformedInput."""
+        if when is None:
+            return ScheduleChange("canceled", schedule)
         if schedule.held == COPIED:  # `StoredSchedules.move` ends any hold
             command = f"akshi-node schedule approve {schedule.id}"
             raise MalformedInput(f"the user has to approve it first: {command}")
@@ -178,13 +170,10 @@ class ScheduleChanges:
         if self.is_conversational:
             parse = partial(parse_conversational, now_ms=now_ms, zone=zone, parse=parse)
         moved = replace(schedule, rule=parse(when), timezone="" if timezone == LOCAL else timezone)
-        is_in_place = self._is_in_place(schedule, moved)
-        self.schedules.check_limits(moved, now_ms, replaced=schedule if is_in_place else None)
-        return moved
-
-    def _is_snooze(self, schedule: StoredSchedule, moved: StoredSchedule | None) -> bool:
-        adds_copy = moved is not None and not self._is_in_place(schedule, moved)
-        return adds_copy and schedule.kind == "remind"
+        moved = replace(moved, due_ms=moved.after(now_ms))
+        replaced = schedule if self._is_in_place(schedule, moved) else None
+        self.schedules.check_limits(moved, now_ms, replaced=replaced)
+        return ScheduleChange("moved" if replaced else "snoozed", moved, moved_from=replaced)
 
     def _is_in_place(self, schedule: StoredSchedule, moved: StoredSchedule) -> bool:
         """Return whether a move replaces the schedule. Otherwise it snoozes a copy."""
@@ -193,30 +182,30 @@ class ScheduleChanges:
         pending = self._stored.find(schedule.id)  # a delivered reminder is no longer pending
         return pending is not None and pending.number == schedule.number
 
-    def _store_move(
-        self, task: TaskRun, schedule: StoredSchedule, moved: StoredSchedule, label: Label | None
-    ) -> str:
-        """Store and confirm a move or a snooze, and return the report for the agent."""
-        # The new time is data from this task, so a reminder takes on its label (None is unknown).
-        # A task or watcher does not, because the owner has approved its new time.
-        if schedule.kind == "remind":
-            combined = None if label is None or schedule.label is None else label | schedule.label
-            moved = replace(moved, label=combined)
-        repetition = ""
-        replaced = schedule if self._is_in_place(schedule, moved) else None
-        before = self.schedules.undo.snapshot(replaced) if replaced else None
-        verb = "moved" if replaced else "snoozed"
-        if replaced:
-            moved = self._stored.move(moved)
-        else:
-            moved = self._stored.add(replace(moved, name="", last_ms=None, is_by_agent=True))
-            if not isinstance(schedule.rule, Once):
-                repetition = f" It still repeats {describe_rule(str(schedule.rule))}."
+    def _apply(
+        self, task: TaskRun, old: StoredSchedule, change: ScheduleChange, label: Label | None
+    ) -> ScheduleReport:
+        """Make a planned change to `old`, for a task that has `label` (None if it is unknown)."""
+        heading = f"{NOUNS[old.kind]} {change.verb}:"
+        if change.verb == "canceled":
+            self.schedules.undo.apply(task, change)
+            return ScheduleReport(heading, _line_of(old))
+        new = change.schedule
+        # The new time is data from this task, so a reminder takes on its label. A task or watcher
+        # does not, because the owner has approved its new time.
+        if old.kind == "remind":
+            combined = None if label is None or old.label is None else label | old.label
+            new = replace(new, label=combined)
+        if change.verb == "snoozed":
+            new = replace(new, name="", last_ms=None, is_by_agent=True)  # the copy gets a new name
+        new = self.schedules.undo.apply(task, replace(change, schedule=new))
         with self._stored.runs.database.transaction():
-            self._stored.delivered.forget(schedule)
+            self._stored.delivered.forget(old)
         self.schedules.count_added(task.agent)
-        self.schedules.undo.record(task, confirmation(moved, verb), replaced, moved, before)
-        return f"{NOUNS[moved.kind]} {verb}: {moving.times_of(moved)}.{repetition}"
+        text = f"{heading} {new.describe_times()}."
+        if change.verb == "snoozed" and not isinstance(old.rule, Once):
+            text += f" It still repeats {describe_rule(str(old.rule))}."
+        return ScheduleReport(text)
 
     @refuse_without_storage()
     def may_pause(self, task_id: bytes) -> bool:
@@ -247,12 +236,17 @@ class ScheduleChanges:
         return f"Time zone set to {name}, where it is now {now}. Existing schedules are unchanged."
 
 
-def _target(schedule: StoredSchedule, *, is_snooze: bool) -> str:
+def _is_snooze(change: ScheduleChange) -> bool:
+    return change.verb == "snoozed" and change.schedule.kind == "remind"
+
+
+def _target(change: ScheduleChange) -> str:
     """Name a schedule for an approval request.
 
     A reminder's name must start with REMINDER, by which the sandbox tells it from a task.
     """
-    if is_snooze:
+    schedule = change.schedule
+    if _is_snooze(change):
         return f"{REMINDER}{schedule.name}, snoozed"
     return format_target(schedule.kind, schedule.name, _quoted(schedule.text))
 
@@ -261,10 +255,11 @@ def _quoted(text: str) -> str:
     return truncate(" ".join(text.split()), QUOTED_CHARS_MAX)
 
 
+def _line_of(schedule: StoredSchedule) -> str:
+    state = " (paused)" if schedule.held or schedule.due_ms is None else ""
+    return f"{NOUNS[schedule.kind]}{state}, {schedule.describe_times()}: {_quoted(schedule.text)}"
+
+
 def _listing(schedules: list[StoredSchedule]) -> list[str]:
-    lines = []
-    for schedule in schedules[:LISTED_MAX]:
-        state = " (paused)" if schedule.held or schedule.due_ms is None else ""
-        times = moving.times_of(schedule)
-        lines.append(f"{NOUNS[schedule.kind]}{state}, {times}: {_quoted(schedule.text)}")
+    lines = [_line_of(schedule) for schedule in schedules[:LISTED_MAX]]
     return lines if len(schedules) <= LISTED_MAX else [*lines, "There are later ones."]

@@ -13,14 +13,13 @@ other, regardless of its timestamp.
 import math
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.schedule.clock import DuePlan, Jump, ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of
 from akshi_mesh.features.schedule.due import MODEL_WAIT_MS, occurrence_of
 from akshi_mesh.features.schedule.runs import NewRun, RunTracker
-from akshi_mesh.features.schedule.times import MACHINE_ZONE
 from sync.journal.view import JournalView
 from sync.tasks.device_context import DeviceContext
 
@@ -57,8 +56,8 @@ class ScheduleState(NamedTuple):
 
     rule: str
     done_ms: int
-    task: bytes | None
-    last_ms: int | None
+    task: bytes | None = None
+    last_ms: int | None = None
 
 
 @dataclass(eq=False, repr=False)
@@ -98,7 +97,8 @@ class ConfiguredSchedules:
         """Start a task without changing the next due time. Raises Denied if one is unfinished."""
         state = self.state(schedule_id) or self._reset(schedule_id)
         self.runs.require_ended(state.task)
-        self._start(schedule_id, self._new_entries(schedule_id))
+        entries = self._new_entries(schedule_id)
+        self._start(self._run_of(schedule_id, entries), entries)
 
     def follow(self, jump: Jump, now_ms: int) -> None:
         """Adjust the schedules to a start or a jump of the clock."""
@@ -118,7 +118,7 @@ class ConfiguredSchedules:
         if (times := schedule.times) is None:
             return self._poll_journal(schedule_id, state)
         now_ms = self.clock.read().now_for(state.done_ms)
-        due_ms = times.after(state.done_ms, schedule.zone or MACHINE_ZONE)
+        due_ms = times.after(state.done_ms, schedule.zone)
         if due_ms is None:
             return math.inf
         if due_ms > now_ms:
@@ -126,13 +126,15 @@ class ConfiguredSchedules:
         # If the task may only seem due because the clock skipped ahead, this run is skipped.
         is_early = self.clock.may_be_early(state.done_ms, due_ms, is_once=False)
         due = occurrence_of(times, now_ms if is_early else due_ms, now_ms, schedule.zone)
-        # Other agents may want to handle an unreachable model themselves, so they must opt in.
-        waits = schedule.wait_for_model or self.is_assistant(agent_of(schedule_id))
-        until_ms = due.wait_until_ms if waits else 0
+        plan = DuePlan(due.done_ms)
         if self.runs.skips(schedule_id, state.task, is_early=is_early):
-            self._set_plan(schedule_id, DuePlan(due.done_ms))
-        else:
-            self._start(schedule_id, {}, done_ms=due.done_ms, wait_until_ms=until_ms, note=due.note)
+            self._set_plan(schedule_id, plan)
+            return 0.0
+        run = replace(self._run_of(schedule_id, entries={}), note=due.note)
+        # Other agents may want to handle an unreachable model themselves, so they must opt in.
+        if schedule.wait_for_model or self.is_assistant(agent_of(schedule_id)):
+            run = replace(run, wait_until_ms=due.wait_until_ms)
+        self._start(run, entries={}, plan=plan)
         return 0.0
 
     def _poll_journal(self, schedule_id: str, state: ScheduleState) -> float:
@@ -145,56 +147,49 @@ class ConfiguredSchedules:
             self._paused_until_s[schedule_id] = now_s + len(by_log) * LOG_PAUSE_S
             return math.inf
         if not self.runs.is_open(state.task):
-            waits = self.schedules[schedule_id].wait_for_model
-            until_ms = self.clock.now_ms() + MODEL_WAIT_MS if waits else 0
-            self._start(schedule_id, by_log, wait_until_ms=until_ms)
+            run = self._run_of(schedule_id, by_log)
+            if self.schedules[schedule_id].wait_for_model:
+                run = replace(run, wait_until_ms=self.clock.now_ms() + MODEL_WAIT_MS)
+            self._start(run, by_log)
         self._paused_until_s[schedule_id] = now_s + JOURNAL_PAUSE_S
         return JOURNAL_PAUSE_S
 
-    def _start(
-        self,
-        schedule_id: str,
-        new: Mapping[bytes, int],
-        *,
-        done_ms: int | None = None,
-        wait_until_ms: int = 0,
-        note: str = "",
-    ) -> None:
-        """Submit a schedule's task and store the schedule's progress, in one transaction.
-
-        `new` counts the journal entries that triggered the task, per log. `done_ms` is the time
-        from which the next run is computed, if that changes.
-        """
+    def _run_of(self, schedule_id: str, entries: Mapping[bytes, int]) -> NewRun:
+        """Return a schedule's task. `entries` counts the new journal entries, per log."""
         schedule = self.schedules[schedule_id]
         text = schedule.text
         if schedule.on_journal is not None:
-            count = sum(new.values())
-            entries = "1 new entry" if count == 1 else f"{count} new entries"
-            text = f"{text}\n\n{entries} in journal {schedule.on_journal}"
+            count = sum(entries.values())
+            news = "1 new entry" if count == 1 else f"{count} new entries"
+            text = f"{text}\n\n{news} in journal {schedule.on_journal}"
         conversation = None
         if name := schedule.conversation:
             conversation = DeviceContext.parse(name) or DeviceContext(self.mesh.me, name)
-        run = NewRun(
+        return NewRun(
             schedule=schedule_id,
             text=text,
             creator=self.mesh.me,
             conversation=conversation,
             timezone=schedule.timezone or "",
-            wait_until_ms=wait_until_ms,
             is_watcher=schedule.watch,
             is_silent=schedule.notify == "never",
-            note=note,
         )
+
+    def _start(
+        self, run: NewRun, entries: Mapping[bytes, int], plan: DuePlan | None = None
+    ) -> None:
+        """Submit a task, mark `entries` as seen and store any new `plan`, in one transaction."""
+        schedule_id = run.schedule
         recent = self.recent_tasks(schedule_id)  # loaded first, or it would have the new task
         with self.mesh.transaction(fsync=True):
-            task_id = self.runs.start(run, rule=str(schedule))
+            task_id = self.runs.start(run, rule=str(self.schedules[schedule_id]))
             self.database.execute(
                 "UPDATE schedules SET task = ?, last_ms = ? WHERE agent = ?",
                 (task_id, self.runs.clock().wall_ms, schedule_id),
             )
-            if done_ms is not None:
-                self._set_plan(schedule_id, DuePlan(done_ms))
-            self._mark_seen(schedule_id, new)
+            if plan is not None:
+                self._set_plan(schedule_id, plan)
+            self._mark_seen(schedule_id, entries)
         recent.appendleft(task_id)
 
     # --- entries of journals ----------------------------------------------------------------------
@@ -231,7 +226,7 @@ class ConfiguredSchedules:
         return None if row is None else ScheduleState(*row)
 
     def initial_state(self, schedule_id: str) -> ScheduleState:
-        return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms(), None, None)
+        return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms())
 
     def _reset(self, schedule_id: str) -> ScheduleState:
         """Store and return the initial state of a new or changed schedule.

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, tzinfo
 from typing import Final
 
+from akshi_mesh.features.schedule.day_words import day_after, days_named, index_of
 from akshi_mesh.features.schedule.moments import Once, local_time, without_own_zone
 from akshi_mesh.features.schedule.repeats import (
     MORNING_HOURS,
@@ -20,25 +21,31 @@ from akshi_mesh.features.schedule.repeats import (
 from akshi_mesh.features.schedule.rows import Rule
 from akshi_mesh.features.schedule.time_words import (
     UnclearTime,
-    days_named,
     explaining,
-    index_of,
     split_clock,
 )
-from akshi_mesh.features.schedule.times import MACHINE_ZONE, Cron, EndingRule, Interval, Recurrence
+from akshi_mesh.features.schedule.times import (
+    EndingRule,
+    EndlessRule,
+)
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import MONTHS, SHORTEST_MONTH_DAYS, WEEKDAYS
 
 _END_FORMS: Final = "a repeating time, and then until DAY, for N days, or for N times"
 _DAY_END: Final = time(23, 59)
-_SHORTEST_DAY_MS: Final = 23 * 3_600_000
+_MINUTE: Final = timedelta(minutes=1)
+_SHORTEST_DAY_MS: Final = 23 * 3_600_000  # when daylight saving starts
+_CLOCK_UNITS_MS: Final = {"minute": 60_000, "hour": 3_600_000}
+_ENDS_AT_ONCE: Final = "would end after the first time; leave out how long each one lasts"
 # A time from 1:00 to 5:59 without a leading zero, am or pm. It may mean the afternoon.
 _NIGHT_CLOCK: Final = re.compile(
     r"(?:(?<![\w:+-])|(?<=\d)T)([1-5]):(\d\d)(?::\d\d)?(?![\d:]| ?[ap]\.?m)", re.IGNORECASE
 )
+_EVERY_N_DAYS: Final = re.compile(r"every (\d+ )?days?")
 # "15.02." or "15.02.2027".
 _DOTTED_DATE: Final = re.compile(r"(?<!at )\b(\d\d?)\.(0?[1-9]|1[0-2])\.(\d{4})?(?!\d)")
-# "Every day 3 times" may mean three times a day, so it is not an end.
+# "until friday", "for the next 2 weeks" or "for 3 times". Without "for", "every day 3 times" may
+# mean three times a day, so it is not an end.
 _END: Final = re.compile(
     r"\b(?:until|till|ending) (?P<until>.{1,60}?)(?= starting| beginning| every|$)"
     r"|\bfor (?:the )?(?:next )?(?:(?P<count>\d{1,3}) ?)?"
@@ -93,61 +100,75 @@ def _with_end(
     text = " ".join(f"{end.string[: end.start()]} {end.string[end.end() :]}".split())
     if _END.search(text):
         raise MalformedInput("has two ends; write one")
-    if re.fullmatch(r"every (\d+ )?days?", text):
+    if _EVERY_N_DAYS.fullmatch(text):
         text = f"on {text}"  # calendar days like those of the end, rather than an interval
+    if end["until"]:
+        return _parse_until(text, end["until"], now_ms, zone, parse)
     rule = _endless(parse(text))
-    # A rule that is due at most once a day ends with a whole day, which suits any time of day.
-    is_daily = not rule.repeats_within(_SHORTEST_DAY_MS)
-    end_day, end_clock = split_clock(
-        end["until"] or "", lambda hour: is_daily and hour in MORNING_HOURS
-    )
-    if is_daily and end_day and end_clock:
+    if end["times"]:
+        return EndingRule(rule, _end_after_times(rule, int(end["times"]), now_ms, zone))
+    count = int(end["count"] or 1)
+    return EndingRule(rule, _end_after_period(rule, count, end["unit"], now_ms, zone))
+
+
+def _parse_until(
+    text: str, until: str, now_ms: int, zone: tzinfo | None, parse: Callable[[str], Rule]
+) -> EndingRule:
+    """Parse the repeating time `text`, which ends on the day or at the time `until`."""
+    rule = _endless(parse(text))
+    is_daily = _is_at_most_daily(rule)
+    end_day, end_clock = split_clock(until, lambda hour: is_daily and hour in MORNING_HOURS)
+    if is_daily and end_clock:
+        if not end_day:
+            raise MalformedInput(_ENDS_AT_ONCE)
         _, rule_clock = split_clock(text, lambda hour: hour in MORNING_HOURS)
         if rule_clock is None:  # in "every day until Friday at 8pm", 8pm belongs to the rule
             rule = _endless(parse(f"at {end_clock:%H:%M} {text}"))
             end_clock = None
-    if is_daily and (end["unit"] in ("minute", "hour") or (end_clock and not end_day)):
-        raise MalformedInput("would end after the first time; leave out how long each one lasts")
-    if not end["until"]:
-        return EndingRule(rule, _end_of_count(end, rule, now_ms, zone, is_daily=is_daily))
 
     today = local_time(now_ms, zone).date()
     first = _occurrence(rule, 1, now_ms, zone)
     ends = [datetime.combine(day, end_clock or _DAY_END) for day in days_named(end_day, today)]
     # On a Friday, "until Friday" means the next one.
-    later = (at for at in ends if at >= first and (at.date() > today or not end_day))
+    later = (end for end in ends if end >= first and (end.date() > today or not end_day))
     return EndingRule(rule, next(later, ends[0]))
 
 
-def _end_of_count(
-    end: re.Match[str], rule: Rule, now_ms: int, zone: tzinfo | None, *, is_daily: bool
-) -> datetime:
-    """Return the last minute of a rule that lasts "for N times", or for a period from its start."""
-    count = int(end["times"] or end["count"] or 1)
-    if end["times"] and is_daily:
+def _end_after_times(rule: EndlessRule, count: int, now_ms: int, zone: tzinfo | None) -> datetime:
+    """Return the last minute of a rule that is due `count` times."""
+    if _is_at_most_daily(rule):
         return datetime.combine(_occurrence(rule, count, now_ms, zone), _DAY_END)
-    if end["times"]:
-        stop = _occurrence(rule, count + 1, now_ms, zone)
-    elif end["unit"] in ("minute", "hour"):
-        span_ms = count * (60_000 if end["unit"] == "minute" else 3_600_000)
-        first_ms = rule.after(now_ms, zone or MACHINE_ZONE) or now_ms
-        stop = _local_minute(first_ms + span_ms, zone)
-    else:
-        first = _occurrence(rule, 1, now_ms, zone)
-        day = days_named(f"in {count} {end['unit']}", first.date())[0]
-        if end["unit"] in ("month", "year"):
-            period = _occurrence(rule, 2, now_ms, zone) - first
-            if period.days >= SHORTEST_MONTH_DAYS:
-                day = day.replace(day=1)  # the first Monday has another date in each month
-        stop = datetime.combine(day, time(0) if is_daily else first.time())
-    return stop - timedelta(minutes=1)
+    return _occurrence(rule, count + 1, now_ms, zone) - _MINUTE
+
+
+def _end_after_period(
+    rule: EndlessRule, count: int, unit: str, now_ms: int, zone: tzinfo | None
+) -> datetime:
+    """Return the last minute of a rule that lasts `count` units from its first due time."""
+    if unit in _CLOCK_UNITS_MS:
+        if _is_at_most_daily(rule):
+            raise MalformedInput(_ENDS_AT_ONCE)
+        first_ms = rule.after(now_ms, zone) or now_ms
+        return _local_minute(first_ms + count * _CLOCK_UNITS_MS[unit], zone) - _MINUTE
+    first = _occurrence(rule, 1, now_ms, zone)
+    day = day_after(first.date(), count, unit)
+    if unit in ("month", "year"):
+        period = _occurrence(rule, 2, now_ms, zone) - first
+        if period.days >= SHORTEST_MONTH_DAYS:
+            day = day.replace(day=1)  # the first Monday has another date in each month
+    return datetime.combine(day, time(0) if _is_at_most_daily(rule) else first.time()) - _MINUTE
+
+
+def _is_at_most_daily(rule: EndlessRule) -> bool:
+    # Such a rule ends with a whole day, so that its end still fits if its time of day is changed.
+    return not rule.repeats_within(_SHORTEST_DAY_MS)
 
 
 def _occurrence(rule: Rule, number: int, now_ms: int, zone: tzinfo | None) -> datetime:
     """Return the local time at which `rule` is due for the `number`th time from now."""
     at_ms = now_ms
     for _ in range(number):
-        at_ms = rule.after(at_ms, zone or MACHINE_ZONE) or at_ms
+        at_ms = rule.after(at_ms, zone) or at_ms
     return _local_minute(at_ms, zone)
 
 
@@ -155,7 +176,7 @@ def _local_minute(at_ms: int, zone: tzinfo | None) -> datetime:
     return local_time(at_ms, zone).replace(tzinfo=None, second=0, microsecond=0)
 
 
-def _endless(rule: Rule) -> Interval | Cron | Recurrence:
+def _endless(rule: Rule) -> EndlessRule:
     """Return `rule` without the end that a moved schedule had. Raises ValueError for `Once`."""
     if isinstance(rule, Once):
         raise ValueError(rule)

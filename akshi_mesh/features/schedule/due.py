@@ -4,7 +4,7 @@ from datetime import tzinfo
 from typing import Final, NamedTuple
 
 from akshi_mesh.features.schedule.moments import describe_moment
-from akshi_mesh.features.schedule.times import MACHINE_ZONE, Times
+from akshi_mesh.features.schedule.times import Times
 
 LATE_MS: Final = 120_000  # a shorter delay, such as a restart, is not worth a remark
 MODEL_WAIT_MS: Final = 30 * 60_000  # covers a network or a model server that starts slowly
@@ -22,10 +22,10 @@ class Occurrence(NamedTuple):
 def occurrence_of(times: Times, due_ms: int, now_ms: int, zone: tzinfo | None) -> Occurrence:
     """Return the occurrence that was due at `due_ms`. A zone of None is the machine's."""
     done_ms = due_ms
-    next_ms = times.after(due_ms, zone or MACHINE_ZONE)
+    next_ms = times.after(due_ms, zone)
     if next_ms is not None and next_ms <= now_ms:
         done_ms = now_ms
-        next_ms = times.after(now_ms, zone or MACHINE_ZONE)
+        next_ms = times.after(now_ms, zone)
     # A run stops waiting for its model halfway to the next run.
     wait_ms = MODEL_WAIT_MS if next_ms is None else min(MODEL_WAIT_MS, (next_ms - now_ms) // 2)
     note = ""

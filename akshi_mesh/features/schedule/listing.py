@@ -9,7 +9,6 @@ from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.operations import ScheduleInfo, why_suspended
 from akshi_mesh.features.schedule.rows import COPIED, HELD_BECAUSE, PAUSED, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
-from akshi_mesh.features.schedule.times import MACHINE_ZONE
 from sync.storage.database import Database
 
 HELD_SHOWN_MAX: Final = 20
@@ -62,7 +61,7 @@ class ScheduleListing:
             agent,
             str(schedule),
             schedule.text,
-            next_ms=times.after(state.done_ms, schedule.zone or MACHINE_ZONE) if times else None,
+            next_ms=times.after(state.done_ms, schedule.zone) if times else None,
             last_ms=state.last_ms,
             **self._last_task(state.task),
             name=name,

@@ -10,9 +10,9 @@ from functools import partial
 from typing import Final, Self
 
 from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.features.schedule.day_words import days_named
 from akshi_mesh.features.schedule.time_words import (
     MORNING,
-    days_named,
     explaining,
     normalized,
     split_clock,

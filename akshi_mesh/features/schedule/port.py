@@ -7,20 +7,17 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import datetime, timedelta
-from functools import partial, reduce
-from operator import or_
+from functools import partial
 from typing import Final
 
 from akshi_mesh.features.schedule.conversational import parse_conversational
 from akshi_mesh.features.schedule.moments import Once, describe_moment
-from akshi_mesh.features.schedule.moving import times_of
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.repeats import parse_rule
-from akshi_mesh.features.schedule.rows import Rule, StoredSchedule
+from akshi_mesh.features.schedule.rows import Rule, StoredSchedule, combined_label
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.features.schedule.times import EndingRule, Interval
-from akshi_mesh.features.schedule.undoing import ScheduleUndo
-from akshi_mesh.process.machine_clock import local_zone_name
+from akshi_mesh.features.schedule.undoing import ScheduleChange, ScheduleUndo
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from identity.trust import Scope
@@ -29,7 +26,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import NOUNS, describe_rule
 from sandbox.ports import PermissionsPort, TaskRun
-from sandbox.rules.labels import CLEAN, HISTORY, Label
+from sandbox.rules.labels import CLEAN, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.tasks.rows import ReceivedTask
 
@@ -60,7 +57,7 @@ class AgentSchedules:
         will_tell_owner: Returns whether an agent's post into a device's chat is announced.
         zone_of: Returns an agent's current `timezone`, which a running task may have changed.
         confirm: Tells the owner of a change, given a sentence and the schedule's text.
-        undo: Confirms the changes to schedules, and records how to undo them.
+        undo: Applies the changes to schedules, and records how to undo them.
     """
 
     stored: StoredSchedules
@@ -103,10 +100,9 @@ class AgentSchedules:
         if request.kind != "remind":
             planned = replace(planned, typed_urls=typed_urls)
         try:
-            schedule = self.stored.add(planned)
+            schedule = self.undo.apply(task, ScheduleChange("set", planned))
         except MalformedInput as full:
             raise ActFailed(FaultCode.INVALID, full.why) from full
-        self.undo.record(task, confirmation(schedule, "set"), None, schedule, None)
         self.count_added(task.agent)
         is_told = self.will_tell_owner(task.agent, schedule.creator)
         is_utc = datetime.now().astimezone().utcoffset() == timedelta(0)
@@ -116,7 +112,7 @@ class AgentSchedules:
                 self.confirm(task, _NOT_NOTIFIED, "")
             if may_be_off and not (isinstance(schedule.rule, Once) and schedule.rule.is_delay):
                 self.confirm(task, "This time is in UTC. If you are not, say where you are.", "")
-            return f"{NOUNS[schedule.kind]} set: {times_of(schedule)}."
+            return f"{NOUNS[schedule.kind]} set: {schedule.describe_times()}."
         lines = [f"Scheduled {_describe(schedule)}.", "Tell the user this time and its zone."]
         if is_told:
             lines.append("It will arrive in this conversation, and as a notification.")
@@ -145,8 +141,7 @@ class AgentSchedules:
 
     @refuse_without_storage()
     def label_of_listing(self, task: TaskRun) -> Label:
-        stored = self.stored.of_agent(task.agent, limit=LISTED_MAX)
-        return reduce(or_, (item.label or Label.unknown(HISTORY) for item in stored), CLEAN)
+        return combined_label(self.stored.of_agent(task.agent, limit=LISTED_MAX))
 
     @refuse_without_storage()
     def cancel(self, task: TaskRun, name: str) -> str:
@@ -158,21 +153,15 @@ class AgentSchedules:
                 schedule_id = f"{task.agent}/{name}"
                 why = f"only the user can remove it: akshi-node schedule remove {schedule_id}"
             raise ActFailed(FaultCode.INVALID, why)
-        self.remove(task, schedule)
+        self.undo.apply(task, ScheduleChange("canceled", schedule))
         return f"Canceled {schedule.name}."
 
     @refuse_without_storage()
     def can_undo_cancel(self, task: TaskRun, name: str) -> bool:
         schedule = self.stored.find(f"{task.agent}/{name.removeprefix(f'{task.agent}/')}")
-        return schedule is not None and self.can_undo_removal(task, schedule)
-
-    def can_undo_removal(self, task: TaskRun, schedule: StoredSchedule) -> bool:
-        return self.undo.may_skip_approval(task, confirmation(schedule, "canceled"), schedule, None)
-
-    def remove(self, task: TaskRun, schedule: StoredSchedule) -> None:
-        before = self.undo.snapshot(schedule)
-        self.stored.remove(schedule)
-        self.undo.record(task, confirmation(schedule, "canceled"), schedule, None, before)
+        if schedule is None:
+            return False
+        return self.undo.may_skip_approval(task, ScheduleChange("canceled", schedule))
 
     def _plan(self, task: TaskRun, request: ScheduleRequest) -> StoredSchedule:
         """Validate a request against the clock and the limits."""
@@ -240,14 +229,3 @@ def _describe(schedule: StoredSchedule) -> str:
     if not isinstance(schedule.rule, Once):
         due = f"{describe_rule(str(schedule.rule))}, next {due}"
     return f"{schedule.name} ({schedule.kind}; {due})"
-
-
-def confirmation(schedule: StoredSchedule, verb: str) -> str:
-    """Return the sentence that tells the owner what happened to a schedule."""
-    if verb == "canceled" and not isinstance(schedule.rule, Once):
-        schedule = replace(schedule, due_ms=None)  # it has no next time
-    times = times_of(schedule)
-    zone = str(schedule.zone or local_zone_name()).removeprefix("Etc/")
-    if schedule.due_ms is not None and not times.endswith(zone):
-        times += f" ({zone})"
-    return ", ".join(filter(None, (f"{NOUNS[schedule.kind]} {schedule.name} {verb}", times))) + ":"

@@ -16,6 +16,7 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from functools import partial
 from typing import Final, NamedTuple
 
+from akshi_mesh.features.schedule.day_words import days_named, index_of
 from akshi_mesh.features.schedule.moments import (
     Once,
     is_near,
@@ -26,13 +27,17 @@ from akshi_mesh.features.schedule.moments import (
 from akshi_mesh.features.schedule.time_words import (
     MORNING,
     UnclearTime,
-    days_named,
     explaining,
-    index_of,
     normalized,
     split_clock,
 )
-from akshi_mesh.features.schedule.times import CRON_FIELDS, MACHINE_ZONE, Cron, Interval, Recurrence
+from akshi_mesh.features.schedule.times import (
+    CRON_FIELDS,
+    Cron,
+    EndlessRule,
+    Interval,
+    Recurrence,
+)
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import MONTHS, SHORTEST_MONTH_DAYS, WEEKDAYS
 from sync.clock import DAY_MS
@@ -68,6 +73,9 @@ _END: Final = re.compile(
     r"|\bfor (the next )?\d+ ?(minute|hour|day|week|month|year)|\d times$"
 )
 _START: Final = re.compile(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? ")
+_WITHOUT_UNIT: Final = re.compile(r"every( \d+)?")
+_NTH_WEEKDAY: Final = re.compile(r"(?:last|([1-4])(?:st|nd|rd|th)) (\w+)")  # "2nd friday"
+_DAY_NUMBER: Final = re.compile(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?")  # "15th", "day 15"
 _NO_END: Final = (
     "has an end, but a repeating schedule cannot end automatically; leave out the end, and add "
     "one reminder on the last day that says to cancel it"
@@ -81,6 +89,15 @@ class UnsupportedEnd(UnclearTime):
     """A repeating time has an end, such as "until Friday". See `conversational.py` for those."""
 
 
+class _Start(NamedTuple):
+    """When a repetition starts, and how much of that the user has said."""
+
+    day: date
+    clock: time | None
+    is_given: bool
+    is_day_given: bool
+
+
 class _Days(NamedTuple):
     """The days on which a schedule is due, in the terms of both Cron and Recurrence."""
 
@@ -91,7 +108,7 @@ class _Days(NamedTuple):
 
 def parse_rule(
     when: str, now_ms: int, zone: tzinfo | None, old: time | None = None
-) -> Once | Interval | Cron | Recurrence:
+) -> Once | EndlessRule:
     """Parse a repeating time, `cron FIELDS` or a point in time. Raises MalformedInput.
 
     When a schedule is moved, `old` is its time of day, which stays unless `when` names another.
@@ -113,47 +130,58 @@ def is_repeating(when: str) -> bool:
 
 def parse_repeat(
     when: str, now_ms: int, zone: tzinfo | None, old: time | None = None
-) -> Interval | Cron | Recurrence:
+) -> EndlessRule:
     """Parse a repeating time. See `parse_rule` for `old`. Raises MalformedInput."""
     with explaining(when, _FORMS):
         text = normalized_repeat(without_own_zone(when, now_ms, zone))
         if _END.search(text):
             raise UnsupportedEnd(when, _NO_END)
-        text, *start = _START.split(text)
+        text, *start_texts = _START.split(text)
         interval = _parse_interval(text)
-        if interval is not None and not start:
+        if interval is not None and not start_texts:
             return interval
-        if re.fullmatch(r"every( \d+)?", text):
+        if _WITHOUT_UNIT.fullmatch(text):
             raise ValueError(text)
-
-        now = local_time(now_ms, zone).replace(tzinfo=None)
-        start_day_text, start_clock = split_clock(" ".join(start))
-        start_day = days_named(start_day_text, now.date())[0]  # today, unless a day is named
-        if start_day < now.date():
-            raise past_error(now_ms, zone)
+        start = _parse_start(" ".join(start_texts), now_ms, zone)
         if interval is not None and interval.ms % DAY_MS:  # whole days follow the calendar instead
-            return _interval_from(datetime.combine(start_day, start_clock or MORNING), interval)
+            return _interval_from(datetime.combine(start.day, start.clock or MORNING), interval)
+        return _calendar_rule(text, start, now_ms, zone, old)
 
-        day_text, clock = _split_time_of_day(text, old)
-        if clock and start_clock and clock != start_clock:
-            raise MalformedInput("has two times of day; write one")
-        earliest = datetime.combine(start_day, clock or start_clock or old or MORNING)
-        if earliest <= now and not start_day_text:
-            earliest += timedelta(days=1)
-        count, days = _parse_period(day_text, earliest.date(), has_start=bool(start))
 
-        # Prefer cron, which runtime.toml can hold, unless it would first be due before the start.
-        if days.cron_fields and count == 1:
-            cron = Cron.parse(f"{earliest.minute} {earliest.hour} {days.cron_fields}")
-            first_ms = cron.after(now_ms, zone or MACHINE_ZONE) or now_ms
-            if local_time(first_ms, zone).date() >= start_day:
-                return cron
-        if days.first is None:
-            raise MalformedInput("cannot have a later start or a gap; write a single day for that")
-        first = datetime.combine(days.first, earliest.time())
-        if days.unit == "y":
-            return Recurrence(12 * count, "mo", first)
-        return Recurrence(count, days.unit, first)
+def _parse_start(text: str, now_ms: int, zone: tzinfo | None) -> _Start:
+    """Parse the words after "starting". Without a day, the start is today."""
+    today = local_time(now_ms, zone).date()
+    day_text, clock = split_clock(text)
+    day = days_named(day_text, today)[0]
+    if day < today:
+        raise past_error(now_ms, zone)
+    return _Start(day, clock, is_given=bool(text), is_day_given=bool(day_text))
+
+
+def _calendar_rule(
+    text: str, start: _Start, now_ms: int, zone: tzinfo | None, old: time | None
+) -> Cron | Recurrence:
+    """Parse a rule that is due at one time of day, on certain days."""
+    day_text, clock = _split_time_of_day(text, old)
+    if clock and start.clock and clock != start.clock:
+        raise MalformedInput("has two times of day; write one")
+    earliest = datetime.combine(start.day, clock or start.clock or old or MORNING)
+    if earliest <= local_time(now_ms, zone).replace(tzinfo=None) and not start.is_day_given:
+        earliest += timedelta(days=1)
+    count, days = _parse_period(day_text, earliest.date(), has_start=start.is_given)
+
+    # Prefer cron, which runtime.toml can hold, unless it would first be due before the start.
+    if days.cron_fields and count == 1:
+        cron = Cron.parse(f"{earliest.minute} {earliest.hour} {days.cron_fields}")
+        first_ms = cron.after(now_ms, zone) or now_ms
+        if local_time(first_ms, zone).date() >= start.day:
+            return cron
+    if days.first is None:
+        raise MalformedInput("cannot have a later start or a gap; write a single day for that")
+    first = datetime.combine(days.first, earliest.time())
+    if days.unit == "y":
+        return Recurrence(12 * count, "mo", first)
+    return Recurrence(count, days.unit, first)
 
 
 def normalized_repeat(when: str) -> str:
@@ -225,11 +253,11 @@ def _parse_days(text: str, unit: str, earliest: date) -> _Days:
 
     if unit == "month" and text in _MONTH_ENDS:
         return _Days(f"{_MONTH_ENDS[text]} * *", "mo", None)
-    nth = re.fullmatch(r"(?:last|([1-4])(?:st|nd|rd|th)) (\w+)", text)
+    nth = _NTH_WEEKDAY.fullmatch(text)
     if unit == "month" and nth and (weekday := index_of(nth[2], WEEKDAYS)) is not None:
         position = f"#{nth[1]}" if nth[1] else "L"
         return _Days(f"* * {weekday + 1}{position}", "mo", None)
-    ordinal = re.fullmatch(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?", text)
+    ordinal = _DAY_NUMBER.fullmatch(text)
     if unit in ("", "month") and (ordinal or not text):
         first = days_named(f"{ordinal[1]}th" if ordinal else "", earliest)[0]
         # Cron would skip the months that are too short, whereas a Recurrence uses their last day.

@@ -8,7 +8,6 @@ from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.listing import describe_held
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, RESTORED, select, zone_if_known
-from akshi_mesh.features.schedule.times import MACHINE_ZONE
 from sync.storage.database import Database
 
 
@@ -76,7 +75,7 @@ def _skip_configured(database: Database, now_ms: int) -> list[str]:
         if times is None:
             continue
         zone = zone_if_known(timezone)
-        due_ms = times.after(done_ms, zone or MACHINE_ZONE)
+        due_ms = times.after(done_ms, zone)
         if due_ms is not None and due_ms <= now_ms:
             database.execute(
                 "UPDATE schedules SET done_ms = ?, original_ms = NULL WHERE agent = ?",

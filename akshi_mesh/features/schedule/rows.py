@@ -5,25 +5,19 @@
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Any, Final
 
 from akshi_mesh.features.schedule.clock import DuePlan
-from akshi_mesh.features.schedule.moments import Once
-from akshi_mesh.features.schedule.times import (
-    MACHINE_ZONE,
-    Cron,
-    EndingRule,
-    Interval,
-    Recurrence,
-    parse_repeating,
-)
+from akshi_mesh.features.schedule.moments import Once, describe_moment
+from akshi_mesh.features.schedule.times import EndingRule, EndlessRule, parse_repeating
 from identity.trust import Scope
 from sandbox.capabilities.assistant.schedules import Kind
 from sandbox.errors import MalformedInput
-from sandbox.rules.labels import CLEAN, Label
+from sandbox.formats.schedule_words import describe_rule
+from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.storage.database import Database
 from sync.tasks.device_context import DeviceContext
@@ -83,7 +77,7 @@ HELD_BECAUSE: Final = {
     CLOCK_SKIPPED: "it fell due while the clock skipped more than a month",
     RESTORED: "the node was restored, and it may have run after the backup",
 }
-Rule = Once | Interval | Cron | Recurrence | EndingRule
+Rule = Once | EndlessRule | EndingRule
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,7 +131,23 @@ class StoredSchedule:
 
     def after(self, at_ms: int) -> int | None:
         """Return the first due time after `at_ms`, or None if the schedule has ended by then."""
-        return self.rule.after(at_ms, self.zone or MACHINE_ZONE)
+        return self.rule.after(at_ms, self.zone)
+
+    def describe_times(self) -> str:
+        """Say when the schedule is due, as in `every day at 7:00, next on Monday 2027-…`."""
+        times = [] if isinstance(self.rule, Once) else [describe_rule(str(self.rule))]
+        if self.due_ms is not None:
+            due = describe_moment(self.due_ms, self.zone)
+            times.append(f"next on {due}" if times else due)
+        return ", ".join(times)
+
+
+def combined_label(schedules: Iterable[StoredSchedule]) -> Label:
+    """Return the label that a task takes on by reading the text of `schedules`."""
+    label = CLEAN
+    for schedule in schedules:
+        label |= schedule.label or Label.unknown(HISTORY)
+    return label
 
 
 def zone_if_known(name: str | None) -> tzinfo | None:

@@ -1,4 +1,4 @@
-"""Read the parts of a time in English: a duration, a time of day, and a day.
+"""Normalize a time in English, and split off its time of day. `day_words.py` reads the rest.
 
 The functions take text from `normalized`. They raise ValueError for text that they do not know, and
 MalformedInput for ambiguous text. `explaining` puts the user's text in front of that message.
@@ -7,12 +7,12 @@ MalformedInput for ambiguous text. `explaining` puts the user's text in front of
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import date, datetime, time, timedelta
+from datetime import datetime, time
+from functools import partial
 from typing import Final
 
 from akshi_mesh.errors import UsageError
 from sandbox.errors import MalformedInput
-from sandbox.formats.schedule_words import MONTHS, WEEKDAYS
 
 MORNING: Final = time(9)  # for a day without a time
 # The hour that a part of the day stands for, and the hours that it can qualify.
@@ -46,6 +46,7 @@ _WORD_REWRITES: Final = (
     (re.compile(r"(?<!in )(?<!every )\btwenty[ -]second\b"), "22nd"),
     (re.compile(r"(?<=the )second\b|\bsecond(?= (of|\w{0,6}day|week|month)\b)"), "2nd"),
 )
+# These apply, in order, once numbers are digits.
 _REWRITES: Final = (
     (re.compile(r"\bfortnightly\b"), "every 2 weeks"),
     (re.compile(r"\b(a |1 )?fortnight\b"), "2 weeks"),
@@ -57,8 +58,8 @@ _REWRITES: Final = (
     (re.compile(r"\b(working|business) day"), "weekday"),
     (re.compile(r"\btonight\b"), "today night"),
     (re.compile(r"\bthis (?=morning|afternoon|evening)"), "today "),
-    (re.compile(r"(?<=\d)t(?=\d\d?:)"), " "),
-    (re.compile(r"\b(\d\d?)\.(\d\d ?[ap]m)"), r"\1:\2"),
+    (re.compile(r"(?<=\d)t(?=\d\d?:)"), " "),  # the T in an ISO 8601 time
+    (re.compile(r"\b(\d\d?)\.(\d\d ?[ap]m)"), r"\1:\2"),  # "7.30pm"
     (re.compile(r"(?<!and a )\bhalf (an )?hour"), "30 minutes"),
     (re.compile(r"\b(a )?quarter (of an )?hour"), "15 minutes"),
     (re.compile(r"\ban? (?=minute|hour|day|week|month|year|second)"), "1 "),
@@ -79,22 +80,11 @@ _BARE_HOUR: Final = re.compile(
 _OFF_THE_HOUR: Final = re.compile(
     r"\b([0-5]?\d) (?:(?:minutes? )?(past)|minutes? to) (\d\d?(?::00)?(?: ?[ap]m)?)(?= |$)"
 )
-# "in 2 days", or "1 week from tomorrow".
-_LATER: Final = re.compile(
-    r"(?:in |(?=.{1,20} (?:from|after) ))(?P<count>\d+) ?(?P<unit>d|w|month|year)(?:ay|eek)?s?"
-    r"(?: (?:from|after) (?P<start>.+))?"
-)
-# "end month", "15th next month" or "last friday in march", without the filler words.
-_DAY_OF_MONTH: Final = re.compile(
-    r"(?:end|(?P<nth>last|\d\d?(?=st|nd|rd|th))(?:st|nd|rd|th)?(?: (?P<kind>\w{0,6}day|\w{3}))??)"
-    r" (?:in )?(?P<month>next month|\w+)"
-)
 # "evening", or "8 in the evening".
 _DAY_PART: Final = re.compile(
     r"(?:\b(\d\d?) (?=in the))?(?:in the )?\b(morning|afternoon|evening|night)\b"
 )
 _FILLER: Final = frozenset({"at", "on", "this", "the", "of"})
-_DAYS_AHEAD: Final = {"": (0, 1), "today": (0,), "tomorrow": (1,), "day after tomorrow": (2,)}
 
 
 class UnclearTime(MalformedInput):
@@ -158,19 +148,20 @@ def split_clock(
     count, past, hour_text = found.groups()
     offset_minutes = int(count) if past else -int(count)
     rest = f"{text[: found.start()]} {text[found.end() :]}".split()
-
-    def is_next(hour: int) -> bool:
-        assert now is not None
-        minute_of_day = (hour * 60 + offset_minutes) % _DAY_MINUTES
-        minutes_ahead = (minute_of_day - now.hour * 60 - now.minute) % _DAY_MINUTES
-        return minute_of_day // 60 not in _NIGHT_HOURS and 0 < minutes_ahead <= _DAY_MINUTES // 2
-
-    is_alone = now is not None and _FILLER.issuperset(rest)
+    if now is not None and _FILLER.issuperset(rest):
+        is_meant = partial(_is_upcoming, offset_minutes=offset_minutes, now=now)
     text = " ".join((*rest, "at", hour_text))
-    days, on_the_hour = _split_clock(text, is_next if is_alone else is_meant, offset_minutes)
+    days, on_the_hour = _split_clock(text, is_meant, offset_minutes)
     if on_the_hour is None:
         raise ValueError(text)
     return days, time(*divmod(on_the_hour.hour * 60 + offset_minutes, 60))
+
+
+def _is_upcoming(hour: int, offset_minutes: int, now: datetime) -> bool:
+    """Return whether `hour` plus the offset is within the next 12 hours, and not at night."""
+    minute_of_day = (hour * 60 + offset_minutes) % _DAY_MINUTES
+    minutes_ahead = (minute_of_day - now.hour * 60 - now.minute) % _DAY_MINUTES
+    return minute_of_day // 60 not in _NIGHT_HOURS and 0 < minutes_ahead <= _DAY_MINUTES // 2
 
 
 def _split_clock(
@@ -223,90 +214,3 @@ def _meant_hour(hour: int, is_meant: Callable[[int], bool], offset_minutes: int 
         night = f" (at night, 0{early}:00)" if early in _NIGHT_HOURS else ""
         choice = f"{early}:00 or {early + 12}:00{night}"
     raise MalformedInput(f"is ambiguous; write {choice}")
-
-
-def days_named(text: str, today: date) -> list[date]:
-    """Return the days that `text` can mean, nearest first. On a Friday, `friday` includes today."""
-    if text in _DAYS_AHEAD:
-        return [today + timedelta(days=offset) for offset in _DAYS_AHEAD[text]]
-    if (weekday := index_of(re.sub("^next week | next week$", "", text), WEEKDAYS)) is not None:
-        ahead = (weekday - today.weekday()) % 7
-        offsets = (7 + weekday - today.weekday(),) if "next" in text else (ahead, ahead + 7)
-        return [today + timedelta(days=offset) for offset in offsets]
-    if later := _LATER.fullmatch(text):
-        start = days_named(later["start"] or "", today)[0]
-        count = int(later["count"]) * {"w": 7, "year": 12}.get(later["unit"], 1)  # days or months
-        if later["unit"] in ("month", "year"):
-            return [months_after(start, count)]
-        return [start + timedelta(days=count)]
-    if day := _day_of_month(re.sub(r"^(next month) (.+)", r"\2 \1", text), today):
-        return [day]
-    first, _, rest = text.partition(" ")
-    if first == "next" and index_of(rest, WEEKDAYS) is not None:
-        raise MalformedInput(f"is ambiguous; write {rest} for the coming one, or give the date")
-    if text in ("next week", "next month", "next year", "weekend", "next weekend"):
-        raise MalformedInput("is ambiguous; write the weekday or the date")
-    if first in _DAYS_AHEAD or index_of(first, WEEKDAYS) is not None:  # as in "friday 2027-03-05"
-        named = days_named(first, today)
-        days = [day for day in days_named(rest, today) if day.weekday() == named[0].weekday()]
-        if days and (first not in _DAYS_AHEAD or days[0] in named):
-            return days
-        raise MalformedInput("is ambiguous, because the weekday and the date disagree")
-    return _dates(text, today)
-
-
-def _day_of_month(text: str, today: date) -> date | None:
-    """Return the day that a text such as `2nd tuesday next month` names, or None for other text."""
-    found = _DAY_OF_MONTH.fullmatch(text)
-    if found is None:
-        return None
-    kind = found["kind"] or "day"
-    weekdays = {"day": range(7), "weekday": range(5)}.get(kind) or [index_of(kind, WEEKDAYS)]
-    months_ahead = {"month": [0], "next month": [1]}.get(found["month"], [])
-    if (month := index_of(found["month"], MONTHS)) is not None:
-        months_ahead = [(month + 1 - today.month) % 12 + extra for extra in (0, 12)]
-    day = None
-    for count in months_ahead:  # for a named month: this year, then next year if the day has passed
-        first = months_after(today.replace(day=1), count)
-        days = [first + timedelta(days=offset) for offset in range(31)]
-        days = [at for at in days if at.month == first.month and at.weekday() in weekdays]
-        nth = len(days) if found["nth"] in (None, "last") else int(found["nth"])
-        day = days[nth - 1] if 0 < nth <= len(days) else None
-        if day is None or day >= today:
-            break
-    return day
-
-
-def _dates(text: str, today: date) -> list[date]:
-    """Like `days_named`, for `2027-03-14`, `14th`, `14 march` and `march 14th 2027`."""
-    if iso := re.fullmatch(r"(\d{4})[-/](\d\d?)[-/](\d\d?)", text):
-        return [date(*map(int, iso.groups()))]
-    if re.fullmatch(r"\d\d?[./]\d\d?([./]\d*)?", text):
-        raise MalformedInput("is ambiguous; write a date as YEAR-MONTH-DAY, and a time as 18:30")
-    if ordinal := re.fullmatch(r"([1-9]|[12]\d|3[01])(st|nd|rd|th)", text):
-        number = int(ordinal[1])
-        firsts = (months_after(today.replace(day=1), count) for count in range(4))
-        days = (first + timedelta(days=number - 1) for first in firsts)
-        return [day for day in days if day.day == number and day >= today]
-    first, second, *year = re.sub(r"(?<=\d)(st|nd|rd|th)\b", "", text).split()
-    day, name = (first, second) if first.isdecimal() else (second, first)
-    if (month := index_of(name, MONTHS)) is None or len(year) > 1:
-        raise ValueError(text)
-    if year:
-        return [date(int(year[0]), month + 1, int(day))]
-    if (month + 1, int(day)) < (today.month, today.day):
-        return [date(today.year + 1, month + 1, int(day))]
-    return [date(today.year, month + 1, int(day))]
-
-
-def months_after(day: date, count: int) -> date:
-    """Return the same day `count` months later, or the last day of a shorter month."""
-    year, month_index = divmod(day.year * 12 + day.month + count, 12)  # of the following month
-    last = date(year, month_index + 1, 1) - timedelta(days=1)
-    return last.replace(day=min(day.day, last.day))
-
-
-def index_of(word: str, names: Sequence[str]) -> int | None:
-    """Return the position of the name that starts with `word`, which has at least 3 letters."""
-    matches = (index for index, name in enumerate(names) if name.lower().startswith(word))
-    return next(matches, None) if len(word) >= 3 else None

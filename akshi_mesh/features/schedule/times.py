@@ -1,7 +1,7 @@
 """Calculate when a rule is due: at regular intervals, or at the local times of a cron expression.
 
 Times are milliseconds since 1970-01-01 UTC. Nothing here reads a clock; `MachineZone` asks the
-operating system for the offset of a local time.
+operating system for the offset of a local time. A zone of None is the machine's.
 """
 
 import re
@@ -13,7 +13,7 @@ from typing import Protocol, Self
 
 from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.schedule.time_words import months_after
+from akshi_mesh.features.schedule.day_words import months_after
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import CRON_MACROS
 
@@ -53,13 +53,10 @@ class MachineZone(tzinfo):
         return datetime.fromtimestamp(seconds).replace(tzinfo=self)
 
 
-MACHINE_ZONE = MachineZone()
-
-
 class Times(Protocol):
     """The due times of a schedule."""
 
-    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:
+    def after(self, at_ms: int, zone: tzinfo | None = None) -> int | None:
         """Return the first due time after `at_ms`, or None if there is none."""
 
 
@@ -92,7 +89,7 @@ class Interval:
     def __str__(self) -> str:
         return f"every {self.text}"
 
-    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:  # noqa: ARG002
+    def after(self, at_ms: int, zone: tzinfo | None = None) -> int | None:  # noqa: ARG002
         return at_ms + self.ms
 
     def repeats_within(self, span_ms: int) -> bool:
@@ -156,10 +153,11 @@ class Cron:
         *fields, weekdays = CRON_MACROS.get(self.text, self.text).split()
         return " ".join((*fields, ",".join(map(_unwrapped, weekdays.split(",")))))
 
-    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:
+    def after(self, at_ms: int, zone: tzinfo | None = None) -> int | None:
         from cronsim import CronSim
 
-        if zone is MACHINE_ZONE:
+        if zone is None:
+            zone = MachineZone()
             time.tzset()  # libc caches the time zone, which may have changed
         try:
             for due in CronSim(self._expanded, datetime.fromtimestamp(at_ms // 1_000, zone)):
@@ -208,7 +206,7 @@ class Recurrence:
     def _longest_ms(self) -> int:
         return self.count * _UNIT_MINUTES[self.unit] * 60_000
 
-    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:
+    def after(self, at_ms: int, zone: tzinfo | None = None) -> int | None:
         try:
             number = max(0, (at_ms - self._due_ms(0, zone)) // self._longest_ms - 1)
             while (due_ms := self._due_ms(number, zone)) <= at_ms:
@@ -217,7 +215,7 @@ class Recurrence:
             return None
         return due_ms
 
-    def _due_ms(self, number: int, zone: tzinfo) -> int:
+    def _due_ms(self, number: int, zone: tzinfo | None) -> int:
         local = self.start
         elapsed_ms = 0
         if self.unit == "mo":
@@ -226,24 +224,26 @@ class Recurrence:
             local += timedelta(milliseconds=number * self._longest_ms)
         else:
             elapsed_ms = number * self._longest_ms
-        moment = local if zone is MACHINE_ZONE else local.replace(tzinfo=zone)
-        return round(moment.timestamp()) * 1_000 + elapsed_ms
+        return round(local.replace(tzinfo=zone).timestamp()) * 1_000 + elapsed_ms
 
     def repeats_within(self, span_ms: int) -> bool:
         return self._longest_ms < span_ms
+
+
+EndlessRule = Interval | Cron | Recurrence
 
 
 @dataclass(frozen=True, slots=True)
 class EndingRule:
     """A repeating rule that is not due after the minute `until`, which is a local time."""
 
-    rule: Interval | Cron | Recurrence
+    rule: EndlessRule
     until: datetime
 
     def __str__(self) -> str:
         return f"{self.rule} until {self.until.isoformat(timespec='minutes')}"
 
-    def after(self, at_ms: int, zone: tzinfo = MACHINE_ZONE) -> int | None:
+    def after(self, at_ms: int, zone: tzinfo | None = None) -> int | None:
         due_ms = self.rule.after(at_ms, zone)
         if due_ms is None:
             return None
@@ -254,14 +254,14 @@ class EndingRule:
         return self.rule.repeats_within(span_ms)
 
 
-def parse_repeating(text: str) -> Interval | Cron | Recurrence | EndingRule:
+def parse_repeating(text: str) -> EndlessRule | EndingRule:
     """Parse the `str` of a repeating rule."""
     text, _, until = text.partition(" until ")
     rule = _parse_endless(text)
     return EndingRule(rule, datetime.fromisoformat(until)) if until else rule
 
 
-def _parse_endless(text: str) -> Interval | Cron | Recurrence:
+def _parse_endless(text: str) -> EndlessRule:
     if found := re.fullmatch(r"every (\d+)([a-z]+) from (.+)", text):
         return Recurrence(int(found[1]), found[2], datetime.fromisoformat(found[3]))
     word, _, rest = text.partition(" ")

@@ -1,45 +1,56 @@
-"""Confirm an agent's change to a schedule, and with `ask_less`, record how to undo it."""
+"""Apply an agent's change to a schedule, confirm it to the owner, and record how to undo it.
+
+Only an agent with the setting `ask_less` has its changes recorded. It may make some changes without
+approval, because the owner is shown them in full and can undo the turn (the task) that made them.
+"""
 
 import json
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
-from typing import Any, Self
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Literal
 
 from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.moments import Once
-from akshi_mesh.features.schedule.moving import times_of
 from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
+from akshi_mesh.process.machine_clock import local_zone_name
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import MalformedInput
+from sandbox.formats.schedule_words import NOUNS
 from sandbox.ports import TaskRun
 from sandbox.rules import undoable
 from sync.storage.database import Database
 
+# A copy of a schedule's database rows, by table and column. See `_to_json` for the values.
+_Snapshot = dict[str, dict[str, Any]]
+
 
 @dataclass(frozen=True, slots=True)
-class ScheduleSnapshot:
-    """A copy of a schedule's database rows."""
+class ScheduleChange:
+    """A change that an agent asks for. "set" and "snoozed" both add a new schedule."""
 
-    rows: dict[str, dict[str, Any]]  # by table and column; see `_to_json` for the values
+    verb: Literal["set", "snoozed", "moved", "canceled"]
+    schedule: StoredSchedule  # with its new time, unless it is canceled
+    moved_from: StoredSchedule | None = None  # only for "moved"
 
-    @classmethod
-    def take(cls, database: Database, schedule: StoredSchedule) -> Self:
-        rows = {}
-        for table, columns, key_column, key in (
-            ("stored_schedules", f"number, {COLUMN_NAMES}", "number", schedule.number),
-            ("schedule_outcomes", "schedule, post, failed_ms", "schedule", schedule.id),
-        ):
-            sql = f"SELECT {columns} FROM {table} WHERE {key_column} = ?"  # noqa: S608 - constants
-            if row := database.row(sql, (key,)):
-                rows[table] = dict(zip(columns.split(", "), map(_to_json, row), strict=True))
-        return cls(rows)
+    def summary(self) -> str:
+        """Say what happened, as in `Reminder r1 set, Monday 2027-…`."""
+        schedule = self.schedule
+        if self.verb == "canceled" and not isinstance(schedule.rule, Once):
+            schedule = replace(schedule, due_ms=None)  # it has no next time
+        times = schedule.describe_times()
+        zone = str(schedule.zone or local_zone_name()).removeprefix("Etc/")
+        if schedule.due_ms is not None and not times.endswith(zone):
+            times += f" ({zone})"
+        action = f"{NOUNS[schedule.kind]} {schedule.name} {self.verb}"
+        return f"{action}, {times}" if times else action
 
-    def write(self, database: Database) -> None:
-        for table, values in self.rows.items():
-            marks = ", ".join("?" * len(values))
-            sql = f"REPLACE INTO {table} ({', '.join(values)}) VALUES ({marks})"  # noqa: S608 - from `take`
-            database.execute(sql, [_from_json(value) for value in values.values()])
+    def in_full(self) -> UndoableChange:
+        """Describe the change with the schedule's whole text, and both times of a move."""
+        lines = self.schedule.text.split("\n")
+        if old := self.moved_from:
+            lines += (f"- {old.describe_times()}", f"+ {self.schedule.describe_times()}")
+        return UndoableChange.shown_whole(self.summary(), self.schedule.text, lines)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +58,7 @@ class _UndoRecord:
     """What is needed to undo a change. It is stored as JSON, in `turn_changes.schedule`."""
 
     number: int  # the schedule's primary key
-    rows: dict[str, dict[str, Any]]  # the `ScheduleSnapshot` from before the change, if any
+    rows: _Snapshot  # from before the change; empty for a new schedule
     time: list[object] | None  # `_time_of` the schedule after the change, if it still exists
 
     @property
@@ -61,11 +72,7 @@ class _UndoRecord:
 
 @dataclass(eq=False, repr=False)
 class ScheduleUndo:
-    """Confirms, records and reverts an agent's changes to schedules.
-
-    A change goes from `old` to `new`. If it creates a schedule, `old` is None, and if it cancels
-    one, `new` is None. `sentence` is the node's confirmation of the change.
-    """
+    """Applies, confirms and reverts an agent's changes to schedules."""
 
     stored: StoredSchedules
     turns: Callable[[], UndoableTurns]
@@ -74,59 +81,60 @@ class ScheduleUndo:
     def __post_init__(self) -> None:
         self._db = self.stored.runs.database
 
-    def may_skip_approval(
-        self, task: TaskRun, sentence: str, old: StoredSchedule, new: StoredSchedule | None
-    ) -> bool:
-        """Return whether moving `old` to `new`, or canceling it, needs no approval."""
+    def may_skip_approval(self, task: TaskRun, change: ScheduleChange) -> bool:
+        """Return whether a move or a cancellation needs no approval."""
         now_ms = self.stored.clock.now_ms()
-        if new is None:
-            has_time = undoable.covers_cancel(due_ms=old.due_ms, now_ms=now_ms)
-        else:
+        due_ms = change.schedule.due_ms
+        if old := change.moved_from:
             has_time = undoable.covers_move(
-                is_reminder=old.kind == "remind",
-                old_ms=old.due_ms,
-                new_ms=new.due_ms,
-                now_ms=now_ms,
+                is_reminder=old.kind == "remind", old_ms=old.due_ms, new_ms=due_ms, now_ms=now_ms
             )
-        return has_time and self.turns().may_skip_approval(
-            task, _described(sentence, old, new), is_schedule=True
-        )
+        else:
+            has_time = undoable.covers_cancel(due_ms=due_ms, now_ms=now_ms)
+        return has_time and self.turns().may_skip_approval(task, change.in_full(), is_schedule=True)
 
-    def snapshot(self, schedule: StoredSchedule) -> ScheduleSnapshot:
-        return ScheduleSnapshot.take(self._db, schedule)
+    def apply(self, task: TaskRun, change: ScheduleChange) -> StoredSchedule:
+        """Make a change in the caller's transaction, and return the schedule as it was stored.
 
-    def record(
-        self,
-        task: TaskRun,
-        sentence: str,
-        old: StoredSchedule | None,
-        new: StoredSchedule | None,
-        before: ScheduleSnapshot | None,
-    ) -> None:
-        """Confirm a change, in the transaction that makes it. `before` is the snapshot of `old`."""
-        schedule = new or old
-        assert schedule is not None, "something has changed"
+        Raises:
+            MalformedInput: The node has too many schedules to add another.
+        """
+        schedule = change.schedule
+        is_new = change.verb in ("set", "snoozed")
+        before = {} if is_new else _take_snapshot(self._db, schedule)
+        if is_new:
+            schedule = self.stored.add(schedule)
+        elif change.verb == "moved":
+            schedule = self.stored.move(schedule)
+        else:
+            self.stored.remove(schedule)
+        self.record(task, replace(change, schedule=schedule), before)
+        return schedule
+
+    def record(self, task: TaskRun, change: ScheduleChange, before: _Snapshot) -> None:
+        """Confirm a change that was just made, and store what `revert` needs."""
+        schedule = change.schedule
+        sentence = f"{change.summary()}:"
         if not self.turns().is_recorded(task):
             self.confirm(task, sentence, schedule.text)
             return
-        change = _described(sentence, old, new)
-        if not self._replaces_approval(task, change, new):
-            # The owner need not see this change in full, so a short quote is enough.
-            change = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
-        rows = before.rows if before else {}
-        record = _UndoRecord(schedule.number, rows, _time_of(new) if new else None)
-        self.turns().add_schedule_change(task, change, json.dumps(asdict(record)))
+        if self._replaces_approval(task, change):
+            shown = change.in_full()
+        else:  # a short quote is enough
+            shown = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
+        time = None if change.verb == "canceled" else _time_of(schedule)
+        record = _UndoRecord(schedule.number, before, time)
+        self.turns().add_schedule_change(task, shown, json.dumps(asdict(record)))
 
-    def _replaces_approval(
-        self, task: TaskRun, change: UndoableChange, new: StoredSchedule | None
-    ) -> bool:
+    def _replaces_approval(self, task: TaskRun, change: ScheduleChange) -> bool:
         """Return whether showing `change` in full takes the place of an approval request."""
-        if new is not None and new.kind != "remind":
+        if change.verb != "canceled" and change.schedule.kind != "remind":
             return False  # adding or moving a task or a watcher always needs approval
         turns = self.turns()
         label = turns.ports.labels.current(task.id) if turns.ports.labels else None
-        has_read_untrusted = label is None or undoable.has_read_untrusted(label)
-        return has_read_untrusted and turns.may_skip_approval(task, change, is_schedule=True)
+        if label is not None and not undoable.has_read_untrusted(label):
+            return False
+        return turns.may_skip_approval(task, change.in_full(), is_schedule=True)
 
     def revert(self, stored_record: str) -> None:
         """Undo a change, in the caller's transaction.
@@ -144,17 +152,17 @@ class ScheduleUndo:
         elif record.is_move:
             raise MalformedInput("a moved schedule has ended or been canceled since that turn")
         if not record.is_creation:
-            self._restore(ScheduleSnapshot(record.rows), current)
+            self._restore(record.rows, current)
 
-    def _restore(self, snapshot: ScheduleSnapshot, replaced: StoredSchedule | None) -> None:
-        row = snapshot.rows["stored_schedules"]
+    def _restore(self, snapshot: _Snapshot, replaced: StoredSchedule | None) -> None:
+        row = snapshot["stored_schedules"]
         refusal = f"the schedule {row['name']} cannot be restored"
         if self.stored.is_taken(f"{row['agent']}/{row['name']}"):
             raise MalformedInput(f"{refusal}, because another schedule now has its name")
         if replaced and replaced.last_ms != row["last_ms"] and row["rule"] != "once":
             # It has run at its new time, so the scheduler must compute the next due time again.
             row.update(last_ms=replaced.last_ms, due_ms=None)
-        snapshot.write(self._db)
+        _write_snapshot(self._db, snapshot)
         (restored,) = select(self._db, "number = ?", row["number"])
         if why := self.stored.obstacle_to(restored):
             raise MalformedInput(f"{refusal}, because {why}")
@@ -162,6 +170,25 @@ class ScheduleUndo:
 
     def _find(self, table: str, number: int) -> StoredSchedule | None:
         return next(select(self._db, "number = ?", number, table=table), None)
+
+
+def _take_snapshot(database: Database, schedule: StoredSchedule) -> _Snapshot:
+    snapshot = {}
+    for table, columns, key_column, key in (
+        ("stored_schedules", f"number, {COLUMN_NAMES}", "number", schedule.number),
+        ("schedule_outcomes", "schedule, post, failed_ms", "schedule", schedule.id),
+    ):
+        sql = f"SELECT {columns} FROM {table} WHERE {key_column} = ?"  # noqa: S608 - constants
+        if row := database.row(sql, (key,)):
+            snapshot[table] = dict(zip(columns.split(", "), map(_to_json, row), strict=True))
+    return snapshot
+
+
+def _write_snapshot(database: Database, snapshot: _Snapshot) -> None:
+    for table, row in snapshot.items():
+        marks = ", ".join("?" * len(row))
+        sql = f"REPLACE INTO {table} ({', '.join(row)}) VALUES ({marks})"  # noqa: S608 - our own names
+        database.execute(sql, [_from_json(value) for value in row.values()])
 
 
 def _to_json(value: object) -> object:
@@ -177,17 +204,3 @@ def _time_of(schedule: StoredSchedule) -> list[object]:
     """Return a value that changes when the schedule is moved, but not when it runs."""
     due_ms = schedule.due_ms if isinstance(schedule.rule, Once) else None
     return [str(schedule.rule), schedule.timezone, due_ms]
-
-
-def _described(
-    sentence: str, old: StoredSchedule | None, new: StoredSchedule | None
-) -> UndoableChange:
-    """Describe a change in full. `sentence` has the new time, or that of a canceled schedule."""
-    if old and new:
-        text = new.text
-        lines = [*text.split("\n"), f"- {times_of(old)}", f"+ {times_of(new)}"]
-    else:
-        text = next(schedule.text for schedule in (old, new) if schedule)
-        lines = text.split("\n")
-    action = sentence.removesuffix(":")  # `shown_whole` continues the sentence
-    return UndoableChange.shown_whole(action, text, lines)

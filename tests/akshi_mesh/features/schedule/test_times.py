@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.schedule.due import occurrence_of
-from akshi_mesh.features.schedule.times import MACHINE_ZONE, Cron, Interval
+from akshi_mesh.features.schedule.times import Cron, Interval
 from sandbox.errors import MalformedInput
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -26,12 +26,12 @@ EXPRESSIONS = st.one_of(
 )
 
 
-def ms(text: str, zone: tzinfo = BERLIN, *, fold: int = 0) -> int:
+def ms(text: str, zone: tzinfo | None = BERLIN, *, fold: int = 0) -> int:
     local = datetime.fromisoformat(text).replace(tzinfo=zone, fold=fold)
     return round(local.timestamp()) * 1_000
 
 
-def dues(text: str, begin: str, end: str, zone: tzinfo = BERLIN) -> list[str]:
+def dues(text: str, begin: str, end: str, zone: tzinfo | None = BERLIN) -> list[str]:
     """Return the due times between two local times, in UTC."""
     cron, at_ms, found = Cron.parse(text), ms(begin, zone), []
     while (due := cron.after(at_ms, zone)) is not None and due < ms(end, zone):
@@ -78,7 +78,7 @@ def test_hourly_cron_counts_real_hours() -> None:
 @pytest.mark.parametrize("day", ["2027-03-27", "2027-10-30", "2027-07-01"])
 def test_machine_zone_equals_the_named_zone(text: str, day: str) -> None:
     end = (datetime.fromisoformat(day) + timedelta(days=3)).isoformat()
-    assert dues(text, day, end, MACHINE_ZONE) == dues(text, day, end)
+    assert dues(text, day, end, None) == dues(text, day, end)
 
 
 @example("0 0 29 2 *")
