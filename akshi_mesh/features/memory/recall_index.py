@@ -12,7 +12,7 @@ import hashlib
 import json
 import math
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -56,6 +56,13 @@ class Shelf(NamedTuple):
     def term(self) -> str:
         """The index term of the shelf's messages. No text yields a term with an `@`."""
         return "@" + hashlib.sha256(self.device + self.agent.encode()).hexdigest()[:16]
+
+
+class Ranking(NamedTuple):
+    """The numbers of messages, best first. A newer message wins a tie."""
+
+    matches: list[int]
+    extra: list[int]
 
 
 def text_in(message: str) -> str:
@@ -102,15 +109,8 @@ class ConversationIndex:
             for number, _ in indexed - stored.keys():
                 self._delete(number)
             for number, at_ms in sorted(stored.keys() - indexed):
-                assert shelf is not None
-                self._delete(number)  # node.db reuses the numbers of deleted messages
-                terms = terms_of(text_in(stored[number, at_ms])).split()
-                distinct = " ".join(sorted({term for term in terms if term[0] != TAIL}))
-                row = (number, key, shelf.term, at_ms)
-                sql = "INSERT INTO messages (number, key, shelf, at_ms) VALUES (?, ?, ?, ?)"
-                self._db.execute(sql, row)
-                sql = "INSERT INTO words (rowid, terms) VALUES (?, ?)"
-                self._db.execute(sql, (number, f"{shelf.term} {distinct} "))
+                assert shelf is not None, "otherwise nothing is stored"
+                self._insert(number, key, shelf, at_ms, text_in(stored[number, at_ms]))
 
     def checkpoint(self) -> None:
         """Empty the WAL if it is large, or may hold deleted rows."""
@@ -131,8 +131,8 @@ class ConversationIndex:
 
     def rank(
         self, shelves: Collection[Shelf], words: Sequence[Word], extra: Sequence[int]
-    ) -> tuple[list[int], list[int]]:
-        """Return the best matches for `words`, and all of the messages `extra`, each best first.
+    ) -> Ranking:
+        """Rank the best matches for `words`, and separately all of the messages `extra`.
 
         The candidates come from a cheap estimate, and only the best of them are scored exactly.
         """
@@ -144,7 +144,7 @@ class ConversationIndex:
             rows = self._db.rows(sql, (f"{form.phrase} AND ({on_shelves})", MATCHES_MAX))
             weights[form] = form.weight * math.log(1 + MATCHES_MAX / max(len(rows), 1))
             for (number,) in rows:
-                estimates[number] += round(100 * weights[form])
+                estimates[number] += round(100 * weights[form])  # a Counter holds integers
         weighted = [[(form.pattern, weights[form]) for form in forms_of(word)] for word in words]
 
         def score_of(number: int) -> float:
@@ -155,11 +155,14 @@ class ConversationIndex:
             )
 
         best = [number for number, _ in estimates.most_common(RESCORED_MAX)]
-        scores = {number: (score_of(number), number) for number in {*best, *extra}}
-        score_min = SCORE_SHARE_MIN * max((score for score, _ in scores.values()), default=0)
-        best = [number for number in best if scores[number][0] >= score_min]
-        by_score = scores.__getitem__
-        return sorted(best, key=by_score, reverse=True), sorted(extra, key=by_score, reverse=True)
+        scores = {number: score_of(number) for number in {*best, *extra}}
+        score_min = SCORE_SHARE_MIN * max(scores.values(), default=0)
+
+        def best_first(numbers: Iterable[int]) -> list[int]:
+            return sorted(numbers, key=lambda number: (scores[number], number), reverse=True)
+
+        matches = (number for number in best if scores[number] >= score_min)
+        return Ranking(best_first(matches), best_first(extra))
 
     def around(self, number: int) -> tuple[bytes, list[int]]:
         """Return the conversation's key, and the numbers from one message before to two after."""
@@ -168,6 +171,15 @@ class ConversationIndex:
         numbers = [other for (other,) in self._db.rows(sql, (key,))]
         at = numbers.index(number)
         return key, numbers[max(at - 1, 0) : at + 3]
+
+    def _insert(self, number: int, key: bytes, shelf: Shelf, at_ms: int, text: str) -> None:
+        self._delete(number)  # node.db reuses the numbers of deleted messages
+        sql = "INSERT INTO messages (number, key, shelf, at_ms) VALUES (?, ?, ?, ?)"
+        self._db.execute(sql, (number, key, shelf.term, at_ms))
+        terms = sorted({term for term in terms_of(text).split() if not term.startswith(TAIL)})
+        # `Form.pattern` needs a space on both sides of each term.
+        sql = "INSERT INTO words (rowid, terms) VALUES (?, ?)"
+        self._db.execute(sql, (number, f"{shelf.term} {' '.join(terms)} "))
 
     def _delete(self, number: int) -> None:
         self._db.execute("DELETE FROM messages WHERE number = ?", (number,))

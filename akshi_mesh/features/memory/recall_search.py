@@ -138,9 +138,9 @@ class RecallQuery:
 
         period = self._period_ms()
         in_period = index.during(shelves, *period) if period else []
-        best, best_in_period = index.rank(shelves, self.words, in_period)
-        passages = list(islice(read(best_in_period), DAY_PASSAGES_MAX))
-        return [*passages, *islice(read(best), PASSAGES_MAX - len(passages))]
+        ranking = index.rank(shelves, self.words, in_period)
+        passages = list(islice(read(ranking.extra), DAY_PASSAGES_MAX))
+        return [*passages, *islice(read(ranking.matches), PASSAGES_MAX - len(passages))]
 
     def _passage(self, rows: Sequence[_Row], *, hit: _Row) -> dict[str, object]:
         messages = [

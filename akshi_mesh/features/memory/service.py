@@ -274,12 +274,12 @@ def build(node: "NodeContext") -> MemoryService:
     offers = node.ports.offers = OfferStore(node.database, store, owner.is_direct)
     node.task_erased += [store.erase, offers.erase]
     recall = node.ports.recall = RecallService(node)
-    node.tasks.conversations.on_change.fill(recall.note_change)
+    node.tasks.conversations.on_change.fill(recall.indexer.note_change)
     node.conversation_erased.append(conversation_erased)
-    node.erasure.steps += [service.copies.erase, offers.erase_old, recall.flush]
-    node.follow(recall.wake, after_agents=True)
-    node.trust.listen(recall.wake)
-    node.runs.append(recall.run)
+    node.erasure.steps += [service.copies.erase, offers.erase_old, recall.indexer.flush]
+    node.follow(recall.indexer.wake, after_agents=True)
+    node.trust.listen(recall.indexer.wake)
+    node.runs.append(recall.indexer.run)
     return service
 
 

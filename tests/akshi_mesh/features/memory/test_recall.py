@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from akshi_mesh.features.memory import recall, recall_index, recall_search
+from akshi_mesh.features.memory import recall, recall_index, recall_indexer, recall_search
 from akshi_mesh.features.memory.service import TABLES
 from sandbox.errors import MalformedInput
 from sandbox.ports import TaskRun
@@ -70,10 +70,10 @@ class World:
             tasks=SimpleNamespace(received=SimpleNamespace(get=lambda _: self.received)),
         )
         self.service = recall.RecallService(self.node)
-        self.table.on_change.fill(lambda key: self.service.note_change(key))  # noqa: PLW0108
+        self.table.on_change.fill(lambda key: self.service.indexer.note_change(key))  # noqa: PLW0108
 
     def restart(self):
-        self.service._close()
+        self.service.indexer._close()
         self.service = recall.RecallService(self.node)
 
     def say(self, text, answer="Noted.", *, name=None, device=ME, at_ms=OLD_MS, **options):
@@ -281,7 +281,7 @@ async def test_removed_text_is_not_found_and_leaves_the_index(world, remove, is_
         remove(world, key)
     if is_stopped:
         world.restart()
-    await world.service.flush()
+    await world.service.indexer.flush()
     assert b"zqx1" not in world.index_bytes()
     assert await world.found("zqx12345") == []
 
@@ -299,11 +299,11 @@ async def test_backlog_is_reported_and_indexed_in_the_background(world, monkeypa
     world.say("lease")
     world.restart()
     with monkeypatch.context() as patch:
-        patch.setattr(recall, "SLICE_S", 0)
+        patch.setattr(recall_indexer, "SLICE_S", 0)
         assert (await world.search("lease"))["is_indexing"]
-    monkeypatch.setattr(recall, "DELAY_S", 0)
+    monkeypatch.setattr(recall_indexer, "DELAY_S", 0)
     async with trio.open_nursery() as nursery:
-        await nursery.start(world.service.run)
+        await nursery.start(world.service.indexer.run)
         world.say("zqx12345")
         with trio.fail_after(20):
             while not all(word in world.index_bytes() for word in (b"leas", b"zqx12345")):
@@ -313,7 +313,7 @@ async def test_backlog_is_reported_and_indexed_in_the_background(world, monkeypa
 
 async def test_damaged_index_is_rebuilt(world):
     world.say("lease")
-    await world.service.flush()
+    await world.service.indexer.flush()
     world.restart()
     (world.path / recall_index.FILE_NAME).write_bytes(b"damage" * 2_000)
     assert (await world.search("lease"))["is_indexing"]
