@@ -75,18 +75,21 @@ def from_here(session: NodeAccess, texts: Iterable[str]) -> list[str]:
         UsageError: an MCP server could replace a directory with a symlink, or a target is a
             placeholder copied from help text, such as `HOST`.
     """
-    texts = tuple(texts)
+    rights = []
     for text in texts:
         _refuse_placeholder(text)
-    prefix = f"{Capability.FILESYSTEM}:"
+        name, _, target = text.partition(":")
+        is_folder = name == Capability.FILESYSTEM and target
+        rights.append(f"{name}:{absolute_folder(session, target)}" if is_folder else text)
+    return rights
+
+
+def absolute_folder(session: NodeAccess, written: str) -> str:
+    """Make a folder's path absolute. Raises UsageError if an MCP server could replace it."""
     files = DiskFiles(Path.cwd())
-
-    def place(written: str) -> str:
-        if why := why_replaceable(written, session.last_config().agents, files):
-            raise UsageError(why)
-        return prefix + files.place(written)
-
-    return [place(text.removeprefix(prefix)) if text.startswith(prefix) else text for text in texts]
+    if why := why_replaceable(written, session.last_config().agents, files):
+        raise UsageError(why)
+    return files.place(written)
 
 
 def _refuse_placeholder(text: str) -> None:

@@ -14,7 +14,7 @@ from akshi_mesh.features.agents.changes.rights import (
     make_writable,
 )
 from akshi_mesh.features.agents.operations import AssistantSettings
-from akshi_mesh.features.agents.rights import checked_rights, refuse_inheritance
+from akshi_mesh.features.agents.rights import absolute_folder, refuse_inheritance, require_absolute
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER, PYTHON, PYTHON_ADDRESS
@@ -71,9 +71,9 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
     if change.timezone is not None:
         edit.set((*edit.agent(name), "timezone"), change.timezone)
     if change.notes is not None:
-        (granted,) = checked_rights(node, [f"{Capability.FILESYSTEM}:{change.notes}"])
-        add_rights(node, edit, name, [granted])
-        make_writable(node, edit, name, [granted.partition(":")[2]])
+        folder = absolute_folder(node, require_absolute(change.notes))
+        add_rights(node, edit, name, [f"{Capability.FILESYSTEM}:{folder}"])
+        make_writable(node, edit, name, [folder])
     specs = edit.check().agents
     right = f"{Capability.A2A}:{PYTHON_ADDRESS}"
     if change.python:

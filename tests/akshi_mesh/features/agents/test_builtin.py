@@ -116,3 +116,13 @@ def test_config_rejects_builtin_with_foreign_code(user, lines, why) -> None:
     code, said = user.type("config", "check")
     assert code != 0
     assert why in said
+
+
+def test_allow_with_an_empty_folder_does_not_grant_the_working_directory(user) -> None:
+    """An unset shell variable in `filesystem:$NOTES` leaves the folder empty."""
+    assert user.type("agents", "add", "assistant")[0] == 0
+    code, said = user.type("agents", "allow", "assistant", "filesystem:")
+    (assistant,) = load_config(user.config, home=user.config.parent).agents
+    assert assistant.filesystem_allowed == ()
+    assert code == 0
+    assert "has no effect" in said
