@@ -8,7 +8,7 @@ only recorded in the audit log.
 
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from pathlib import Path
@@ -134,6 +134,12 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
     )
 
 
+async def _hash_code(spec: AgentSpec) -> str:
+    import trio  # loaded late: commands that only read files need no event loop
+
+    return await trio.to_thread.run_sync(file_cid, spec)
+
+
 def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
     """Map the name of each agent whose code on disk is not approved to the reason and a fix.
 
@@ -141,8 +147,7 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
     """
     approved: dict[str, str] = {}
     if path.exists():
-        database = Database.read_only(str(path))
-        try:
+        with closing(Database.read_only(str(path))) as database:
             if database.has_table("agent_modules"):
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
             paths = {spec.name: spec.path for spec in agents}
@@ -151,8 +156,6 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
                 for version in (change.old, change.new):
                     if version and version.path == paths.get(name):
                         approved[name] = version.cid
-        finally:
-            database.close()
     found = {
         spec.name: module_problem(spec, file_cid(spec), approved=approved.get(spec.name))
         for spec in agents
@@ -326,10 +329,8 @@ class StoppedAgents:
 
         Raises ModuleRefused unless the code on disk has the content ID `cid`.
         """
-        import trio  # loaded late: commands that only read files need no event loop
-
         name = spec.name
-        found = await trio.to_thread.run_sync(file_cid, spec)
+        found = await _hash_code(spec)
         if found != cid:
             raise ModuleRefused(name, why=f"the CID of its code on disk is {found}, not {cid}")
         if (problem := module_problem(spec, cid, approved=None)) is not None:
@@ -435,11 +436,9 @@ class AgentService(StoppedAgents):
         Raises:
             ModuleRefused: its code is not approved; the agent keeps its old configuration.
         """
-        import trio
-
         if cid is not None:
             await self.approve_code(spec, cid)
-        found = await trio.to_thread.run_sync(file_cid, spec)
+        found = await _hash_code(spec)
         if (problem := self.components.changed(spec, found)) is not None:
             raise ModuleRefused(spec.name, why=problem.why, hint=problem.hint)
         await self.run_agent(spec)
@@ -461,9 +460,7 @@ class AgentService(StoppedAgents):
                 "expected the absolute path of a file or directory with the agent's code"
             )
         spec = with_new_limits(spec_of(name, source, read_allowed(allow)))
-        import trio
-
-        await self.approve_code(spec, await trio.to_thread.run_sync(file_cid, spec))
+        await self.approve_code(spec, await _hash_code(spec))
         self._developed.add(name)
         await self.run_agent(spec)
         self._note(name, "developed", detail=" ".join(allow))
@@ -512,12 +509,10 @@ class AgentService(StoppedAgents):
 
     async def build(self, name: str) -> AgentBuild:
         """Hash the agent's code on disk, and report whether it is approved."""
-        import trio
-
         spec = self._spec(name)
         running = self.supervisor.agent(name).status.cid
         try:
-            found = await trio.to_thread.run_sync(file_cid, spec)
+            found = await _hash_code(spec)
         except (InvalidAgent, OSError) as unreadable:
             return AgentBuild(name, running, found="", why=str(unreadable), can_approve=False)
         problem = self.components.changed(spec, found)

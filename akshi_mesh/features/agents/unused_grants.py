@@ -10,7 +10,8 @@ from sandbox.builtin import ASSISTANT, BUILTINS, PYTHON_ADDRESS
 from sandbox.capabilities import DECLARATIONS
 from sandbox.rules.endpoint import EndpointRule
 
-_WITH_TOOLS: Final = frozenset({Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A})
+# The capabilities that give an agent's model a tool for reading or sending data.
+TOOL_CAPABILITIES: Final = (Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ def _unused_by_assistant(
     is_memory = capability is Capability.DATABASE and spec.behaviors.memory
     if is_memory or (capability is Capability.A2A and target == PYTHON_ADDRESS):
         return None
-    if capability not in _WITH_TOOLS:
+    if capability not in TOOL_CAPABILITIES:
         return UnusedGrant(right, f"the built-in assistant has no tool for {capability}")
     if not spec.behaviors.grant_tools:
         why = f"{spec.name} gives its model no tools for folders, web hosts or agents"

@@ -16,8 +16,13 @@ from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.limits import write_new_limits
-from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent
-from akshi_mesh.features.agents.rights import checked_rights, read_budget, refuse_inheritance
+from akshi_mesh.features.agents.operations import InstalledAgent
+from akshi_mesh.features.agents.rights import (
+    absolute_folder,
+    read_budget,
+    refuse_inheritance,
+    require_absolute,
+)
 from identity.trust import Capability
 from sandbox.builtin import ASSISTANT, BUILTINS, FOLDER, RESEARCH
 
@@ -36,9 +41,12 @@ def from_builtin(
 ) -> InstalledAgent:
     """Add the built-in agent `builtin` as `name`, with the capabilities it needs, and start it.
 
-    It may read `folders`, and spend `budget` a day. `labels` turns on data flow checks, and
-    `approval_s` is the timeout of its approval requests. Raises UsageError for an invalid argument,
-    and unless `inherits` is set, also if it would get the data of an earlier agent with this name.
+    It may read `folders`, and spend `budget` a day. `labels` turns on data flow checks,
+    `approval_s` is the timeout of its approval requests, and `change` has an assistant's settings.
+    `inherits` lets it take over the data of an earlier agent with this name.
+
+    Raises:
+        UsageError: an argument is invalid, or the name is not available; nothing was written.
     """
     if builtin not in BUILTINS:
         raise UsageError(f"no built-in agent {builtin[:64]!r}; choose from: {', '.join(BUILTINS)}")
@@ -47,33 +55,24 @@ def from_builtin(
     refuse_taken(node, name, hint=hint)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
-    prefix = f"{Capability.FILESYSTEM}:"
-    rights = checked_rights(node, [prefix + folder for folder in folders])
-    edit = node.edit()
+    directories = [absolute_folder(node, require_absolute(folder)) for folder in folders]
     daily = read_budget(budget) if budget else None
-    directories = [right.removeprefix(prefix) for right in rights]
+
+    edit = node.edit()
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
-    if builtin == ASSISTANT:  # needs memory for photos and tool results
-        write_new_limits(edit, name)
+    if builtin == ASSISTANT:
+        write_new_limits(edit, name)  # photos and tool results exceed the default memory limit
+        write_new_settings(edit, name)
+    elif builtin == RESEARCH:
+        edit.set((*edit.agent(name), "edition"), EDITION)
     set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)
-    if builtin == ASSISTANT:
-        write_new_settings(edit, name)
-    if builtin == RESEARCH:
-        edit.set((*edit.agent(name), "edition"), EDITION)
-    if change != AssistantChange():
+    if change != AssistantChange():  # `write_change` refuses the other built-in agents
         write_change(node, edit, name, change)
+
     cid = file_cid(edit.check().agent(name))
-    run_new(node, edit, name, cid)
+    installed = run_new(node, edit, name, cid, FOLDER / builtin)
     if change.python:
-        node.reload()  # starts the built-in Python agent
-    return InstalledAgent(
-        name,
-        version="",
-        old_version="",
-        cid=cid,
-        source=str(FOLDER / builtin),
-        lacks=AgentWishes(),
-        note="",
-    )
+        node.reload()  # starts the agent behind the Python tool, which `write_change` added
+    return installed

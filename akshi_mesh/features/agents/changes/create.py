@@ -18,7 +18,7 @@ from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.limits import with_new_limits, write_new_limits
-from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, NativeStart
+from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     checked_rights,
     read_allowed,
@@ -104,8 +104,7 @@ def from_file(
         # Unlike this operation, the command installs missing libraries.
         hint = f"akshi-node agents add {source}" if "ModuleNotFound" in why else ""
         raise UsageError(f"{source.name} cannot start: {why}", hint=hint)
-    run_new(node, edit, name, cid)
-    return InstalledAgent(name, "", "", cid, str(source), AgentWishes(), "")
+    return run_new(node, edit, name, cid, source)
 
 
 def refuse_taken(node: EditedNode, name: str, *, hint: str = "") -> None:

@@ -10,15 +10,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from akshi_mesh.features.agents.changes.peers import NodeAgents, peers_of
 from akshi_mesh.features.agents.operations import GrantWarning
 from akshi_mesh.features.agents.rights import read_allowed
+from akshi_mesh.features.agents.unused_grants import TOOL_CAPABILITIES
 from akshi_mesh.process.home import Home
 from identity.files import load_trust
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT
 from sandbox.capabilities.a2a import SELF, AgentPattern
-
-# The capabilities that give an agent's model a tool for reading or sending data.
-_TOOL_CAPABILITIES = frozenset({Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A})
 
 
 def warnings_for(
@@ -33,48 +31,58 @@ def warnings_for(
     `listings` has the agents of the nodes that the caller has queried; no others are contacted.
     """
     allowed = read_allowed(rights)
-    warnings = []
-    for target in allowed.get(Capability.A2A, ()):
-        if missing := _why_missing(home, agents, AgentPattern.parse(target), listings):
-            why, hint = missing
-            right = f"{Capability.A2A}:{target}"
-            warnings.append(GrantWarning(f"{right} has no effect yet: {why}", hint, right))
-    spec = next(spec for spec in agents if spec.name == name)
-    has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
-    gives_tool = not _TOOL_CAPABILITIES.isdisjoint(allowed)
-    is_unguarded = has_tools and gives_tool and spec.labels is None
-    if is_unguarded and (destinations := set(_destinations(spec, agents))):
-        places = " and ".join(sorted(destinations))
-        why = f"{name} has no labels, so it can send private data to {places} without approval"
-        warnings.append(GrantWarning(why, f"akshi-node agents labels {shlex.quote(name)} --on"))
-    return tuple(warnings)
+    targets = map(AgentPattern.parse, allowed.get(Capability.A2A, ()))
+    warnings = [
+        _unknown_node(target, home) or _unknown_agent(target, agents, listings)
+        for target in targets
+    ]
+    if any(capability in allowed for capability in TOOL_CAPABILITIES):
+        grantee = next(spec for spec in agents if spec.name == name)
+        warnings.append(_unchecked_data_flow(grantee, agents))
+    return tuple(warning for warning in warnings if warning)
 
 
-def _why_missing(
-    home: Home,
-    agents: Sequence[AgentSpec],
-    target: AgentPattern,
-    listings: Mapping[str, NodeAgents],
-) -> tuple[str, str] | None:
-    """Return a reason and a hint if `target` is known to name no agent."""
-    node = target.node
+def _unknown_node(target: AgentPattern, home: Home) -> GrantWarning | None:
     # Only a petname is checked: a DID needs no trust entry to be valid, and the members of a pool
     # (@TAG) or a fleet (NAME@FLEET) change over time.
-    if node != SELF and not node.startswith("did:") and "@" not in node:
-        trust = load_trust(home.path)
-        if not trust.fleets and trust.by_petname(node) is None:
-            return f"no trusted node is named {node}", "akshi-node trust list"
-    if "*" in target.agents or node.startswith("@"):
+    if target.node == SELF or target.node.startswith("did:") or "@" in target.node:
         return None
-    if node == SELF:
-        is_missing = all(spec.name != target.agents for spec in agents)
+    trust = load_trust(home.path)
+    if trust.fleets or trust.by_petname(target.node):
+        return None
+    return _no_effect(target, f"no trusted node is named {target.node}", "akshi-node trust list")
+
+
+def _unknown_agent(
+    target: AgentPattern, agents: Sequence[AgentSpec], listings: Mapping[str, NodeAgents]
+) -> GrantWarning | None:
+    if "*" in target.agents or target.node.startswith("@"):  # names no single agent
+        return None
+    if target.node == SELF:
+        if any(spec.name == target.agents for spec in agents):
+            return None
         why = f"this node has no agent {target.agents}"
-        return (why, "akshi-node agents list") if is_missing else None
-    listing = listings.get(node)
-    if listing and listing.is_complete and str(target) not in listing.descriptions:
-        why = f"{node} has no agent {target.agents} that this node may use"
-        return why, f"akshi-node agents list {shlex.quote(node)}"
-    return None
+        return _no_effect(target, why, "akshi-node agents list")
+    listing = listings.get(target.node)
+    if listing is None or not listing.is_complete or str(target) in listing.descriptions:
+        return None
+    why = f"{target.node} has no agent {target.agents} that this node may use"
+    return _no_effect(target, why, f"akshi-node agents list {shlex.quote(target.node)}")
+
+
+def _no_effect(target: AgentPattern, why: str, hint: str) -> GrantWarning:
+    right = f"{Capability.A2A}:{target}"
+    return GrantWarning(f"{right} has no effect yet: {why}", hint, right)
+
+
+def _unchecked_data_flow(spec: AgentSpec, agents: Sequence[AgentSpec]) -> GrantWarning | None:
+    has_tools = spec.builtin == ASSISTANT or spec.behaviors.grant_tools
+    destinations = sorted(set(_destinations(spec, agents)))
+    if spec.labels is not None or not has_tools or not destinations:
+        return None
+    places = " and ".join(destinations)
+    why = f"{spec.name} has no labels, so it can send private data to {places} without approval"
+    return GrantWarning(why, f"akshi-node agents labels {shlex.quote(spec.name)} --on")
 
 
 def _destinations(spec: AgentSpec, agents: Sequence[AgentSpec]) -> Iterator[str]:

@@ -102,7 +102,9 @@ def update(
     package = load(node, upload, terms.signer)
     spec = node.spec(name or package.manifest.name)
     before = PackageStore(node.home, spec.name).manifest(spec.path)
-    refuse_other_kind(spec)
+    if spec.builtin or spec.command or spec.url:
+        kind = "a built-in agent" if spec.builtin else "a native program or a remote server"
+        raise UsageError(f"{spec.name} is {kind}, so a package cannot replace it")
     if replaces not in (None, spec.path):
         raise UsageError(f"{spec.name} has changed since the preview; review the package again")
     if terms.signer is None and (before is None or before.signer != package.manifest.signer):
@@ -132,25 +134,17 @@ def refuse_taken(node: EditedNode, name: str) -> None:
         )
 
 
-def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
+def run_new(
+    node: EditedNode, edit: ConfigEdit, name: str, cid: str, source: Path
+) -> InstalledAgent:
     """Save the configuration `edit`, and start the new agent if the node is running.
 
-    `cid` is the content ID of the agent's code. The edit is undone on failure.
+    `cid` is the content ID of the agent's code in `source`. The edit is undone on failure.
     """
     _switch(node, edit, name, cid, back=None)
-
-
-def refuse_other_kind(spec: AgentSpec) -> None:
-    """Raise UsageError if the agent is built in, or is defined by a command or a URL.
-
-    A package cannot replace the code of such an agent.
-    """
-    if spec.builtin:
-        raise UsageError(f"{spec.name} is a built-in agent, so a package cannot replace it")
-    if spec.command or spec.url:
-        raise UsageError(
-            f"{spec.name} is a native program or a remote server, so a package cannot replace it"
-        )
+    return InstalledAgent(
+        name, version="", old_version="", cid=cid, source=str(source), lacks=AgentWishes(), note=""
+    )
 
 
 def rollback(node: EditedNode, name: str) -> InstalledAgent:

@@ -30,29 +30,7 @@ def preview(node: EditedNode, upload: str, agent: str | None, signer: str | None
     `agent` defaults to the name in the package's manifest.
     """
     package = load(node, upload, signer)
-    return compared(node, package, agent or package.manifest.name)
-
-
-def load(node: EditedNode, upload: str, signer: str | None) -> AgentPackage:
-    """Read and verify an uploaded package.
-
-    Raises:
-        UsageError: the upload is not a valid package.
-        Refused: the signing key is revoked, or does not match `signer` (a DID or a name).
-    """
-    try:
-        package = read_package(Uploads(node.home).path(upload).read_bytes())
-    except Malformed as wrong:
-        raise UsageError(f"not a valid package: {wrong.why}") from wrong
-    manifest = package.manifest
-    if manifest.signer in load_trust(node.home.path).revoked:
-        raise Refused(f"the key that signed the package is revoked: {manifest.did}")
-    if signer not in (None, manifest.did, _signer_name(node, manifest) or None):
-        raise Refused(f"the package is signed by {manifest.did}, not by {signer}")
-    return package
-
-
-def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePreview:
+    name = agent or package.manifest.name
     spec_of(name, "agent.py", {})  # validates the name
     new = package.manifest
     spec = node.find(name)
@@ -87,6 +65,25 @@ def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePrevi
         libraries=_changed(old.libraries if old else (), new.libraries),
         denied=denied_permissions(node, new, name),
     )
+
+
+def load(node: EditedNode, upload: str, signer: str | None) -> AgentPackage:
+    """Read and verify an uploaded package.
+
+    Raises:
+        UsageError: the upload is not a valid package.
+        Refused: the signing key is revoked, or does not match `signer` (a DID or a name).
+    """
+    try:
+        package = read_package(Uploads(node.home).path(upload).read_bytes())
+    except Malformed as wrong:
+        raise UsageError(f"not a valid package: {wrong.why}") from wrong
+    manifest = package.manifest
+    if manifest.signer in load_trust(node.home.path).revoked:
+        raise Refused(f"the key that signed the package is revoked: {manifest.did}")
+    if signer not in (None, manifest.did, _signer_name(node, manifest) or None):
+        raise Refused(f"the package is signed by {manifest.did}, not by {signer}")
+    return package
 
 
 def denied_permissions(node: EditedNode, manifest: Manifest, name: str) -> AgentWishes:

@@ -19,20 +19,8 @@ from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.assistant.skills.command import skills as change_skills
 from akshi_mesh.features.agents.assistant.web_command import web as set_web
-from akshi_mesh.features.agents.authoring.dev import (
-    dev,
-    print_log_line,
-)
+from akshi_mesh.features.agents.authoring.dev import dev, print_log_line
 from akshi_mesh.features.agents.commands import changes
-from akshi_mesh.features.agents.commands.changes import (
-    allow_more,
-    deny,
-    deploy,
-    pack,
-    reload,
-    rollback,
-    update,
-)
 from akshi_mesh.features.agents.commands.labels import labels as show_labels
 from akshi_mesh.features.agents.commands.printing import (
     ability_text,
@@ -62,14 +50,18 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.start, print_state)
     operation_command(app, operations.stop, print_state)
     command(app, "restart")(restart)
-    command(app, "reload")(reload)
-    command(app, "add")(changes.add)  # in this package, `add` and `remove` are modules
-    command(app, "allow")(allow_more)
+    command(app, "reload")(changes.reload)
+    command(app, "add")(changes.add)
+    command(app, "allow")(changes.allow_more)
     command(app, "labels")(show_labels)
     command(app, "web")(set_web)
     command(app, "skills")(change_skills)
-    for function in (deny, pack, update, deploy, rollback, changes.remove):
-        command(app, function.__name__)(function)
+    command(app, "deny")(changes.deny)
+    command(app, "pack")(changes.pack)
+    command(app, "update")(changes.update)
+    command(app, "deploy")(changes.deploy)
+    command(app, "rollback")(changes.rollback)
+    command(app, "remove")(changes.remove)
     operation_command(app, operations.accept_runtime, print_accepted)
     app.commands["accept-runtime"].hidden = True
     command(app, "dev")(dev)

@@ -132,9 +132,8 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
         uses = _uses(source, code)
         if choices.has_trial:
             try_agent(source, trial_minimum(session))
-    return write_allowed(
-        session, choices, source, _asked(source, uses, allowed, choices.name), cid=cid
-    )
+    allowed = _asked(source, uses, allowed, choices.name)
+    return write_allowed(session, choices, source, allowed, cid=cid)
 
 
 def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 SUGGESTED_BUDGET: Final = "2.00"  # a day, in the model's currency
 
 
-def model_of(session: Session, name: str) -> "RouteInfo | None":
-    """Return the model `name`, or the default model if `name` is empty."""
+def model_of(session: Session, name: str | None = None) -> "RouteInfo | None":
+    """Look up the model `name`, or the default model if no name is given."""
     from akshi_mesh.features.inference import operations as inference
 
     for route in session.call(inference.routes):
@@ -29,14 +29,13 @@ def model_of(session: Session, name: str) -> "RouteInfo | None":
 
 
 def ask_budget(
-    session: Session, model: str, *, who: str = "the assistant", suggests_amount: bool = True
+    route: "RouteInfo | None", *, who: str = "the assistant", suggests_amount: bool = True
 ) -> str | None:
-    """Ask for a daily budget if `model` (or the default model, if it is empty) is paid.
+    """Ask how much the agent `who` may spend a day on the model `route`.
 
     With `suggests_amount`, Enter accepts SUGGESTED_BUDGET. Otherwise Enter means no budget.
     Return None if the model is free or missing, or if the user declines.
     """
-    route = model_of(session, model)
     if route is None or route.price_in is None:
         return None
     currency = Money.parse_written(route.price_in).currency
@@ -45,12 +44,12 @@ def ask_budget(
     return prompt_for_budget(question, currency, default=default)
 
 
-def ask_new_agent_budget(session: Session, model: str, *, who: str) -> str | None:
+def ask_new_agent_budget(session: Session, model: str | None = None, *, who: str) -> str | None:
     """Ask for the budget of the new agent `who`, if its `model` or any other model is paid."""
     route = model_of(session, model)
     if route is None or route.price_in is None:
-        return asked_budget(session, is_dialog=True)
-    return ask_budget(session, model, who=who)
+        return asked_budget(session, is_dialog=True)  # only asks if another model is paid
+    return ask_budget(route, who=who)
 
 
 def offer_budget(session: Session, *, suggests_amount: bool) -> None:
@@ -61,6 +60,6 @@ def offer_budget(session: Session, *, suggests_amount: bool) -> None:
     for spec in session.last_config().agents:
         if spec.builtin != ASSISTANT or spec.spend is not None:
             continue
-        if budget := ask_budget(session, spec.model, suggests_amount=suggests_amount):
+        if budget := ask_budget(model_of(session, spec.model), suggests_amount=suggests_amount):
             session.call(operations.allow, spec.name, budget=budget)
             offer_to_devices(session, spec.name, default=suggests_amount)

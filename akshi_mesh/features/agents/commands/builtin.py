@@ -26,6 +26,7 @@ from akshi_mesh.features.agents.commands.allow import (
 from akshi_mesh.features.agents.commands.assistant_budget import ask_new_agent_budget
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import from_here, read_allowed, spec_of
+from akshi_mesh.features.agents.unused_grants import TOOL_CAPABILITIES
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.builtin import ASSISTANT, BUILTINS, DOCUMENTS, PYTHON, PYTHON_ADDRESS
@@ -73,8 +74,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     """
     name = choices.name or builtin
     needs = BUILTINS[builtin].needs
-    placed = from_here(session, (text.removesuffix(":") for text in choices.allow))
-    allowed = dict(read_allowed(placed))
+    allowed = dict(read_allowed(from_here(session, choices.allow)))
     if choices.tier not in (None, 1) or choices.a2a_port:
         raise UsageError(f"{builtin} runs in tier 1 (WebAssembly); omit --tier and --a2a-port")
     if not defaults_of(choices.defaults).overlaps:
@@ -91,9 +91,9 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
         if Capability.FILESYSTEM in needs and not folders:
             folders = (_asked_folder(session, builtin),)
             documents.confirm_model(session, name)
-            budget = budget or ask_new_agent_budget(session, "", who=name)
+            budget = budget or ask_new_agent_budget(session, who=name)
         elif needs and not budget:
-            budget = _asked_budget(session, builtin, choices.model or "")
+            budget = _asked_budget(session, builtin, choices.model)
     with noting_compilation():
         done = session.call(
             operations.add_builtin,
@@ -120,7 +120,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     return done
 
 
-def _asked_budget(session: Session, builtin: str, model: str) -> str | None:
+def _asked_budget(session: Session, builtin: str, model: str | None) -> str | None:
     if builtin == ASSISTANT and is_watched(session):
         return ask_new_agent_budget(session, model, who="the assistant")
     return asked_budget(session, is_dialog=False)
@@ -148,8 +148,7 @@ def _describe(session: Session, builtin: str, choices: Choices, folders: Sequenc
 
 def _take_tool_rights(name: str, allowed: dict[Capability, tuple[str, ...]]) -> list[str]:
     """Remove the permissions that give the assistant a tool from `allowed`, and return them."""
-    kinds = (Capability.FILESYSTEM, Capability.HTTP_FETCH, Capability.A2A)
-    taken = {kind: allowed.pop(kind) for kind in kinds if allowed.get(kind)}
+    taken = {kind: allowed.pop(kind) for kind in TOOL_CAPABILITIES if allowed.get(kind)}
     # Refuse an invalid target before anything is written.
     if taken:
         for line in spec_of(name, "agent.py", taken).peers_allowed:

@@ -1,7 +1,5 @@
 """Check the model before `agents add documents`, and suggest afterwards how to use the agent."""
 
-import shlex
-
 import click
 
 from akshi_mesh.cli import output
@@ -9,6 +7,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.commands.assistant_budget import model_of
+from akshi_mesh.features.agents.grant_notes import command_to_allow
 from akshi_mesh.features.devices import operations as devices
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.builtin import ASSISTANT, DOCUMENTS
@@ -20,7 +19,7 @@ def confirm_model(session: Session, name: str) -> None:
 
     Raises UsageError if the owner declines.
     """
-    if not session.as_json and _can_ask_other_devices(session) and model_of(session, "") is None:
+    if not session.as_json and _can_ask_other_devices(session) and model_of(session) is None:
         command_hooks().offer_models(session)
     recipients = _recipients(session)
     question = f"Send passages of your documents to {recipients}?"
@@ -40,11 +39,11 @@ def _can_ask_other_devices(session: Session) -> bool:
     return is_running and command_hooks().has_other_devices(session)
 
 
-def _recipients(session: Session) -> str:
-    """Describe who receives the passages, or return "" if the default model is local."""
-    model = model_of(session, "")
+def _recipients(session: Session) -> str | None:
+    """Describe who receives the passages, or return None if they stay on this machine."""
+    model = model_of(session)
     if model is None or model.is_local:
-        return ""
+        return None
     if model.node:  # a peer does not say where its model runs
         return escape_text(f"the model {model.model} on {model.node} (and its provider, if hosted)")
     return escape_text(f"the model {model.name} ({model.model} at {model.base_url})")
@@ -55,18 +54,17 @@ def hint_assistant(session: Session, name: str) -> None:
     specs = session.last_config().agents
     if not any(spec.name == name and spec.builtin == DOCUMENTS for spec in specs):
         return
-    local = [spec.name for spec in specs if spec.builtin == ASSISTANT]
-    if local:
-        output.hint(f"to let {local[0]} ask it: {_allow_command(local[0], 'self', name)}")
+    if assistant := next((spec.name for spec in specs if spec.builtin == ASSISTANT), None):
+        command = command_to_allow(assistant, f"a2a:self/{name}")
+        output.hint(f"to let {assistant} ask it: {command}")
     elif _can_ask_other_devices(session):
-        members = session.call(devices.list_)
-        hosts = [device.name for device in members if ASSISTANT in device.agents]
-        where = run_on(hosts[0] if hosts else "its device")
-        this_device = next((device.name for device in members if device.state == "here"), None)
-        if this_device is not None:
-            command = _allow_command(ASSISTANT, this_device, name)
-            output.hint(f"to let your assistant ask it, {where} {command}")
+        _hint_remote_assistant(session, name)
 
 
-def _allow_command(assistant: str, device: str, name: str) -> str:
-    return shlex.join(("akshi-node", "agents", "allow", assistant, f"a2a:{device}/{name}"))
+def _hint_remote_assistant(session: Session, name: str) -> None:
+    members = session.call(devices.list_)
+    this_device = next((device.name for device in members if device.state == "here"), None)
+    if this_device is not None:
+        host = next((device.name for device in members if ASSISTANT in device.agents), "its device")
+        command = command_to_allow(ASSISTANT, f"a2a:{this_device}/{name}")
+        output.hint(f"to let your assistant ask it, {run_on(host)} {command}")

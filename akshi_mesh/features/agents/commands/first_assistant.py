@@ -27,7 +27,8 @@ def set_up_assistant(session: Session) -> None:
 
     The questions come first, so that an interruption leaves no partly configured assistant.
     """
-    budget = ask_budget(session, model="")
+    model = model_of(session)
+    budget = ask_budget(model)
     zone = dialog.ask_zone()
     output.note("anyone who can read its folder can read the assistant's notes")
     notes = dialog.until_valid(lambda: _ask_notes_folder(session))
@@ -36,7 +37,7 @@ def set_up_assistant(session: Session) -> None:
         session.call(
             operations.add_builtin,
             ASSISTANT,
-            ASSISTANT,
+            name=ASSISTANT,
             budget=budget,
             labels=True,
             approval_s=operations.PERSON_APPROVAL_S,
@@ -49,7 +50,7 @@ def set_up_assistant(session: Session) -> None:
     offer_to_devices(session, ASSISTANT)
     features = "memory, reminders and notes" if notes else "memory and reminders"
     output.note(f"added the assistant, with {features}")
-    if (model := model_of(session, "")) and model.is_local:
+    if model and model.is_local:
         output.note("without a GPU, its first answer can take a few minutes")
 
 

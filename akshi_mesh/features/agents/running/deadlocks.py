@@ -49,7 +49,8 @@ class DeadlockCheck:
         finishes, so it only deadlocks if all of these agents are blocked on `agent`. Beyond them,
         the check is conservative: one path back to `agent` counts, even if a wait has others.
         """
-        if self._waiting_tasks(agent) + 1 < self._slots(agent):
+        slots_taken = self._waiting_tasks(agent) + 1  # including the task that is about to wait
+        if slots_taken < self._slots(agent):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
 

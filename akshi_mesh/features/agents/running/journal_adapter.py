@@ -27,8 +27,8 @@ from sync.storage.database import Database
 ResultT = TypeVar("ResultT")
 PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
 ENTRIES_PER_BATCH = 64  # batch size for database reads, since entries can be large
-# A cursor into staged entries. Its groups are the number already read, and the total to read.
-_STAGED_CURSOR = re.compile(r"staged-([0-9]{1,9})-([0-9]{1,9})")
+# The cursor that an agent gets while it pages through its staged entries.
+_STAGED_CURSOR = re.compile(r"staged-(?P<done>[0-9]{1,9})-(?P<total>[0-9]{1,9})")
 
 
 class FoundEntries(Protocol):
@@ -88,13 +88,12 @@ class JournalAdapter:
         if self.fetch is not None and not after:
             await self.fetch(agent)
         now_ms = self.clock().wall_ms
-        return await _await_query(
-            self.journal_search.ask(
-                lambda source: read_page(
-                    JournalView(source), agent, task_id, after=after, limit=limit, now_ms=now_ms
-                )
-            )
-        )
+
+        def query(database: Database) -> str:
+            view = JournalView(database)
+            return read_page(view, agent, task_id, after=after, limit=limit, now_ms=now_ms)
+
+        return await _await_query(self.journal_search.ask(query))
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
         return await self.find(agent=agent, search=FindEntries(query, "keyword", limit))
@@ -102,12 +101,10 @@ class JournalAdapter:
     async def find(self, *, agent: str, search: FindEntries) -> str:
         if self.fetch is not None:
             await self.fetch(agent)
-        found = await _await_query(
-            self.journal_search.find(agent, search, now_ms=self.clock().wall_ms)
-        )
-        return json.dumps(
-            {"entries": [{**as_json(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]}
-        )
+        query = self.journal_search.find(agent, search, now_ms=self.clock().wall_ms)
+        found = await _await_query(query)
+        entries = [{**_fields_of(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]
+        return json.dumps({"entries": entries})
 
 
 async def _await_query(query: Awaitable[ResultT]) -> ResultT:
@@ -132,9 +129,8 @@ def read_page(
     entries: list[str] = []
     left_bytes = PAGE_BYTES_MAX
     next_cursor: str | None = None
-    found = _entries(
-        view, agent, task_id, after, batch_size=min(limit, ENTRIES_PER_BATCH), now_ms=now_ms
-    )
+    batch_size = min(limit, ENTRIES_PER_BATCH)
+    found = _entries(view, agent, task_id, after, batch_size=batch_size, now_ms=now_ms)
     for entry, cursor in islice(found, limit):
         left_bytes -= len(entry) + len(", ")
         if left_bytes < 0 and entries:
@@ -154,14 +150,14 @@ def _entries(
     reads would never reach the end. The cursor after the last of them is None.
     """
     if match := _STAGED_CURSOR.fullmatch(after):
-        done = int(match[1])
-        total = int(match[2])
+        done = int(match["done"])
+        total = int(match["total"])
     else:
         while True:
             committed = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
             for entry in committed:
                 after = str(entry.cursor)
-                yield json.dumps(as_json(entry)), after
+                yield json.dumps(_fields_of(entry)), after
             if len(committed) < batch_size:
                 break
         done = 0
@@ -170,7 +166,7 @@ def _entries(
         for staged in batch[: total - done]:
             done += 1
             cursor = f"staged-{done}-{total}" if done < total else None
-            yield _staged_as_json(staged), cursor
+            yield json.dumps(_fields_of_staged(staged)), cursor
 
 
 def _page(entries: list[str], next_cursor: str | None) -> str:
@@ -178,18 +174,16 @@ def _page(entries: list[str], next_cursor: str | None) -> str:
     return f'{{"entries": [{", ".join(entries)}], "next": {json.dumps(next_cursor)}}}'
 
 
-def _staged_as_json(staged: Staged) -> str:
-    return json.dumps(
-        {
-            "id": staged.nonce.hex(),
-            "tag": staged.tag,
-            "text": staged.text,
-            "originator": staged.originator,
-        }
-    )
+def _fields_of_staged(staged: Staged) -> dict[str, str]:
+    return {
+        "id": staged.nonce.hex(),
+        "tag": staged.tag,
+        "text": staged.text,
+        "originator": staged.originator,
+    }
 
 
-def as_json(seen: ViewedEntry) -> dict[str, str | int]:
+def _fields_of(seen: ViewedEntry) -> dict[str, str | int]:
     return {
         "id": seen.entry.nonce.hex(),
         "at_ms": wall_of(seen.entry.time),

@@ -9,8 +9,8 @@ from sync.tasks import messages
 from sync.tasks.receiver import sendable
 
 WITHHELD = "[redacted]: the result contains a secret, and is too long or malformed without it"
-# The first line of a Python traceback frame. In an exception group, it has a margin.
-_FRAME = re.compile(r'([ |]{0,40})  File "')
+# The first line of a Python traceback frame. An exception group draws a margin to its left.
+_FRAME = re.compile(r'(?P<margin>[ |]{0,40})  File "')
 
 
 class SecretRedactor(Protocol):
@@ -40,7 +40,7 @@ def without_secrets(
     if not is_from_owner:
         return sendable_to_others
     for_owner = _redacted(outcome, secrets.cleaned)
-    if for_owner == for_others:
+    if for_owner == for_others:  # the usual case, which need not be validated twice
         return sendable_to_others
     sendable_to_owner = sendable(for_owner)
     if type(sendable_to_owner) is type(sendable_to_others):
@@ -54,12 +54,13 @@ def without_secrets(
 def _without_source(traceback: str) -> str:
     """Strip the source lines, which are indented under each frame, from `traceback`."""
     kept = []
-    margin = None  # the indentation of source lines, while the last kept line is a frame
+    source_indent = None  # set while the last kept line is a frame
     for line in traceback.split("\n"):
-        if margin is None or not line.startswith(margin):
-            kept.append(line)
-            frame = _FRAME.match(line)
-            margin = frame[1] + "    " if frame else None
+        if source_indent and line.startswith(source_indent):
+            continue
+        kept.append(line)
+        frame = _FRAME.match(line)
+        source_indent = frame["margin"] + "    " if frame else None
     return "\n".join(kept)
 
 

@@ -1,6 +1,7 @@
 """Serve an agent's host calls that send subtasks, wait for them and cancel them.
 
-Writes join the host call's transaction, so a subtask reaches a peer only after that commits.
+Writes join the host call's transaction, so a subtask reaches a peer only after that commits. A
+task's *chain* lists the agents that delegated it, and its *scope* limits its capabilities.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -24,6 +25,7 @@ from sync.errors import MalformedTask, SubmitRefused, UnknownTask
 from sync.tasks.events import ProgressMade
 from sync.tasks.label_bits import LabelBits, without_bits
 from sync.tasks.pools import key_of
+from sync.tasks.rows import ReceivedTask
 from sync.tasks.sender import NewTask, Origin
 from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
@@ -90,18 +92,16 @@ class TaskAdapter:
                     builtin=builtin,
                 )
                 subtask_id, effects = self.mesh.tasks.submit(subtask, self.clock())
-        except (SubmitRefused, MalformedTask) as refusal:
-            code = (
-                FaultCode.INVALID if isinstance(refusal, MalformedTask) else FaultCode.NOT_ALLOWED
-            )
-            raise PortRefused(code, str(refusal)) from refusal
+        except MalformedTask as refusal:
+            raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+        except SubmitRefused as refusal:
+            raise PortRefused(FaultCode.NOT_ALLOWED, str(refusal)) from refusal
         self.mesh.after_commit(effects)
         return subtask_id.hex()
 
     def _scope_of(self, task_id: bytes) -> Scope | None:
         """Return the current permission limits of a task, which also apply to its subtasks."""
-        task = self.tables.received.get(task_id)
-        assert task is not None, "only a task on this node can send subtasks"
+        task = self._received(task_id)
         sender = str(Did(task.peer))
         me = str(Did(self.mesh.me))
         originator = originator_of(sender, me, task.chain)
@@ -119,14 +119,14 @@ class TaskAdapter:
         the wait would deadlock this node's agents.
         """
         pending = [bytes.fromhex(text) for text in ids]
-        agent, targets = self._waiter_and_targets(task_id, pending)
+        agent = self._received(task_id).agent
+        targets = self._blocking_agents(pending)
         if self.waits.blocks_others(task_id) and self.waits.would_deadlock(agent, targets):
             why = f"deadlock: {', '.join(sorted(targets))} waits for {agent} itself"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         with self.waits.waiting(task_id, agent, targets), trio.move_on_after(timeout_s):
             while True:
-                # Only a remote subtask can be detached, and `targets` is empty if there is one.
-                if not targets:
+                if not targets:  # otherwise all subtasks run here, so none can be detached
                     pending = [subtask for subtask in pending if not self.is_detached(subtask)]
                 if not pending:
                     break
@@ -145,20 +145,17 @@ class TaskAdapter:
         is_reachable = task.peer == self.mesh.me or task.peer in self.router.is_linked
         return is_reachable or task.ended_ms is not None
 
-    def _waiter_and_targets(
-        self, task_id: bytes, ids: Sequence[bytes]
-    ) -> tuple[str, frozenset[str]]:
-        """Return the name of a waiting task's agent, and the names of the agents that it waits for.
-
-        `ids` are the subtasks that the task `task_id` waits for. The set of names is empty if any
-        subtask is remote or finished, because the wait then cannot deadlock on this node.
-        """
-        waiter = self.tables.received.get(task_id)
-        assert waiter is not None, "only a task on this node can wait for subtasks"
-        sent = [task for task in map(self.tables.sent.get, ids) if task is not None]
+    def _blocking_agents(self, subtask_ids: Sequence[bytes]) -> frozenset[str]:
+        """Return the local agents that a wait for the first of these subtasks depends on."""
+        sent = [task for task in map(self.tables.sent.get, subtask_ids) if task is not None]
         if any(task.peer != self.mesh.me or task.ended_ms is not None for task in sent):
-            return waiter.agent, frozenset()
-        return waiter.agent, frozenset(task.agent for task in sent)
+            return frozenset()  # a remote or finished subtask can end the wait by itself
+        return frozenset(task.agent for task in sent)
+
+    def _received(self, task_id: bytes) -> ReceivedTask:
+        task = self.tables.received.get(task_id)
+        assert task is not None, "only a task on this node can make host calls"
+        return task
 
     @refuse_without_storage()
     def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - interface
