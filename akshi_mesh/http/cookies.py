@@ -9,7 +9,7 @@ from sandbox.rules.endpoint import Url
 HEADER_CHARS_MAX: Final = 8_000  # many servers refuse more than 8 KiB of headers
 COOKIES_MAX: Final = 50  # per response, the minimum of RFC 6265 §6.1
 # NAME=VALUE in printable ASCII. The name contains neither a space nor "=".
-_PAIR: Final = re.compile(r"[\x21-\x3c\x3e-\x7e]+=[\x20-\x7e]*")
+_PAIR: Final = re.compile(r"(?P<name>[\x21-\x3c\x3e-\x7e]+)=[\x20-\x7e]*")
 
 
 class CookieJar:
@@ -26,11 +26,11 @@ class CookieJar:
         pairs = self._pairs.setdefault(url.origin, {})
         cookies = [value for name, value in headers if name.lower() == "set-cookie"]
         for cookie in cookies[:COOKIES_MAX]:
-            pair = cookie.partition(";")[0].strip()
-            new = {pair.partition("=")[0]: pair}
-            header = "; ".join((pairs | new).values())
-            if _PAIR.fullmatch(pair) and len(header) <= HEADER_CHARS_MAX:
-                pairs |= new
+            pair = cookie.partition(";")[0].strip()  # the attributes follow the first ";"
+            if match := _PAIR.fullmatch(pair):
+                updated = pairs | {match["name"]: pair}
+                if len("; ".join(updated.values())) <= HEADER_CHARS_MAX:
+                    pairs[match["name"]] = pair
 
     def headers_for(self, url: Url) -> tuple[tuple[str, str], ...]:
         """Return the Cookie header for a request to `url`, if there is one."""

@@ -618,13 +618,13 @@ class Links:
         """Return whether `link` may be used, once its HELLO has arrived. Otherwise, close it."""
         peer = connection.peer
 
-        def objection() -> str:
+        def objection() -> str | None:
             now = trio.current_time()
             if not self._is_trusted(peer):
                 return UNTRUSTED
             if not dialled_by_us and self._refusals.refuses_duplicate(peer, self._current, now):
                 return str(key_shared(str(Did(peer))))
-            return ""
+            return None
 
         why: str | None = STOPPING
         try:

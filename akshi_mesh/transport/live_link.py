@@ -11,7 +11,7 @@ from akshi_mesh.transport.link import Link
 from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, RelayStream
 from akshi_mesh.transport.wire import ADDRESS, HELLO, SYNC
 
-# The most wide links through NATS brokers. nats-server drops a client that has 64 MB pending.
+# How many links through NATS brokers may be wide. nats-server drops a client with 64 MB pending.
 WIDE_AT_BROKERS_MAX: Final = 4
 MAINTENANCE_TYPES: Final = frozenset({HELLO, SYNC, ADDRESS})  # these never trigger a dial
 
@@ -69,17 +69,18 @@ class LiveLink:
         """
         stream = self.connection.stream
         if isinstance(stream, RelayStream):
-            if relay is None or not relay.has_wide_circuits:
+            is_relay_wide = relay is not None and relay.has_wide_circuits
+            if not is_relay_wide:
                 self.link.limit_flight(NARROW_FLIGHT_BYTES)
-                if not self.has_wide_circuits:
-                    return
-            stream.unread_bytes_max = WIDE_BYTES_MAX
-        elif not (self.is_direct or isinstance(stream, IrohStream)):
-            # A NATS broker buffers the data in flight.
-            if sum(other.is_wide_at_broker for other in all_links) >= WIDE_AT_BROKERS_MAX:
-                return
+            if is_relay_wide or self.has_wide_circuits:
+                stream.unread_bytes_max = WIDE_BYTES_MAX
+                self.link.widen()
+        elif self.is_direct or isinstance(stream, IrohStream):
+            self.link.widen()
+        # Any other link runs through a NATS broker, which has to buffer the data in flight.
+        elif sum(other.is_wide_at_broker for other in all_links) < WIDE_AT_BROKERS_MAX:
             self.is_wide_at_broker = True
-        self.link.widen()
+            self.link.widen()
 
 
 def is_activity(message_type: int, body: bytes) -> bool:

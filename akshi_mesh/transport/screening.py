@@ -17,7 +17,7 @@ from akshi_mesh.transport.link import Link
 class HelloVerdict:
     """The result of checking a peer's HELLO."""
 
-    refusal: str  # why the peer is refused, or empty if it is accepted
+    refusal: str | None  # why the peer is refused, or None if it is accepted
     last_messages: Messages = ()  # sent to a refused peer before the link closes
 
 
@@ -31,11 +31,11 @@ class HelloScreen:
 
 
 async def screen_link(
-    link: Link, screen: HelloScreen, other_refusal: Callable[[], str]
+    link: Link, screen: HelloScreen, other_refusal: Callable[[], str | None]
 ) -> str | None:
     """Return None if `link` may be run. Otherwise, end it and return why.
 
-    `other_refusal` returns any other reason to refuse a peer whose HELLO has passed, or "".
+    `other_refusal` returns any other reason to refuse a peer whose HELLO has passed.
     """
     hello = await link.exchange_hellos(screen.hello())
     if hello is None:
@@ -44,9 +44,10 @@ async def screen_link(
     why = verdict.refusal or other_refusal()
     if not why:
         return None
-    for message in verdict.last_messages:
-        link.send(*message, has_more=True)
-    if not verdict.last_messages:
+    if verdict.last_messages:
+        for message_type, body in verdict.last_messages:
+            link.send(message_type, body, has_more=True)
+    else:
         link.close(why)
     # Running the link sends the last messages, or the reason for closing it.
     with trio.move_on_after(FAREWELL_S):

@@ -68,6 +68,16 @@ class KillReason(StrEnum):
     RESTARTED = "restarted"
 
 
+@dataclass(frozen=True, slots=True)
+class WorkerBroken:
+    """The worker itself failed: it violated its jail, crashed, or was killed externally."""
+
+    why: str
+    is_violation: bool = False
+    may_retry: bool = False  # the worker only died because its parent process (the zygote) did
+    was_killed: bool = False  # by SIGKILL, typically from the OOM killer
+
+
 class CallAnswerer(Protocol):
     """Handles a guest's host calls. Implemented by `Attempt` and `Rerun`."""
 
@@ -152,7 +162,7 @@ class WorkerSession(Generic[AnswererT]):
         """Cancel the task's pending host calls."""
         self.attempt.abandon()
 
-    async def outcome(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
+    async def outcome(self, limits: AttemptLimits) -> Outcome | WorkerBroken:
         """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
         try:
             outcome = await self._serve_worker(limits)
@@ -174,7 +184,7 @@ class WorkerSession(Generic[AnswererT]):
                 was_killed=how.signal == signal.SIGKILL,
             )
 
-    async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
+    async def _serve_worker(self, limits: AttemptLimits) -> Outcome | WorkerBroken:
         task = self.attempt.task
         context = self.attempt.agent_context
         is_from_owner = task.sender == context.host_context.me and not task.chain
@@ -183,9 +193,8 @@ class WorkerSession(Generic[AnswererT]):
         frame = await self.worker.receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
-        # This value survives only if `park` cancels the nursery.
-        outcome: Outcome | WorkerBroken = AttemptParked()
-        if context.spec.command:
+        outcome: Outcome | WorkerBroken | None = None
+        if context.spec.command:  # a native agent
             self._send_lock = trio.Lock()
         async with trio.open_nursery() as nursery:
             self.nursery = nursery
@@ -200,6 +209,8 @@ class WorkerSession(Generic[AnswererT]):
         self.nursery = None
         if self._failure is not None:
             raise self._failure
+        if outcome is None:  # `park` cancelled the nursery
+            return AttemptParked()
         return outcome
 
     async def _wait_for_external_calls(self) -> None:
@@ -228,13 +239,12 @@ class WorkerSession(Generic[AnswererT]):
             frame = await self.worker.receive()
         return frame
 
-    def _outcome_of(self, last: Frame) -> "Outcome | WorkerBroken":
+    def _outcome_of(self, last: Frame) -> Outcome | WorkerBroken:
         match last:
-            case GuestReturned(ok=True, text=text, fuel_used=fuel_used):
+            case GuestReturned(ok=ok, text=text, fuel_used=fuel_used):
                 self.fuel_used = fuel_used
-                return _completed(text)
-            case GuestReturned(ok=False, text=text, fuel_used=fuel_used):
-                self.fuel_used = fuel_used
+                if ok:
+                    return _completed(text)
                 if self.attempt.is_cancelled:
                     return AttemptCancelled()
                 return AttemptFailed("guest-error", text[:WHY_CHARS_MAX])
@@ -244,17 +254,14 @@ class WorkerSession(Generic[AnswererT]):
             case Faulted(kind, why):
                 return AttemptFailed(_FAILURE_CODES[kind], why[:WHY_CHARS_MAX])
             case _:
-                raise ProtocolBroken(
-                    "worker", why=f"unexpected {type(last).__name__} in the middle of a task"
-                )
+                why = f"unexpected {type(last).__name__} in the middle of a task"
+                raise ProtocolBroken("worker", why=why)
 
     def _start(self, call: Call) -> None:
         assert self.nursery is not None, "the session is running"
         if len(self._started) >= STARTED_MAX:
-            raise ProtocolBroken(
-                "worker",
-                why=f"the agent has more than {STARTED_MAX} started calls in the background",
-            )
+            why = f"the agent has more than {STARTED_MAX} started calls in the background"
+            raise ProtocolBroken("worker", why=why)
         self.attempt.accept(call)
         function = function_of(call)
         is_external = function is not None and function.effect is Effect.OUTSIDE
@@ -265,14 +272,14 @@ class WorkerSession(Generic[AnswererT]):
         try:
             started.answer = await self._answer(call)
             started.has_ended.set()
-            if self._send_lock is not None:
+            if self._send_lock is not None:  # a native agent does not poll with `task.next`
                 await self._send_result(call.number)
+        except WorkerLost:  # a native agent may finish its task without waiting for this result
+            started.has_ended.set()
         except Exception as failure:
-            # A native agent may finish its task without waiting for this result.
-            if not isinstance(failure, WorkerLost):
-                self._failure = self._failure or failure
-                self.worker.kill()
-                self.attempt.abandon()
+            self._failure = self._failure or failure
+            self.worker.kill()
+            self.attempt.abandon()
             started.has_ended.set()
 
     async def _send_result(self, number: int) -> None:
@@ -283,10 +290,8 @@ class WorkerSession(Generic[AnswererT]):
         """
         started = self._started.get(number)
         if started is None:
-            raise Nondeterministic(
-                number,
-                why="an earlier attempt started a call here, but the replay of the task did not",
-            )
+            why = "an earlier attempt started a call here, but the replay of the task did not"
+            raise Nondeterministic(number, why=why)
         await started.has_ended.wait()
         if self._failure is not None:
             raise self._failure
@@ -330,16 +335,6 @@ class WorkerSession(Generic[AnswererT]):
                     return AttemptFailed("timeout", "the task expired before it had a result")
                 why = f"no result and no progress within {context.spec.wall_clock_s:g} s"
                 return AttemptFailed("timeout", f"{why}; raise wall_clock_s in [agents.limits]")
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerBroken:
-    """The worker itself failed: it violated its jail, crashed, or was killed externally."""
-
-    why: str
-    is_violation: bool = False
-    may_retry: bool = False  # the worker died with the zygote, through no fault of its own
-    was_killed: bool = False  # by SIGKILL, typically from the OOM killer
 
 
 def _completed(text: str) -> Outcome:

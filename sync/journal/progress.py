@@ -40,7 +40,7 @@ class PeerProgress:
     asked_at: float | None = None  # the monotonic time of this node's last confirmation request
     last_unconfirmed: int = 0  # entries that were unconfirmed at this node's last digest
     _sizes: dict[bytes, int] = field(default_factory=dict)  # by log ID
-    _asked_digest: bytes = b""
+    _asked_digest: bytes | None = None  # None unless a request is unanswered
     _asked_rows: Sequence[Row] = ()
 
     def ask(self, digest: bytes, rows: Sequence[Row], now_s: float) -> None:
@@ -57,7 +57,7 @@ class PeerProgress:
     def confirm_all(self, rows: Iterable[Row], now_ms: int) -> None:
         """Record that the peer has exactly the logs in `rows`."""
         self._sizes = {row.log: row.size for row in rows}
-        self._asked_digest = b""
+        self._asked_digest = None
         self._asked_rows = ()
         self.last_unconfirmed = 0
         self.compared_ms = now_ms

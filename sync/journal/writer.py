@@ -37,7 +37,7 @@ from sync.journal.store import Batch, JournalStore, Log, Staged
 from sync.merkle import leaf_hash
 from sync.messages import Randomness
 
-STAGED_BYTES_MAX: Final = 16 << 20  # staged text per task, counted in characters
+STAGED_BYTES_MAX: Final = 16 << 20  # staged text per task; each character counts as one byte
 RELEASED_MAX: Final = 128  # staged entries signed per flush: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 _Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
@@ -81,20 +81,11 @@ class JournalWriter:
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
     ) -> str:
-        """Store an entry; the next `seal` signs it and adds it to the journal.
-
-        To see the entry in the view immediately, call `JournalEngine.flush` in the same
-        transaction.
-
-        Returns:
-            The entry's id.
-
-        Raises:
-            JournalError: the name or the entry is invalid, or the log of this author is full.
-        """
-        return self.append_batch(
+        """Store one entry as `append_batch` does, and return its ID."""
+        (entry_id,) = self.append_batch(
             journal, author, tag=tag, texts=[text], originator=originator, now=now
-        )[0]
+        )
+        return entry_id
 
     def append_batch(
         self,
@@ -106,9 +97,13 @@ class JournalWriter:
         originator: str,
         now: Moment,
     ) -> list[str]:
-        """Store one entry per text as `append` does, and return their IDs.
+        """Store one entry per text for the next `seal` to sign, and return their IDs.
 
-        After a JournalError, the caller must roll back the transaction.
+        To make the entries visible immediately, call `JournalEngine.flush` in the same transaction.
+
+        Raises:
+            JournalError: the name or an entry is invalid, or this author cannot start another log.
+                The caller must then roll back the transaction.
         """
         check_name(journal)
         assert self._authors(author) is not None, "only local authors can append"
@@ -155,7 +150,7 @@ class JournalWriter:
         return self.store.stage(task_id, number, staged).nonce.hex()
 
     def _staging_tasks(self) -> set[bytes]:
-        """Return the tasks that may have unpublished (staged) journal entries. Most have none."""
+        """Return the tasks that may have staged entries. Most have none."""
         if self._staging is None:
             self._staging = self.store.staging_tasks()
         return self._staging
@@ -173,7 +168,7 @@ class JournalWriter:
             )
 
     def check_staged(self, task_id: bytes) -> None:
-        """Check that a task's pending journal entries can be published, without changing anything.
+        """Check that a task's staged entries can be committed, without changing anything.
 
         Raises JournalError if their author needs a new log but has reached its limit.
         """
@@ -192,11 +187,12 @@ class JournalWriter:
             return []
         self._staging_tasks().remove(task_id)
         ids = [nonce.hex() for nonce in self.store.commit(task_id)]
-        self.may_have_unsealed |= bool(ids)
+        if ids:
+            self.may_have_unsealed = True
         return ids
 
     def drop_staged(self, task_id: bytes) -> None:
-        """Discard the unpublished journal entries of a task that has failed."""
+        """Discard the staged entries of a task that has failed."""
         self._staged_bytes.forget(task_id)
         self._staging_tasks().discard(task_id)
         self.store.drop_staged(task_id)
@@ -245,7 +241,7 @@ class JournalWriter:
                 yield log, message
 
     def _release(self, now: Moment) -> None:
-        """Append the next batch of finished tasks' pending entries to their journals."""
+        """Move the next batch of committed entries to the unsealed ones."""
         released = self.store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
         self.has_more = not released.is_all
         for task_id, staged in released.entries:

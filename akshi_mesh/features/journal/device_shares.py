@@ -4,6 +4,7 @@ Spec: docs/spec/journal.md §9.
 """
 
 from collections.abc import Callable, Collection
+from itertools import islice
 from typing import Final, NoReturn
 
 import structlog
@@ -65,8 +66,8 @@ class DeviceShares:
             store = self._trust.store
             capacity = max(0, JOINED_MAX - len(store.shared_with_devices()))
             # `device_journals` also lists the journals that the owner has unshared.
-            unknown = sorted(names.difference(store.device_journals)) if capacity else []
-            joined = list(filter(self._may_join, unknown))[:capacity]
+            unknown = sorted(names.difference(store.device_journals))
+            joined = list(islice(filter(self._may_join, unknown), capacity))
             for name in joined:
                 store = store.with_device_journal(name, is_shared=True)
             self._trust.replace(store)

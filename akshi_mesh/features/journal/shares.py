@@ -1,5 +1,6 @@
 """List the peers that each journal is shared with, whether or not they are connected."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
@@ -10,14 +11,14 @@ from identity.permissions import JOURNAL_ACTS
 from identity.trust import Right, TrustStore
 
 OWN_DEVICES: Final = "own devices"
+_WRITE: Final = "journal"  # the `act` of the permission to both read and write a journal
 
 
 class _Holder(NamedTuple):
-    """A node or a fleet tag, with its display name and permissions."""
+    """A party that a journal can be shared with."""
 
-    kind: Literal["node", "tag"]
+    kind: Literal["devices", "node", "tag"]
     name: str
-    rights: frozenset[Right]
 
 
 def shares_by_journal(
@@ -36,43 +37,42 @@ def shares_by_journal(
     cannot list the peers. `test_listed_shares_agree_with_the_policy` keeps the two consistent.
     """
     mesh_journals = [name for name, scope in scopes.items() if scope == "mesh"]
-    # By journal, and then by the share's kind and name.
-    found: dict[str, dict[tuple[str, str], JournalShare]] = {
-        name: {("devices", ""): {"kind": "devices", "name": OWN_DEVICES, "read_only": False}}
-        for name in store.shared_with_devices()
-    }
-    for holder in _holders(store, grants, now_ms, name_of):
-        for journal, act in _journal_permissions(holder.rights, mesh_journals):
-            new: JournalShare = {"kind": holder.kind, "name": holder.name, "read_only": True}
-            share = found.setdefault(journal, {}).setdefault((holder.kind, holder.name), new)
-            if act != "reader":  # a single write permission makes the share writable
-                share["read_only"] = False
+    acts: defaultdict[str, defaultdict[_Holder, set[str]]] = defaultdict(lambda: defaultdict(set))
+    for journal in store.shared_with_devices():
+        acts[journal][_Holder("devices", OWN_DEVICES)].add(_WRITE)
+    for holder, rights in _permissions(store, grants, now_ms, name_of):
+        for right in rights:
+            for journal in _journals_covered(right, mesh_journals):
+                acts[journal][holder].add(right.act)
     return {
-        journal: [shares[key] for key in sorted(shares)]
-        for journal, shares in found.items()
+        journal: [_share(holder, by_holder[holder]) for holder in sorted(by_holder)]
+        for journal, by_holder in acts.items()
         if scopes.get(journal) != "local"
     }
 
 
-def _journal_permissions(
-    rights: Iterable[Right], mesh_journals: list[str]
-) -> Iterator[tuple[str, str]]:
-    """Yield (journal, action) pairs. A wildcard only covers journals whose scope is "mesh"."""
-    for right in rights:
-        if right.act in JOURNAL_ACTS:
-            candidates = mesh_journals if "*" in right.glob else [right.glob]
-            yield from ((name, right.act) for name in candidates if right.covers(right.act, name))
+def _share(holder: _Holder, acts: set[str]) -> JournalShare:
+    return {"kind": holder.kind, "name": holder.name, "read_only": _WRITE not in acts}
 
 
-def _holders(
+def _journals_covered(right: Right, mesh_journals: list[str]) -> list[str]:
+    """Return the journals that `right` gives access to. A wildcard only covers `mesh_journals`."""
+    if right.act not in JOURNAL_ACTS:
+        return []
+    if "*" not in right.glob:
+        return [right.glob]
+    return [name for name in mesh_journals if right.covers(right.act, name)]
+
+
+def _permissions(
     store: TrustStore, grants: Iterable[Grant], now_ms: int, name_of: Callable[[bytes], str]
-) -> Iterator[_Holder]:
+) -> Iterator[tuple[_Holder, frozenset[Right]]]:
     for entry in store:
         if store.lookup(entry.public_key, now_ms):  # skips expired entries
-            yield _Holder("node", name_of(entry.public_key), entry.rights)
+            yield _Holder("node", name_of(entry.public_key)), entry.rights
     for fleet in store.fleets.values():
         for line in fleet.lines:
-            yield _Holder("tag", f"@{line.tag}", line.rights)
+            yield _Holder("tag", f"@{line.tag}"), line.rights
     for grant in grants:
         issued = grant.links[0]  # later links are delegations by the holder
-        yield _Holder("node", name_of(issued.holder), issued.rights)
+        yield _Holder("node", name_of(issued.holder)), issued.rights

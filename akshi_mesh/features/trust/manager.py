@@ -7,7 +7,7 @@ agents have while they work for that node). A `TagLine` is the rule for one tag.
 """
 
 import shlex
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, reduce
 from itertools import chain
@@ -28,7 +28,7 @@ if TYPE_CHECKING:  # commands on a stopped node do not need these modules
 
 
 class Grants(Protocol):
-    """The grants that peers have presented. `GrantStore` in the grant feature implements it."""
+    """The node's grants. `GrantStore` in the grant feature implements and documents this."""
 
     @property
     def shown(self) -> Mapping[bytes, Grant]:
@@ -66,8 +66,8 @@ class _Sources(NamedTuple):
         """Return only the sources that themselves allow `act` on `target`."""
         entry, grant, tag_rules = self
         return _Sources(
-            entry if entry and _allows(entry.rights, act, target) else None,
-            grant if grant and _allows(grant.last.rights, act, target) else None,
+            entry if entry and entry.covers(act, target) else None,
+            grant if grant and grant.last.covers(act, target) else None,
             tuple(rule for rule in tag_rules if rule.covers(act, target)),
         )
 
@@ -178,15 +178,17 @@ class TrustManager(TrustFile):
         """Return a node's tags, both from its fleet membership and from its trust file entry."""
         entry = self._entry(public_key, self.now_ms())
         member = self._member(public_key)
-        return frozenset().union(*(source.tags for source in (entry, member) if source))
+        return frozenset(tag for source in (entry, member) if source for tag in source.tags)
 
     def own_tags(self) -> frozenset[str]:
         return self.members.own_tags() if self._store.fleets else frozenset()
 
     def tagged(self, tag: str) -> list[bytes]:
         """Return the sorted keys of the other nodes known to have `tag`."""
-        labelled = (key for key in self._store.labelled(tag) if self.has_entry(key))
-        return sorted({*labelled, *(self.members.tagged(tag) if self._store.fleets else ())})
+        keys = {key for key in self._store.labelled(tag) if self.has_entry(key)}
+        if self._store.fleets:
+            keys.update(self.members.tagged(tag))
+        return sorted(keys)
 
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
         """Return the `trust add` command prefix for extending a node's permissions on `agent`.
@@ -247,7 +249,7 @@ class TrustManager(TrustFile):
             return Did.parse(who).public_key
         name, _, fleet_name = who.partition("@")
         fleet = self._store.find_fleet(fleet_name)
-        if member := fleet and self.members.named(fleet.key, name):
+        if fleet and (member := self.members.named(fleet.key, name)):
             return member.key
         trusted = self._store.by_petname(who)
         if trusted is None:
@@ -265,7 +267,8 @@ class TrustManager(TrustFile):
         if target is not None:
             return sources.allowing(act, target).scope()
         if not sources.tag_rules and self._member(public_key):
-            return reduce(Scope.join, [*sources.own_scopes(), NOTHING])  # trusted without any rule
+            # A member is trusted even if its tags have no rules, so its scope must not be None.
+            return reduce(Scope.join, [*sources.own_scopes(), NOTHING])
         return sources.scope()
 
     def budget_delegations(
@@ -349,7 +352,7 @@ class TrustManager(TrustFile):
 
     def is_open_to_others(self, agent: str) -> bool:
         """Return whether any node but the owner's devices may send tasks to `agent`."""
-        others = (entry for entry in self._store if not entry.approves)
+        others = (entry for entry in self._store if not entry.approves)  # only own devices approve
         return any(right.covers("a2a", agent) for right in self._rights_including(others))
 
     def _rights_including(self, entries: Iterable[Trusted]) -> Iterator[Right]:
@@ -365,9 +368,8 @@ class TrustManager(TrustFile):
 def _merge_rules(lines: tuple[TagLine, ...]) -> TagLine:
     """Merge several fleet tags' rules into one with all their permissions and capabilities."""
     rights = frozenset().union(*(line.rights for line in lines))
-    return TagLine(
-        EVERY_MEMBER, rights, reduce(Scope.join, (line.scope for line in lines), NOTHING)
-    )
+    scope = reduce(Scope.join, (line.scope for line in lines), NOTHING)
+    return TagLine(EVERY_MEMBER, rights, scope)
 
 
 def _with_permissions(
@@ -375,11 +377,7 @@ def _with_permissions(
 ) -> Trusted:
     """Add the permissions in `more` to `trusted`, or to a new entry that lasts until `until_ms`."""
     if trusted is None:
-        return Trusted(key, None, None, more.rights, until_ms, more.scope)
+        return Trusted(key, rights=more.rights, until_ms=until_ms, scope=more.scope)
     rights = trusted.rights | more.rights
     scope = trusted.scope.join(more.scope)
     return replace(trusted, rights=rights, scope=scope)
-
-
-def _allows(rights: Collection[Right], act: str, target: str) -> bool:
-    return any(right.covers(act, target) for right in rights)

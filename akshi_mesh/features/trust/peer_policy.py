@@ -98,13 +98,13 @@ class PeerPolicy:
         return self._has_permission(node, "journal", journal)
 
     def _has_permission(self, peer: bytes, act: str, journal: str) -> bool:
-        """Return whether `peer` has the permission `act` on `journal`.
+        """Return whether `peer` has the permission `act`: "reader", or "journal" to also write.
 
         A pattern such as ``journal:*`` only covers journals that the configuration shares.
         Otherwise it would expose every journal that is created later.
         """
         if journal in self._mesh:
             return self._trust.covers(peer, act, journal)
-        return journal not in self._local and self._trust.is_granted_by_name(
-            peer, Right(act, journal)
-        )
+        if journal in self._local:
+            return False
+        return self._trust.is_granted_by_name(peer, Right(act, journal))

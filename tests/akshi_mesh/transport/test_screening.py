@@ -19,7 +19,7 @@ async def screening_pair(nursery, judge, *first_messages):
 
 async def test_link_that_passes_delivers_its_hello_and_what_followed(autojump_clock, nursery):
     sent = [(HELLO, b"hello"), (ENVELOPE, b"task")]
-    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(""), *sent)
+    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(None), *sent)
     peer.dial(screener)
     await trio.sleep(1)
     assert [message[1:] for message in screener.sink.received] == sent
@@ -41,7 +41,7 @@ async def test_refused_peer_gets_only_the_last_messages_and_is_dialed_again(
 
 
 async def test_peer_that_sends_no_hello_gets_no_link(autojump_clock, nursery):
-    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(""))
+    screener, peer = await screening_pair(nursery, lambda _hello: HelloVerdict(None))
     peer.dial(screener)
     await trio.sleep(HELLO_S + 1)
     assert "no HELLO" in peer.sink.downs[0]
@@ -50,7 +50,7 @@ async def test_peer_that_sends_no_hello_gets_no_link(autojump_clock, nursery):
 
 async def test_peer_that_sends_something_else_first_gets_no_link(autojump_clock, nursery):
     screener, peer = await screening_pair(
-        nursery, lambda _hello: HelloVerdict(""), (ENVELOPE, b"task")
+        nursery, lambda _hello: HelloVerdict(None), (ENVELOPE, b"task")
     )
     peer.dial(screener)
     await trio.sleep(1)
@@ -61,7 +61,7 @@ async def test_peer_that_sends_something_else_first_gets_no_link(autojump_clock,
 async def test_peer_that_loses_its_trust_during_screening_gets_no_link(autojump_clock, nursery):
     def judge(_hello):
         screener.trusted.clear()
-        return HelloVerdict("")
+        return HelloVerdict(None)
 
     screener, peer = await screening_pair(nursery, judge, (HELLO, b"hello"))
     peer.dial(screener)

@@ -116,7 +116,7 @@ class GenerationExchange:
         known = current.of(peer) if Feature.GENERATIONS.wire_name in hello.features else []
         messages = [(GENERATION, generation.encode()) for generation in known]
         if not current.is_superseded(peer, claimed):
-            return HelloVerdict("", messages)
+            return HelloVerdict(None, messages)
         self._node.router.refused(peer, SUPERSEDED)
         return HelloVerdict(SUPERSEDED, messages)
 
