@@ -1,10 +1,12 @@
 """The `read_page` tool of edition 0.7, against a mock host and the real reader."""
 
 import json
+import runpy
 from types import SimpleNamespace
 
 import pytest
 
+from sandbox.builtin import FOLDER
 from tests.sandbox.reader.in_process import fetch_handler
 from tests.sandbox.sdk_guest import guest
 
@@ -110,9 +112,11 @@ def test_long_menus_start_in_the_second_part_and_lose_nothing(guest):
 )
 def test_watcher_does_not_take_a_redirect_or_an_error_for_its_page(guest, response, is_read):
     read, fetched = tool_for(guest, {"https://a.example/1": response})
-    from sandbox.builtin.assistant.watched_page import WATCHED_PAGE, _read_page
+    from akshi_assistant.tools.reminders import WATCHED_PAGE
 
+    # An import would stay cached, and refer to the SDK of an earlier test.
+    read_page = runpy.run_path(str(FOLDER / "assistant/watched_page.py"))["_read_page"]
     tool = SimpleNamespace(name="read_page", call=lambda arguments: read(**arguments))
-    text = _read_page(f"Report a new fare.\n{WATCHED_PAGE}https://a.example/1", [tool])
+    text = read_page(f"Report a new fare.\n{WATCHED_PAGE}https://a.example/1", [tool])
     assert fetched == ["https://a.example/1"]
     assert bool(text) is is_read

@@ -41,9 +41,6 @@ _CONTENT_CHARS_MIN = 1_000  # with less content than this, the model probably ne
 # The reader returns a page as Markdown. docs/spec/reader.md specifies these headings, which follow
 # the page's main content.
 _END_OF_CONTENT = r"\n\n# (Menus and other parts of the page|More links)\b"
-# `read_page` reports redirects and HTTP errors to the model as text with these prefixes.
-_MOVED = "The page has moved"
-_NOT_READ = "Not read:"
 _RESEARCH = (
     "Search the web, only for current information that you cannot know. Any website may see the "
     "question, so leave out private details. Cite the sources."
@@ -76,6 +73,12 @@ def tools(grants: "Grants") -> list[Tool]:
     return [*pages, replace(research, intercept=offer_for_question)]
 
 
+class NoPage(str):
+    """A result of `read_page` that reports a redirect or an HTTP error instead of a page's text."""
+
+    __slots__ = ()
+
+
 class LinkedPageReader(PageReader):
     """Reads web pages with their content first, and with their links.
 
@@ -93,9 +96,9 @@ class LinkedPageReader(PageReader):
         if url not in self._files:
             response = self._fetch(url)
             if moved := _moved_to(response):
-                return f"{_MOVED} to {moved}"
+                return NoPage(f"The page has moved to {moved}")
             if not 200 <= response.status < 300:
-                return _error_of(response)
+                return NoPage(_error_of(response))
             self._files[url] = file_of(response)
             self._final_urls[url] = response.url
             self.urls.append(response.url)
@@ -111,31 +114,28 @@ class LinkedPageReader(PageReader):
         for _ in range(REQUESTS_MAX):
             response = akshi._fetch(url, as_page=True)
             moved = _moved_to(response)
-            target = moved.partition("?")[0] + "/"
-            # Stop unless it redirects to a granted host. This only spares a request that would
-            # be refused: the gate checks the new URL like any other.
-            if not any(fnmatchcase(target, f"{prefix}/*") for prefix in self._hosts):
+            if moved is None or not self._is_granted(moved):
                 break
             url = checked_url(moved)
         return response
+
+    def _is_granted(self, url: str) -> bool:
+        # This only spares a request that would be refused: the node checks every URL itself.
+        target = url.partition("?")[0] + "/"
+        return any(fnmatchcase(target, f"{prefix}/*") for prefix in self._hosts)
 
 
 _READ_PAGE = LinkedPageReader().tool()  # the template for `page_tools`
 
 
-def is_page_text(result: str) -> bool:
-    """Return whether a result of `read_page` is the page, rather than a redirect or an error."""
-    return not result.startswith((_MOVED, _NOT_READ))
-
-
-def _moved_to(response: Response) -> str:
-    """Return the absolute address to which `response` redirects, or ""."""
+def _moved_to(response: Response) -> str | None:
+    """Return the absolute address to which `response` redirects, or None."""
     if not (300 <= response.status < 400 and "location" in response.headers):
-        return ""
+        return None
     try:
         return sendable(urljoin(response.url, response.headers["location"]))
     except ValueError:  # the server sent a malformed URL
-        return ""
+        return None
 
 
 def _page_text(page_url: str, file: Json, *, after: str = "") -> Document:
@@ -157,7 +157,7 @@ def _page_part(text: str, part: int) -> str:
 
 def _error_of(response: Response) -> str:
     """Describe an HTTP error for the model, with the start of the error page."""
-    failure = f"{_NOT_READ} the server answered with HTTP {response.status}."
+    failure = f"Not read: the server answered with HTTP {response.status}."
     text = _page_text(response.url, file_of(response)).text if response.body else ""
     more = "…" if len(text) > ERROR_CHARS_MAX else ""
     return f"{failure} It said:\n{text[:ERROR_CHARS_MAX]}{more}" if text else failure
