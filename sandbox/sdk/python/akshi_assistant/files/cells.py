@@ -32,19 +32,22 @@ _AMOUNT = re.compile(
     r"(?P<digits>[.,]?\d(?:[\d.,' ]*\d)?)(?P<power>[eE][-+]?\d\d?)?(?:[.,]--?)?"
     rf"(?P<close>\)?) ?(?P<late_unit>{_UNIT})? ?(?P<after>[-+)]|DR|CR|S|H)?"
 )
-_PLAIN_AMOUNT = re.compile(r"-?[0-9]{1,20}(?:([.,])[0-9]{1,2})?")
+_PLAIN_AMOUNT = re.compile(r"-?[0-9]{1,20}(?:(?P<mark>[.,])[0-9]{1,2})?")
 # Banks also mark credits and debits with CR and DR, or in German with H (Haben) and S (Soll).
 _SIGNS = {"": 1, "+": 1, "CR": 1, "H": 1, "-": -1, "()": -1, "DR": -1, "S": -1}
 _CODE_OF_SYMBOL = {"€": "EUR", "£": "GBP"}
 _FULL_WIDTH = {code + 0xFEE0: code for code in range(0x21, 0x7F)}
 # Maps typographic minus signs, apostrophes and full-width characters to their plain forms.
 _PLAIN = str.maketrans("\u2212\u2013\u2019\uffe5", "--'¥") | _FULL_WIDTH
-# A pattern for each decimal mark. Digits may be grouped as in 1,234,567, or in India 12,34,567.
+# A pattern for each decimal mark.
 _NUMBERS = {
     mark: re.compile(
-        rf"(\d*|[1-9]\d{{0,2}}(?:(?:{group}\d\d)*|(?:{group}\d{{3}})*){group}\d{{3}})(?:[{mark}](\d+))?"
+        r"(?P<whole>\d*"
+        rf"|[1-9]\d?\d?({separator}\d\d\d)+"  # 1,234,567
+        rf"|[1-9]\d?\d?({separator}\d\d)+{separator}\d\d\d)"  # 12,34,567, as in India
+        rf"([{mark}](?P<fraction>\d+))?"
     )
-    for mark, group in ((".", "[,' ]"), (",", "[.' ]"))
+    for mark, separator in ((".", "[,' ]"), (",", "[.' ]"))
 }
 _MONTH_NAMES = (
     ("january", "januar"),
@@ -67,10 +70,14 @@ _MONTHS = {
     for name in spellings
     for length in range(3, len(name) + 1)
 }
-# What may surround a date: a time of day, a weekday, and an ordinal suffix.
-_TIME = re.compile(
-    r"(?:t|,? )\d\d?:\d\d.*|^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*|(?<=\d)(?:st|nd|rd|th)\b"
+_AROUND_DATE = re.compile(
+    r"(?:t|,? )\d\d?:\d\d.*"  # a time of day
+    r"|^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*"  # a weekday
+    r"|(?<=\d)(?:st|nd|rd|th)\b"  # an ordinal suffix
 )
+_QUARTER = re.compile(r"q([1-4])\b")
+_BARE_NUMBER = re.compile(r"\W*\d\d?\W*")
+_YEAR_OR_MONTH = re.compile(r"\d{4}|[\d?]{4}-(0[1-9]|1[0-2])")  # "2026", "2026-03" or "????-03"
 
 
 def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
@@ -81,7 +88,7 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
     """
     if plain := _PLAIN_AMOUNT.fullmatch(cell):  # most cells, at a fraction of the cost
         value = Decimal(cell.replace(",", "."))
-        marks = [plain[1]] if plain[1] else list(_NUMBERS)  # an integer fits either mark
+        marks = [plain["mark"]] if plain["mark"] else list(_NUMBERS)  # an integer fits either mark
         return dict.fromkeys(marks, value), ""
     found = _AMOUNT.fullmatch(cell.translate(_PLAIN)) if len(cell) <= _CELL_CHARS_MAX else None
     if found is None or _is_label(found):
@@ -92,8 +99,8 @@ def amount_readings(cell: str) -> tuple[dict[str, Decimal], str]:
     readings = {}
     for mark, pattern in _NUMBERS.items():
         if number := pattern.fullmatch(found["digits"]):
-            whole = re.sub(r"\D", "", number[1]) or "0"
-            value = Decimal(f"{whole}.{number[2] or ''}{found['power'] or ''}")
+            whole = re.sub(r"\D", "", number["whole"]) or "0"
+            value = Decimal(f"{whole}.{number['fraction'] or ''}{found['power'] or ''}")
             readings[mark] = value.copy_negate() if _SIGNS[signs] < 0 else value
     return readings, currency(found["unit"] or found["late_unit"] or "")
 
@@ -135,7 +142,9 @@ def date_readings(cell: str) -> dict[str, date]:
     The result is empty if the cell is not a date. If the order is evident, as in "2026-03-04", both
     keys have the same date.
     """
-    text = _TIME.sub("", folded(cell)) if len(cell) <= _CELL_CHARS_MAX else ""
+    if len(cell) > _CELL_CHARS_MAX:
+        return {}
+    text = _AROUND_DATE.sub("", folded(cell))
     text = re.sub(r"^((?:19|20)\d\d)(\d\d)(\d\d)$", r"\1-\2-\3", text)  # YYYYMMDD
     fields = re.findall(r"[0-9]+|[a-z]+", text)
     if len(fields) != 3:
@@ -179,27 +188,29 @@ def period_of(text: str) -> tuple[str, str] | None:
     end of a range is a bare number that could be a day or a month, as in "1 to 15 March 2026".
     """
     parts = re.split(r" to | - |\.\.", re.sub(r"^(in|from) ", "", folded(text)))
-    if len(parts) > 1 and any(re.fullmatch(r"\W*\d\d?\W*", part) for part in parts):
+    if len(parts) > 2 or (len(parts) == 2 and any(map(_BARE_NUMBER.fullmatch, parts))):
         return None
-    ends = [_period_end(parts[0], quarter_month=1), _period_end(parts[-1], quarter_month=3)]
-    if len(parts) > 2 or not all(ends):
+    first = _period_end(parts[0], quarter_month=1)
+    last = _period_end(parts[-1], quarter_month=3)
+    if first is None or last is None:
         return None
-    first = ends[0].replace(NO_YEAR, ends[-1][:4])
-    last = ends[-1].replace(NO_YEAR, first[:4])
+    # An end without a year takes the year of the other end, as in "March to May 2026".
+    first = first.replace(NO_YEAR, last[:4])
+    last = last.replace(NO_YEAR, first[:4])
     # The ends may differ in precision, as in "2026-03 to 2026".
     return (first, last) if first[: len(last)] <= last else None
 
 
-def _period_end(text: str, quarter_month: int) -> str:
-    """Return one end of a period as an ISO day, month or year, or "" if it is not understood.
+def _period_end(text: str, quarter_month: int) -> str | None:
+    """Return one end of a period as an ISO day, month or year, or None if it is not understood.
 
     A quarter is replaced by its month number `quarter_month`, from 1 to 3.
     """
     if days := set(date_readings(text).values()):
-        return str(days.pop()) if len(days) == 1 else ""
-    text = re.sub(r"q([1-4])\b", lambda found: f" {3 * int(found[1]) - 3 + quarter_month}", text)
+        return str(days.pop()) if len(days) == 1 else None
+    text = _QUARTER.sub(lambda found: f" {3 * (int(found[1]) - 1) + quarter_month}", text)
     fields = re.findall(r"[0-9]+|[^\W\d]+", text)
     years = [field for field in fields if re.fullmatch("[0-9]{4}", field)]
     months = [str(_MONTHS.get(field, field)).zfill(2) for field in fields if field not in years]
     end = "-".join([*(years or [NO_YEAR]), *months])
-    return end if re.fullmatch(r"\d{4}|[\d?]{4}-(0[1-9]|1[0-2])", end) else ""
+    return end if _YEAR_OR_MONTH.fullmatch(end) else None

@@ -21,21 +21,25 @@ def tables_in(sheets: dict[str, list[Row]]) -> dict[str, list[Row]]:
 
 
 def _side_by_side(rows: list[Row]) -> list[list[Row]]:
-    """Split a sheet at each empty column with names and amounts on both sides, except spacers."""
+    """Split a sheet into the tables that are next to each other.
+
+    Empty columns divide the sheet into runs of used columns. Each run with names and amounts starts
+    a block, and each block starts a table unless it continues the block on its left.
+    """
     top = [row.cells for row in rows[:TOP_ROWS]]
     used = {at for cells in top for at, cell in enumerate(cells) if cell}
-    # The first column of each run of used columns.
-    edges = [*sorted(at for at in used if at - 1 not in used), None]
-    starts = [
-        start
-        for start, end in pairwise(edges)
-        if any(_has_name_and_amount(cells[start:end]) for cells in top)
-    ]
-    blocks = [slice(start, end) for start, end in pairwise([0, *starts[1:], None])]
+    runs = _slices_from(sorted(at for at in used if at - 1 not in used))
+    starts = [run.start for run in runs if any(_has_name_and_amount(cells[run]) for cells in top)]
+    blocks = _slices_from([0, *starts[1:]])
     cuts = [right.start for left, right in pairwise(blocks) if not _is_one_table(rows, left, right)]
     if not cuts:
         return [rows]
-    return [_cropped(rows, slice(start, end)) for start, end in pairwise([0, *cuts, None])]
+    return [_cropped(rows, columns) for columns in _slices_from([0, *cuts])]
+
+
+def _slices_from(starts: list[int]) -> list[slice]:
+    """Return a slice from each of `starts` to the next. The last slice has no end."""
+    return [slice(start, end) for start, end in pairwise([*starts, None])]
 
 
 def _is_one_table(rows: list[Row], left: slice, right: slice) -> bool:
@@ -43,7 +47,7 @@ def _is_one_table(rows: list[Row], left: slice, right: slice) -> bool:
 
     The blocks of one table share a header row, end together, and do not repeat each other's names.
     """
-    start = header_in(rows, "")
+    start = header_in(rows)
     if start is None:
         return False
 
@@ -82,8 +86,8 @@ def _has_name_and_amount(cells: list[str]) -> bool:
     return has_amount and any(cell and not is_value(cell) for cell in cells)
 
 
-def header_in(rows: list[Row], column: str) -> int | None:
-    """Return the index of the header row that has `column`, or of any header if `column` is empty.
+def header_in(rows: list[Row], column: str | None = None) -> int | None:
+    """Return the index of the header row, which must have `column` if that is given.
 
     A header has no numbers or dates. Unlike a title, it is not much shorter than the other rows.
     The fullest such row is chosen. Return None if there is none in the first `TOP_ROWS` rows.
@@ -96,7 +100,7 @@ def header_in(rows: list[Row], column: str) -> int | None:
         spans_next_row = at + 1 < len(top) and len(row) > 1 and len(row) >= len(top[at + 1])
         if (is_wide or spans_next_row) and not any(map(is_value, row)):
             headers.append(at)
-    named = [at for at in headers if not column or column_in(top[at], column) is not None]
+    named = [at for at in headers if column is None or column_in(top[at], column) is not None]
     return max(named, key=lambda at: filled[at], default=None)
 
 

@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from itertools import pairwise
+from typing import NamedTuple
 
 from akshi_assistant.files.cells import NO_YEAR, period_of
 from akshi_assistant.files.names import folded
@@ -35,14 +36,9 @@ def with_text(table: Table, entries: list[Entry], match: str) -> tuple[list[Entr
     for term in filter(str.strip, terms):
         column, wanted = _parse_term(table, term)
         texts = [_searchable(row if column is None else [row[column]]) for row in rows]
-        best: set[int] = set()
-        containing: set[int] = set()
-        for alternative in folded(wanted).split(" or "):
-            strictest, substrings = _search(texts, alternative)
-            best |= strictest
-            containing |= substrings
-        strict &= best
-        loose &= containing
+        results = [_search(texts, alternative) for alternative in folded(wanted).split(" or ")]
+        strict &= {at for hits in results for at in hits.strict}
+        loose &= {at for hits in results for at in hits.loose}
     return [entries[at] for at in sorted(strict)], [entries[at] for at in sorted(loose - strict)]
 
 
@@ -57,8 +53,15 @@ def _parse_term(table: Table, term: str) -> tuple[int | None, str]:
     return None, term
 
 
-def _search(texts: list[str], wanted: str) -> tuple[set[int], set[int]]:
-    """Return the indexes of the strictest matches in `texts`, and of all substring matches."""
+class _Hits(NamedTuple):
+    """The indexes of the texts that match one search string."""
+
+    strict: set[int]  # under the strictest rule that has any match
+    loose: set[int]  # as a substring
+
+
+def _search(texts: list[str], wanted: str) -> _Hits:
+    """Search `texts`, which are from `_searchable`. A word also matches its plural with "s"."""
     cell = _searchable([wanted.strip(" \"'")])  # its tabs match only a whole cell
     substring = cell.strip()
     whole = f"{_NOT_IN_NUMBER}{re.escape(substring)}{_NOT_IN_NUMBER}"
@@ -66,7 +69,7 @@ def _search(texts: list[str], wanted: str) -> tuple[set[int], set[int]]:
     found = {at for at, text in enumerate(texts) if substring in text}
     as_cell = {at for at in found if cell in texts[at]}
     strictest = as_cell or {at for at in found if word.search(texts[at])} or found
-    return strictest, found
+    return _Hits(strict=strictest, loose=found)
 
 
 def near_misses(
@@ -121,21 +124,23 @@ def within(table: Table, entries: list[Entry], text: str) -> list[Entry]:
             "period must be YYYY, YYYY-MM, YYYY-MM-DD, Q1 YYYY, or two of these joined by 'to'"
         )
     first, last = period
-    days = list(map(table.day, entries))
+    days = {entry: day for entry in entries if (day := table.day(entry)) is not None}
     if first.startswith(NO_YEAR):
-        # Take the year from the table's dates in those months. These slices are of YYYY-MM-DD.
-        years = sorted({day[:4] for day in days if day and first[4:] <= day[4:7] <= last[4:]})
+        # The period names only months, which is enough if they occur in just one year.
+        matched = [entry for entry in days if first <= f"{NO_YEAR}-{days[entry].month:02}" <= last]
+        years = sorted({f"{days[entry].year:04}" for entry in matched})
         if len(years) > 1:
             raise NotCalled(f"period needs a year, because the table has {', '.join(years)}")
-        first, last = (end.replace(NO_YEAR, "".join(years)) for end in period)
-    # `last` may be a whole month or year, so compare only as much of each date.
+        return matched
+    # `last` may be a whole month or year, so compare only as much of each ISO date.
     return [
-        entry
-        for entry, day in zip(entries, days, strict=True)
-        if first <= day and day[: len(last)] <= last
+        entry for entry, day in days.items() if first <= str(day) and str(day)[: len(last)] <= last
     ]
 
 
 def _searchable(row: list[str]) -> str:
-    """Fold a row into one string, with tabs around each cell and without final periods."""
+    """Fold a row into one string, with tabs around each cell and without final periods.
+
+    Cells never contain tabs, so a single substring search can then look for a whole cell.
+    """
     return folded("\t".join(["", *row, ""])).replace(".\t", "\t")

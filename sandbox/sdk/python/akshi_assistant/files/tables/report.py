@@ -1,11 +1,17 @@
-"""Answer a question about one table: the sums, the rows in doubt, and the rows left out."""
+"""Answer a question about one table: the sums, the rows in doubt, and the rows left out.
+
+A model reads the answer. Wherever a heuristic may have misjudged a row, the answer quotes the row
+and also gives the other total, so that the model can choose.
+"""
 
 import re
 from collections.abc import Callable
+from datetime import date
 from decimal import Decimal
 from typing import NamedTuple
 
-from akshi_assistant.files.tables import matching, splits, summaries
+from akshi_assistant.files.tables import directions, matching, summaries
+from akshi_assistant.files.tables.currencies import apply_currency_column
 from akshi_assistant.files.tables.layout import column_in
 from akshi_assistant.files.tables.quotes import shown
 from akshi_assistant.files.tables.summaries import LEFT_OUT, Verdict
@@ -13,8 +19,9 @@ from akshi_assistant.files.tables.table import Entry, Table
 
 GROUPS_MAX = 50
 _SAMPLE_ROWS = 3  # quoted for each reason why rows are in doubt or not counted
-_MARK_COLUMNS_MAX = 2  # each adds alternative totals to the answer; see `splits.Marks`
+_MARK_COLUMNS_MAX = 2  # each adds alternative totals to the answer; see directions.py
 _NAME_CHARS = 80  # a group's name is truncated to this length
+_DATE_PREFIX_CHARS = {"year": len("YYYY"), "month": len("YYYY-MM")}
 _EMPTY = "(empty)"  # stands for an empty cell in the name of a sum
 
 
@@ -40,7 +47,7 @@ def report(table: Table, question: Question) -> list[str]:
     Raises:
         NotCalled: The question is invalid for this table, or a cell that it needs is ambiguous.
     """
-    currency_column = splits.apply_currency_column(table)
+    currency_column = apply_currency_column(table)
     by_verdict = _by_verdict(table)
     left_out = {entry for verdict in LEFT_OUT for entry in by_verdict[verdict]}
     entries = [entry for entry in table.entries if entry not in left_out]
@@ -49,9 +56,8 @@ def report(table: Table, question: Question) -> list[str]:
     table.check_amounts(counted)
 
     lines = [f"{len(selection.matched)} of {len(entries)} rows match."]
-    if selection.days and table.date_column is not None:
-        days = selection.days
-        lines.append(f"Their {table.header[table.date_column]} is {min(days)} to {max(days)}.")
+    if question.period.strip():
+        lines += _describe_dates(table, selection.matched)
     if currency_column is not None and len({entry.currency for entry in counted}) > 1:
         lines.append(f"The currencies are from the column {table.header[currency_column]}.")
     sums = _Sums(table, entries)
@@ -77,7 +83,7 @@ def report(table: Table, question: Question) -> list[str]:
 
 def _by_verdict(table: Table) -> dict[Verdict, list[Entry]]:
     """Group the entries that are or may be summaries by their verdict, in the table's order."""
-    verdicts = summaries.verdicts(table, splits.direction_column(table, table.entries))
+    verdicts = summaries.verdicts(table, directions.direction_column(table))
     groups: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
     for entry in table.entries:
         if entry in verdicts:
@@ -91,7 +97,6 @@ class _Selection:
     Attributes:
         matched: The matching entries, including any without a readable amount.
         elsewhere: The entries that matched in an unusual column.
-        days: The dates of the matched entries, if the question has a period.
         left_out: The entries that may be meant but are not counted, keyed by a phrase that
             completes "rows that".
     """
@@ -101,11 +106,9 @@ class _Selection:
         unreadable = [entry for entry in entries if entry in table.shifted]
         matched, similar = matching.with_text(table, aligned, question.match)
         self.elsewhere, merged = matching.near_misses(table, aligned, matched, question.match)
-        self.days = []
         if question.period.strip():
-            unreadable += [entry for entry in matched if not table.day(entry)]
+            unreadable += [entry for entry in matched if table.day(entry) is None]
             matched = matching.within(table, matched, question.period)
-            self.days = list(map(table.day, matched))
         self.matched = matched
         column = table.amount_column
         valueless = [entry for entry in matched if entry.value is None]
@@ -125,7 +128,7 @@ class _Sums:
     def __init__(self, table: Table, entries: list[Entry]) -> None:
         self._table = table
         amounts = [entry for entry in entries if entry.value is not None]
-        self._marks = splits.mark_columns(table, amounts)[:_MARK_COLUMNS_MAX]
+        self._marks = directions.mark_columns(table, amounts)[:_MARK_COLUMNS_MAX]
         self._direction = next((marks.column for marks in self._marks if marks.is_direction), None)
 
     def totals(self, counted: list[Entry], group_by: str) -> list[str]:
@@ -164,14 +167,24 @@ class _Sums:
     def _grouping(self, group_by: str) -> Callable[[Entry], str]:
         """Return a function that gives the name of an entry's group."""
         unit = group_by.strip().lower()
-        length = {"year": 4, "month": 7}.get(unit)  # of a prefix of an ISO date
         # A column such as "Tax year" takes precedence over the dates, but "Yearly fee" does not.
         named = column_in(self._table.header, group_by)
         words = [] if named is None else re.findall(r"[a-z]+", self._table.header[named].lower())
-        if length and unit not in words:
-            return lambda entry: self._table.day(entry)[:length] or "(no date)"
+        if unit in _DATE_PREFIX_CHARS and unit not in words:
+            return lambda entry: _period_name(self._table.day(entry), unit)
         column = self._table.column(group_by, "group_by")
         return lambda entry: entry.cells[column][:_NAME_CHARS] or _EMPTY
+
+
+def _period_name(day: date | None, unit: str) -> str:
+    return "(no date)" if day is None else day.isoformat()[: _DATE_PREFIX_CHARS[unit]]
+
+
+def _describe_dates(table: Table, entries: list[Entry]) -> list[str]:
+    days = [day for day in map(table.day, entries) if day is not None]
+    if not days or table.date_column is None:
+        return []
+    return [f"Their {table.header[table.date_column]} is {min(days)} to {max(days)}."]
 
 
 def _describe_sums(entries: list[Entry], name_of: Callable[[Entry], str]) -> list[str]:

@@ -16,9 +16,10 @@ decides how many points to require.
 """
 
 import re
+from dataclasses import dataclass, field
 from decimal import Decimal
 from enum import Enum
-from itertools import accumulate, dropwhile
+from itertools import dropwhile
 
 from akshi_assistant.files.cells import is_value
 from akshi_assistant.files.names import folded
@@ -26,6 +27,8 @@ from akshi_assistant.files.tables.table import Entry, Table
 
 _TOTAL_POINTS = 2  # the points that make a row a total
 _FOOTER_ROWS_MAX = 8  # rows below the total, such as a budget, its remainder and an average
+_CHANCE_REPEATS_MAX = 2  # if more amounts occur twice in a row, they may be one-row subtotals
+_UNDATED_ROWS_MAX = 2  # even a short table may have this many undated summaries among its rows
 # Arithmetic finds totals in any language. These words are for what it cannot find: a total that is
 # out of date, and a balance.
 _LABEL = re.compile(
@@ -55,7 +58,7 @@ def verdicts(table: Table, direction: int | None) -> dict[Entry, Verdict]:
     """Return a verdict for each entry that is, or may be, a summary of other entries.
 
     Totals are searched for separately in each currency, and for each mark in the column
-    `direction` (see `splits.py`).
+    `direction` (see `directions.py`).
     """
     evidence = _Evidence(table)
     found = dict.fromkeys(evidence.balances, Verdict.BALANCE)
@@ -161,6 +164,7 @@ class _RunningSum:
         return 0 if rows_before is None or amount == 0 else self.rows - rows_before
 
 
+@dataclass
 class _Scan:
     """The result of one pass over a table.
 
@@ -171,11 +175,10 @@ class _Scan:
         adds_up: The table ends with a correct total, which leaves no suspect unexplained.
     """
 
-    def __init__(self) -> None:
-        self.totals: dict[Entry, int] = {}
-        self.suspects: dict[Entry, int] = {}
-        self.footer: list[Entry] = []
-        self.adds_up = False
+    totals: dict[Entry, int] = field(default_factory=dict)
+    suspects: dict[Entry, int] = field(default_factory=dict)
+    footer: list[Entry] = field(default_factory=list)
+    adds_up: bool = False
 
 
 def _scan(entries: list[Entry], evidence: _Evidence, points_min: int) -> _Scan:
@@ -232,10 +235,11 @@ def _best_scan(entries: list[Entry], evidence: _Evidence) -> tuple[_Scan, list[E
     doubtful = [
         entry for entry, rows in strict.suspects.items() if rows > 1 or evidence.stands_out(entry)
     ]
-    for points_min in (1, 0):
+    for points_min in reversed(range(_TOTAL_POINTS)):
         lenient = _scan(entries, evidence, points_min)
         sums_of_several = [entry for entry, rows in lenient.totals.items() if rows > 1]
-        if not sums_of_several and len({entry.value for entry in lenient.totals}) <= 2:
+        amounts = {entry.value for entry in lenient.totals}
+        if not sums_of_several and len(amounts) <= _CHANCE_REPEATS_MAX:
             continue  # these are probably just repeated amounts
         # One ordinary row can equal a sum by chance, but several are unlikely to.
         may_be_chance = sum(evidence.points(entry) == 0 for entry in lenient.totals) == 1
@@ -281,7 +285,8 @@ def _unusual(entries: list[Entry], evidence: _Evidence) -> dict[Entry, Verdict]:
         # Some people date only the first row of each day. If many rows above the last date have
         # none, a missing date is suspicious only together with another missing cell.
         last_dated_row = dated_rows[-1]
-        if last_dated_row - len(dated_rows) > max(2, last_dated_row / 3):
+        undated_above = last_dated_row - len(dated_rows)
+        if undated_above > max(_UNDATED_ROWS_MAX, last_dated_row / 3):
             undated &= incomplete
         found |= dict.fromkeys(undated, Verdict.UNDATED)
     return found
@@ -299,11 +304,12 @@ def _is_footer(rest: list[Entry], total: Decimal, evidence: _Evidence) -> bool:
         if budget > 0 and abs(remaining) == abs(budget - abs(total)):
             return True
     # A later total shows that the table continues, for example with a tax.
-    sums = accumulate(values, initial=Decimal(0))
-    continues = any(
-        value and value in (part, total + part) for value, part in zip(values, sums, strict=False)
-    )
-    return all_stand_out and not continues
+    subtotal = Decimal(0)
+    for value in values:
+        if value != 0 and value in (subtotal, total + subtotal):
+            return False
+        subtotal += value
+    return all_stand_out
 
 
 def _has_amount(entry: Entry) -> bool:

@@ -5,6 +5,7 @@ do not, the ambiguity is an error only once such a cell is needed for the answer
 """
 
 import re
+from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from typing import TypeVar
@@ -17,8 +18,10 @@ from akshi_assistant.tools.base import NotCalled
 
 _ValueT = TypeVar("_ValueT", Decimal, date)
 _SAMPLE_ROWS = 3  # quoted below the header in a refusal
+_DATE_WITHOUT_DOTS = re.compile(r"\d\d?[-/ ]\d")  # the start of "03/04/2026" or "3-4-26"
 
 
+@dataclass(eq=False, slots=True)
 class Entry:
     """A row with its amount. Entries compare by identity, so equal rows stay distinct in a set.
 
@@ -30,14 +33,11 @@ class Entry:
         has_date: The row has a date in the table's column of dates.
     """
 
-    __slots__ = ("cells", "currency", "has_date", "is_formula", "value")
-
-    def __init__(self, texts: list[str]) -> None:
-        self.cells = texts
-        self.value: Decimal | None = None
-        self.currency = ""
-        self.is_formula = False
-        self.has_date = False
+    cells: list[str]
+    value: Decimal | None = None
+    currency: str = ""
+    is_formula: bool = False
+    has_date: bool = False
 
 
 class Table:
@@ -56,11 +56,7 @@ class Table:
 
     def __init__(self, header: Row, rows: list[Row], column: str) -> None:
         rows = [row for row in rows if row.cells != header.cells]  # exports may repeat the header
-        # Some banks give their last column no name.
-        lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
-        usual_length = lengths[len(lengths) // 2]
-        used_fields = min(header.field_count or 0, lengths[-1])  # including unnamed ones
-        width = max(len(header.cells), usual_length, used_fields)
+        width = _width(header, rows)
         self.header = _padded(header.cells, width)
         self.entries = [Entry(_padded(row.cells, width)) for row in rows]
         self.shifted = {
@@ -69,7 +65,6 @@ class Table:
         self.amount_column = self.column(column, "column")
         self.date_column = next(filter(self._has_dates, range(width)), None)
         self._dates: dict[str, dict[str, date]] = {}  # the readings of each date cell
-        self._days: dict[str, str] = {}  # a cache for `day`
         self._orders: set[str] = set()  # the date orders that the column uses: "dmy", "mdy"
         self._ambiguous: dict[Entry, dict[str, Decimal]] = {}
         self._read_amounts(rows)
@@ -88,20 +83,18 @@ class Table:
             if entry in self._ambiguous:
                 raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
 
-    def day(self, entry: Entry) -> str:
-        """Return the entry's date in ISO form, or "" if it has none.
+    def day(self, entry: Entry) -> date | None:
+        """Return the entry's date, or None if it has none.
 
         Raises NotCalled if the table has no column of dates, or the entry's date is ambiguous.
         """
         if self.date_column is None:
             raise problem("the table has no column of dates", self._first_rows())
         cell = entry.cells[self.date_column]
-        if cell not in self._days:
-            days = _possible_values(self._dates[cell], self._orders)
-            if len(days) > 1:
-                raise _ambiguity(cell, self._dates[cell])
-            self._days[cell] = str(days[0]) if days else ""
-        return self._days[cell]
+        days = _possible_values(self._dates[cell], self._orders)
+        if len(days) > 1:
+            raise _ambiguity(cell, self._dates[cell])
+        return days[0] if days else None
 
     def _read_amounts(self, rows: list[Row]) -> None:
         column = self.amount_column
@@ -127,7 +120,7 @@ class Table:
         texts = {entry.cells[column] for entry in self.entries}
         self._dates = {text: cells.date_readings(text) for text in texts}
         self._orders = cells.conventions(self._dates.values())
-        if not self._orders and not any(re.match(r"\d\d?[-/ ]\d", text) for text in texts):
+        if not self._orders and not any(map(_DATE_WITHOUT_DOTS.match, texts)):
             self._orders = {"dmy"}  # wherever dates have dots, the day comes first
         for entry in self.entries:
             entry.has_date = bool(self._dates[entry.cells[column]])
@@ -139,6 +132,14 @@ class Table:
 
     def _first_rows(self) -> str:
         return shown([self.header, *(entry.cells for entry in self.entries[:_SAMPLE_ROWS])])
+
+
+def _width(header: Row, rows: list[Row]) -> int:
+    """Return the number of columns. Some banks give their last columns no name."""
+    lengths = sorted(len(row.cells) for row in rows[:TOP_ROWS]) or [0]
+    median_length = lengths[len(lengths) // 2]
+    used_fields = min(header.field_count or 0, max(lengths))
+    return max(len(header.cells), median_length, used_fields)
 
 
 def _is_shifted(row: Row, header: Row) -> bool:

@@ -55,6 +55,6 @@ def _first_rows(tables: dict[str, list[sheets.Row]]) -> str:
     """Quote the start of each table: from its header, or from the top if it has none."""
     samples = []
     for rows in list(tables.values())[:_SAMPLE_TABLES]:
-        start = layout.header_in(rows, "") or 0
+        start = layout.header_in(rows) or 0
         samples.append(quotes.shown(row.cells for row in rows[start : start + _SAMPLE_ROWS]))
     return "\n\n".join(samples)
