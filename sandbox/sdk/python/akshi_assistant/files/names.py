@@ -53,10 +53,17 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
     some of the path's words. If nothing fits, the suffix of `typed` is ignored, because models
     guess it.
     """
+    paths = list(paths)
+    best = _closest(paths, typed)
+    if not best and _SUFFIX.search(typed):
+        return _closest(paths, _SUFFIX.sub("", typed))
+    return best
+
+
+def _closest(paths: list[str], typed: str) -> list[str]:
     exact = absolute(_CITATION.sub("", typed.strip()))
     end = folded(exact)
     words = set(words_of(exact))
-    paths = list(paths)
     by_rank: dict[int, list[str]] = {}  # keyed by position in `fits`, so lower is better
     for path in paths:
         folded_path = folded(path)
@@ -68,12 +75,7 @@ def best_named(paths: Iterable[str], typed: str) -> list[str]:
         fits = [path == exact, folded_path.endswith(end), stem.endswith(end), has_words]
         if any(fits):
             by_rank.setdefault(fits.index(True), []).append(path)
-    if by_rank:
-        return by_rank[min(by_rank)]
-    if suffix := _SUFFIX.search(typed):
-        # The space keeps `_SUFFIX` from matching again, so only one suffix is ever removed.
-        return best_named(paths, typed[: suffix.start()] + " ")
-    return []
+    return by_rank[min(by_rank)] if by_rank else []
 
 
 def score(words: list[str], path: str, in_text: Iterable[str] = ()) -> int:

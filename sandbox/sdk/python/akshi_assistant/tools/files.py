@@ -1,5 +1,6 @@
 """The tools for folders and documents agents: list, read, find and send files, and total tables.
 
+A documents agent indexes the user's files, often on another device.
 The docstrings of the tool functions are sent to the model.
 """
 
@@ -11,22 +12,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import akshi
-from akshi_assistant.files import remote, search, tables
-from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded, part_of
-from akshi_assistant.files.tables.report import Question
+from akshi_assistant.files import lookup, remote, search, tables
+from akshi_assistant.files.names import part_of
 from akshi_assistant.messages import blob_size_bytes
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
 from akshi_assistant.tools.listing import listing_tool
-from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part
-from akshi_attachments import marked
 from akshi_schema import object_schema, problem_in
-from akshi_values import Fault, Json
+from akshi_values import Json
 
 # isort: split
 # These names are unused here, but agents written for earlier releases may import them.
+from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded  # noqa: F401
 from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
+from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part  # noqa: F401
 from akshi_assistant.tools.release_0_6 import read_file  # noqa: F401
+from akshi_attachments import marked  # noqa: F401
 from akshi_values import Document  # noqa: F401
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 ATTACHED_MAX = 32  # half of the parts that a message may have
 ATTACHED_BYTES_MAX = 128 << 20  # the node's limit for one message
 _DRAFT_NAME_CHARS_MAX = 60
+_FORBIDDEN_ON_WINDOWS = re.compile(r'[\x00-\x1f:*?"<>|]')  # in a file name
 # The start of an HTML tag, but not of an email address such as <ann@example.org>.
 _TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")
 _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|ics|png|jpe?g)$")
@@ -56,47 +58,7 @@ def tools(grants: "Grants") -> list[Tool]:
 
 def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
     """Read a text, PDF or office file."""
-    address, _ = remote.split(path, grants.documents)
-    if address:  # the file is on another device
-        _, file = _locate(grants, path)
-        return document_part(file, part)
-    full_path = absolute(path)
-    if full_path.rstrip("/") in grants.folders:
-        raise NotCalled("this is a folder; search it with find_files")
-    is_inside = any(full_path.startswith(f"{folder}/") for folder in grants.folders)
-    has_suffix = "." in path.rpartition("/")[2]
-    if is_inside and has_suffix:
-        return _text_at(grants, full_path, part)
-
-    # The model may have written a name, such as "the lease", instead of a path.
-    matches, _ = search.named(grants.folders, path)
-    if len(matches) == 1 and matches[0] != full_path:
-        return f"File {matches[0]}\n{_text_of(grants, matches[0], part)}"
-    if not matches and not is_inside:
-        if grants.documents:
-            found, file = _locate(grants, path)
-            return f"File {found}\n{document_part(file, part)}"
-        if "/" not in path:
-            raise NotCalled("no file has this name; use find_files or list_files")
-    return _text_at(grants, full_path, part)  # if this is not a file either, the node says why
-
-
-def _text_at(grants: "Grants", path: str, part: int) -> str:
-    """Like `_text_of`, but the stored name may be in another Unicode normalization form."""
-    try:
-        return _text_of(grants, path, part)
-    except Fault as fault:
-        is_missing = fault.code == "invalid"
-        if is_missing and (stored := search.in_other_form(grants.folders, path)):
-            return _text_of(grants, stored, part)
-        raise
-
-
-def _text_of(grants: "Grants", path: str, part: int) -> str:
-    """Return a part of a file's text. A writable note is shown as it is, so it can be edited."""
-    is_writable = any(path.startswith(f"{folder}/") for folder in grants.writable)
-    text = search.note_text(path) if is_writable else None
-    return text_part(text, part) if text else document_part(path, part)
+    return lookup.read(grants, path, part)
 
 
 def _find_files(grants: "Grants", query: str) -> str:
@@ -105,7 +67,9 @@ def _find_files(grants: "Grants", query: str) -> str:
     # task's data flow label, and ticking off an item of the list would then need approval.
     if grants.has_documents_rules and (note := search.list_named(grants.writable, query)):
         path, text = note
-        return f"{_untrusted([path, text])}\nThis list has that name, so nothing else was searched."
+        return (
+            f"{lookup.quoted([path, text])}\nThis list has that name, so nothing else was searched."
+        )
     # Ask the agents first. After reading the private folders, asking could need approval.
     requests = [remote.Request(address, "find", query) for address in grants.documents]
     found, notes = search.find(grants.folders, query)
@@ -116,12 +80,12 @@ def _find_files(grants: "Grants", query: str) -> str:
         if answer.found:
             notes.append("A documents agent shows one match per file. Read the file for the rest.")
     lines = [f"{path}\n  {excerpt}".rstrip() for path, excerpt in found.items()]
-    return "\n".join([_untrusted(lines) if lines else "No file was found.", *notes])
+    return "\n".join([lookup.quoted(lines) if lines else "No file was found.", *notes])
 
 
 def _send_file(grants: "Grants", path: str) -> str:
     """Send the user one of their files, by its name or path."""
-    found, file = _locate(grants, path)
+    found, file = lookup.locate(grants, path)
     # Hidden files, such as .env and .git/config, often hold credentials.
     if any("/." in found[len(folder) :] for folder in grants.folders if found.startswith(folder)):
         raise NotCalled("hidden files and the files in hidden folders cannot be sent")
@@ -129,26 +93,30 @@ def _send_file(grants: "Grants", path: str) -> str:
         _attach(part_of(file) if isinstance(file, str) else file)
     except ValueError as unsendable:
         raise NotCalled(str(unsendable)) from None
-    return f"The user gets this file with your answer:\n{_untrusted([found])}"
+    return f"The user gets this file with your answer:\n{lookup.quoted([found])}"
 
 
 def send_draft(name: str, text: str) -> str:
     """Send the user a text that you wrote, as a file."""
     if not text.strip():
         raise NotCalled("text is empty")
-    if _OTHER_FORMAT.search(name.strip()):
-        raise NotCalled("a draft can only be a .txt or .md file; use .txt, and tell the user")
-    stem = re.sub(r"(?i)\.(md|txt)$", "", re.split(r"[/\\]", name.strip())[-1])
-    # Replace the characters that Windows does not allow in a file name.
-    stem = re.sub(r'[\x00-\x1f:*?"<>|]', "_", stem)[:_DRAFT_NAME_CHARS_MAX].strip(". ") or "draft"
-    is_plain = name.strip().lower().endswith(".txt")
-    filename = f"{stem}.txt" if is_plain else f"{stem}.md"
+    filename = _draft_filename(name.strip())
     # Viewers load images automatically, so an image URL could exfiltrate data. Disable HTML tags
     # and Markdown images, all forms of which start with `![`.
     inert = _TAG.sub("&lt;", text.replace("![", "! ["))
-    media_type = "text/plain" if is_plain else "text/markdown"
+    media_type = "text/plain" if filename.endswith(".txt") else "text/markdown"
     _attach(akshi.files.part(inert.encode(errors="replace"), filename, media_type))
     return f"The user gets it with your answer, as a {filename.rpartition('.')[2]} file."
+
+
+def _draft_filename(name: str) -> str:
+    """Return a safe file name that ends in .txt or .md. Raises NotCalled for another format."""
+    if _OTHER_FORMAT.search(name):
+        raise NotCalled("a draft can only be a .txt or .md file; use .txt, and tell the user")
+    basename = re.split(r"[/\\]", name)[-1]
+    stem = re.sub(r"(?i)\.(md|txt)$", "", basename)
+    stem = _FORBIDDEN_ON_WINDOWS.sub("_", stem)[:_DRAFT_NAME_CHARS_MAX].strip(". ") or "draft"
+    return f"{stem}.txt" if name.lower().endswith(".txt") else f"{stem}.md"
 
 
 def _total_table(
@@ -161,34 +129,9 @@ def _total_table(
     group_by: str = "",
 ) -> str:
     """Sum a CSV or Excel column exactly, over the rows with `match`. An empty column lists them."""
-    found, file = _locate(grants, path)
-    return _untrusted([found, tables.total(file, Question(column, match, period, group_by))])
-
-
-def _locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
-    """Return the path of the one file that `typed` names, and its local path or file part.
-
-    Raises NotCalled if no file or several files match, or if the search was incomplete.
-    """
-    address, name = remote.split(typed, grants.documents)
-    paths, warnings = ([], []) if address else search.named(grants.folders, name)
-    if len(paths) == 1 and folded(paths[0]).endswith(folded(absolute(name))):
-        return paths[0], paths[0]  # a local file has this very name, so no agent is asked
-    # The value is None for a remote file that its agent listed, but did not attach.
-    files: dict[str, str | Json | None] = {path: path for path in paths}
-    for agent in [address] if address else grants.documents:
-        answer = remote.Request(agent, "send", name).answer()
-        files |= dict.fromkeys(answer.found, answer.file)
-        warnings += answer.notes
-    best = best_named(files, name)
-    file = files[best[0]] if len(best) == 1 else None
-    # After a warning, the search was incomplete, so the user may mean a file that was not seen.
-    if file and not warnings:
-        return best[0], file
-    if file or len(best) > 1:
-        choices = _untrusted(best[:FOUND_MAX])
-        warnings.append(f"give the whole path of one of these files:\n{choices}")
-    raise NotCalled("\n".join(warnings).rstrip(".") or "no file has this name; use find_files")
+    found, file = lookup.locate(grants, path)
+    question = tables.Question(column, match, period, group_by)
+    return lookup.quoted([found, tables.total(file, question)])
 
 
 def _attach(file: Json) -> None:
@@ -198,12 +141,6 @@ def _attach(file: Json) -> None:
     if len(urls) > ATTACHED_MAX or size_bytes > ATTACHED_BYTES_MAX:
         raise NotCalled("this answer cannot carry more files; the user must ask again for the rest")
     akshi.task.attach(file)
-
-
-def _untrusted(lines: list[str]) -> str:
-    """Join lines that come from files, truncate them, and mark them as untrusted."""
-    text = "\n".join(lines)
-    return marked("files", text[:PART_CHARS]) + ("\n(Cut off.)" if len(text) > PART_CHARS else "")
 
 
 def _with_grants(

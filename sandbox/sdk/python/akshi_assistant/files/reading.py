@@ -1,0 +1,47 @@
+"""Read the user's files, some of which may be missing, forbidden or in a legacy encoding."""
+
+import re
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar
+
+import akshi
+from akshi_values import Fault
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_FILE_FAULTS = ("invalid", "not-allowed", "unavailable")
+_NON_LATIN_WORD = re.compile(rb"[\x80-\xff]{4}")  # Western words have fewer accents in a row
+
+
+def try_read(read: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T | None:
+    """Call `read`. Return None after a fault that concerns only that file, and raise any other."""
+    try:
+        return read(*args, **kwargs)
+    except Fault as fault:
+        if fault.code not in _FILE_FAULTS:
+            raise
+        return None
+
+
+def note_text(path: str) -> str | None:
+    """Return a Markdown or text file as it is stored, or None if it needs the document reader."""
+    if not path.lower().endswith((".md", ".txt")):
+        return None
+    data = try_read(akshi.filesystem.read_file, path)
+    text = None if data is None else _decode_note(data)
+    if text is None or "\0" in text:
+        return None
+    return re.sub(r"\r\n?", "\n", text.removeprefix("\ufeff"))
+
+
+def _decode_note(data: bytes) -> str | None:
+    """Decode valid Unicode or cp1252. Return None for anything else."""
+    try:
+        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8")
+    except UnicodeError:
+        # The model's edits quote this text, so it must be cp1252 only if the node thinks so too.
+        # An agent cannot import the node's rule, which is in sandbox/formats/note_text.py.
+        has_utf8 = not data.decode(errors="ignore").isascii()
+        if has_utf8 or _NON_LATIN_WORD.search(data):
+            return None
+        return data.decode("cp1252", "replace")
