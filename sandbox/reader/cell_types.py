@@ -6,14 +6,20 @@ from typing import Final, Self
 
 _CURRENCY_CHARS_MAX: Final = 9  # the file controls this text, which is repeated in every row
 _FORMULA_CHARS_MAX: Final = 1_000  # bounds the regex work; real sums are much shorter
-# In a number format: a currency with its locale, other brackets, padding, and literal text.
+# One token of an Excel number format. The groups capture what it displays.
 _FORMAT_PART: Final = re.compile(
-    r'\[\$([^-\]]{0,9})[^\]]{0,40}\]|\[[^\]]{0,40}\]|[_*].|"([^"]{0,255})"|\\?(.)'
+    r"\[\$([^-\]]{0,9})[^\]]{0,40}\]"  # a currency with its locale: [$€-407]
+    r"|\[[^\]]{0,40}\]"  # a color or a condition: [Red]
+    r"|[_*]."  # padding
+    r'|"([^"]{0,255})"'  # quoted text
+    r"|\\?(.)"  # any other character, which may be escaped
 )
 # Currency codes, and the abbreviations that Unicode does not classify as currency symbols.
 _CODE: Final = re.compile(r"[A-Z]{3}|kr\.?|zł|Kč|Fr\.?|Ft|円|元")
 _REFERENCE_SYNTAX: Final = re.compile(r"^of:=|\$|\[\.|(?<=:)\.")  # `$`, and OpenDocument's notation
 _NOT_A_SUM: Final = re.compile(r"[*/!]|^-|\.[A-Z]{1,3}\d")  # other arithmetic, or another sheet
+_RANGE_COLUMNS: Final = re.compile(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b")  # C2:C9 or C:C
+_CELL_REFERENCE: Final = re.compile(r"\b([A-Z]{1,3})(\d{1,7})\b")
 # The formula in the total row of an Excel table, such as SUBTOTAL(109,Costs[Amount]).
 _TABLE_TOTAL: Final = re.compile(r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)")
 
@@ -96,8 +102,6 @@ def is_column_sum(formula: str, column: str) -> bool:
         return False
     if _TABLE_TOTAL.fullmatch(text):
         return True
-    range_columns = re.findall(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b", text)
-    if (column, column) in range_columns:
+    if (column, column) in _RANGE_COLUMNS.findall(text):
         return bool(re.search("SUM|SUBTOTAL|AGGREGATE|AVERAGE", text))
-    references = re.findall(r"\b([A-Z]{1,3})(\d{1,7})\b", text)
-    return len({row for letters, row in references if letters == column}) > 1
+    return len({row for letters, row in _CELL_REFERENCE.findall(text) if letters == column}) > 1

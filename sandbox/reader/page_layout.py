@@ -86,31 +86,18 @@ class PageLayout:
         root.extend(detached)
         return content_chars
 
-    def add_addresses(self, url: str) -> Iterator[Remark]:
+    def add_addresses(self, url: str) -> list[Remark]:
         """Write each link's URL once, after the link or in a list at the end of the page.
 
-        `url` is the page's own address. The page only changes as this generator is consumed. It
-        yields a remark if there are more than `LINKS_MAX` links.
+        `url` is the page's own address. Returns a remark if there are more than `LINKS_MAX` links.
         """
         root = self._root
-        shown = list(_walk(root, self._is_skipped))
-        bases = (element for element in shown if element.tag == "base" and element.get("href"))
-        base = next((_address(url, element.get("href")) for element in bases), "")
-        base = base if base.startswith("http") else url
         blocks = _walk(root, lambda element: element.tag == "pre")
         in_code = {link for block in blocks if block.tag == "pre" for link in block.iter("a")}
-        seen: set[str] = set()
+        links = list(islice(self._links(url), LINKS_MAX + 1))
         listed = []
         inline_chars_left = INLINE_CHARS_MAX
-        for link in shown:
-            href = link.get("href", "") if link.tag == "a" else ""
-            address = _address(base, href) if href and not href.startswith("#") else ""
-            if address in ("", url) or address in seen or not (label := self._label(link)):
-                continue
-            if len(seen) == LINKS_MAX:
-                yield Remark(f"only {LINKS_MAX:,} of its links have an address", "use a browser")
-                break
-            seen.add(address)
+        for link, label, address in links[:LINKS_MAX]:
             is_headline = len(label) >= HEADLINE_CHARS and len(address) <= _HEADLINE_ADDRESS_MAX
             fits_inline = is_headline or len(address) <= inline_chars_left
             if link in in_code or not fits_inline:  # an inline URL would corrupt a code sample
@@ -122,6 +109,25 @@ class PageLayout:
         if listed:
             SubElement(root, "h1").text = LINKS_HEADING
             SubElement(root, "pre").text = "\n".join(listed)
+        if len(links) > LINKS_MAX:
+            return [Remark(f"only {LINKS_MAX:,} of its links have an address", "use a browser")]
+        return []
+
+    def _links(self, page_url: str) -> Iterator[tuple[Element, str, str]]:
+        """Yield the element, label and address of the first labeled link to each other page."""
+        with_href = [item for item in _walk(self._root, self._is_skipped) if item.get("href")]
+        bases = (_address(page_url, item.get("href")) for item in with_href if item.tag == "base")
+        base = next(bases, None)
+        if base is None or not base.startswith("http"):
+            base = page_url
+        seen = {page_url}
+        for link in with_href:
+            if link.tag != "a" or link.get("href").startswith("#"):
+                continue
+            address = _address(base, link.get("href"))
+            if address is not None and address not in seen and (label := self._label(link)):
+                seen.add(address)
+                yield link, label, address
 
     def _is_skipped(self, element: Element) -> bool:
         return element.tag in self._dialect.skipped
@@ -203,12 +209,12 @@ def _is_main(element: Element) -> bool:
     return bool(element.tag == "main" or element.get("role") == "main")
 
 
-def _address(base: str, href: str) -> str:
-    """Return a link's absolute address without its fragment, or "" if it has no usable one."""
+def _address(base: str, href: str) -> str | None:
+    """Return a link's absolute address without its fragment, or None if it has no usable one."""
     try:
         address = urljoin(base, href.strip()).partition("#")[0]
     except ValueError:
-        return ""
+        return None
     if len(address) > ADDRESS_CHARS_MAX or not address.lower().startswith(_SCHEMES):
-        return ""
+        return None
     return _BREAKS_ADDRESS.sub(lambda found: quote(found[0]), address)
