@@ -4,9 +4,9 @@ The cache contains machine code, and wasmtime does not detect corruption in it (
 bit flips). Each file therefore starts with a MAC over its contents and name. The file is read once,
 and the worker receives exactly the verified bytes.
 
-A node's own cache has a key that only that node knows, so its files cannot be forged. The cache of
-the Python runtime that a user's nodes share has a public key. There, the MAC only detects
-corruption, and file ownership prevents forgery.
+A node's own cache has a key that only that node knows, so its files cannot be forged. A user's
+nodes also share a cache for the Python runtime, whose key is not secret. There, the MAC only
+detects corruption, and file ownership prevents forgery.
 """
 
 import contextlib
@@ -110,16 +110,19 @@ class CodeCache:
                 self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
                 directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
                 held.callback(os.close, directory)
-                with trio.move_on_after(LOCK_WAIT_S_MAX):
-                    while not self._file(digest).exists():
-                        try:
-                            fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                            break
-                        except BlockingIOError:
-                            await trio.sleep(LOCK_POLL_S)
+                await self._wait_for_lock_or_code(directory, digest)
             except OSError as unusable:
                 log.warning("aot.unwritable", file=self._directory.name, why=str(unusable))
             yield
+
+    async def _wait_for_lock_or_code(self, directory: int, digest: bytes) -> None:
+        # This polls, because a blocking `flock` cannot be canceled.
+        with trio.move_on_after(LOCK_WAIT_S_MAX):
+            while not self._file(digest).exists():
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    return
+                await trio.sleep(LOCK_POLL_S)
 
     def _remove_old(self) -> None:
         """Delete cache files that have been unused for UNUSED_S_MAX."""

@@ -1,7 +1,7 @@
 """Compile WebAssembly components to machine code, and Python agents to bytecode.
 
 The input is untrusted, so each compilation runs in its own jailed process, with limits on time and
-memory. The results are cached in a `CodeCache`.
+memory, which the zygote (a fork server) starts. The results are cached in a `CodeCache`.
 """
 
 import contextlib
@@ -94,16 +94,6 @@ class Compiler:
         self._one_at_a_time = trio.Lock()
         self._python_lock = trio.Lock()
         self._runtimes: dict[bytes, Memfile] = {}  # machine code of Python, by its digest
-
-    async def digest(self, wasm_path: Path) -> bytes:
-        """Return the SHA-256 of the component in `wasm_path`, without compiling it.
-
-        Raises:
-            InvalidAgent: The file is not a component, or is too large.
-            OSError: The file cannot be read.
-        """
-        _, digest = await trio.to_thread.run_sync(read_wasm, wasm_path)
-        return digest
 
     async def compiled(self, wasm_path: Path) -> WasmImage:
         """Return the compiled component of `wasm_path`, from the cache if possible.

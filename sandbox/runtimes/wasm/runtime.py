@@ -84,7 +84,8 @@ class WasmRuntime:
     async def cid(self, agent: AgentSpec) -> str:
         if agent.source:
             return (await trio.to_thread.run_sync(agent_source, agent)).cid
-        return wasm_cid(await self._compiler.digest(Path(agent.wasm_path)))
+        _, digest = await trio.to_thread.run_sync(read_wasm, Path(agent.wasm_path))
+        return wasm_cid(digest)
 
     async def prepare(self, agent: AgentSpec) -> WasmImage | PythonImage:
         code = await trio.to_thread.run_sync(_read_code, agent)
