@@ -26,6 +26,7 @@ from akshi_mesh.features.approvals.store import LIST_HINT
 from akshi_mesh.features.approvals.views import ApprovalViews
 from identity.keys import Did
 from sandbox.formats.hints import run_on
+from sync.support import Feature
 
 
 @dataclass(eq=False, repr=False)
@@ -37,7 +38,7 @@ class AlwaysAllow:
     _: KW_ONLY
     # Returns the rule for a question to one of the owner's documents agents, or "".
     documents_rule: Callable[[ApprovalInfo], str]
-    takes_choices: Callable[[bytes], bool]  # whether a peer supports `Feature.CHOICES`
+    supports: Callable[[bytes, Feature], bool]  # whether a peer has advertised a feature
 
     def __post_init__(self) -> None:
         self._me = str(self.views.me)
@@ -66,10 +67,9 @@ class AlwaysAllow:
             if line := self.documents_rule(info):
                 return [await trio.to_thread.run_sync(self.rules.of_line, info, line)]
             return await trio.to_thread.run_sync(self.rules.choices, info)
-        found = [
-            _peer_rule(info, lines.split("\n")) for lines in self._request_with_offer(info).choices
-        ]
-        return found or [await self.rule_for(id)]
+        if choices := self._request_with_offer(info).choices:
+            return [_peer_rule(info, lines.split("\n")) for lines in choices]
+        return [await self.rule_for(id)]
 
     def _request_with_offer(self, info: ApprovalInfo) -> RemoteApproval:
         """Return a peer's approval request if the peer offered an "always allow" rule for it.
@@ -81,24 +81,10 @@ class AlwaysAllow:
             raise Denied(f"this request is no longer pending: {info['state']}", hint=LIST_HINT)
         if (seen := self.views.remote.find(peer, info["id"])) and (seen.offer or seen.choices):
             return seen
-        # If no rule can cover such a request, these calls raise a more specific error.
-        if self.takes_choices(peer):
-            choices_of(info)
-        else:
-            rule_of(info)
-        if info["quorum"] > 1:
-            raise Denied(
-                f"the request needs {info['quorum']} votes, so only {info['name']} can write a "
-                "rule that always allows it"
-            )
-        raise Denied(
-            f"{info['name']} did not offer this node a rule: only its owner and own devices "
-            "can answer with 'always'",
-            hint=f"{run_on(info['name'])} akshi-node approvals always {info['id']}",
-        )
+        raise _why_no_offer(info, has_choices=self.supports(peer, Feature.CHOICES))
 
     async def approve(
-        self, id: str, subject: bytes, *, after: str, note: str, by: str = ""
+        self, id: str, subject: bytes, *, after: str, note: str, by: str | None = None
     ) -> AlwaysRule:
         """Save an "always allow" rule, then approve the request `id`.
 
@@ -131,6 +117,25 @@ class AlwaysAllow:
             info["id"], by or self._me, approves=True, subject=subject, note=note, scope=rule.scope
         )
         return rule
+
+
+def _why_no_offer(info: ApprovalInfo, *, has_choices: bool) -> Denied:
+    """Explain why a peer offered no rule. The peer does not say, so this repeats its checks."""
+    build_rules = choices_of if has_choices else rule_of
+    try:
+        build_rules(info)
+    except Denied as no_rule_fits:
+        return no_rule_fits
+    if info["quorum"] > 1:
+        return Denied(
+            f"the request needs {info['quorum']} votes, so only {info['name']} can write a "
+            "rule that always allows it"
+        )
+    return Denied(
+        f"{info['name']} did not offer this node a rule: only its owner and own devices "
+        "can answer with 'always'",
+        hint=f"{run_on(info['name'])} akshi-node approvals always {info['id']}",
+    )
 
 
 def _rules_in(offer: str) -> list[str]:

@@ -14,6 +14,7 @@ from akshi_mesh.features.approvals.operations import ATTEND_S
 from akshi_mesh.features.approvals.remote import RemoteApprovals
 from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import Approval, ApprovalState
+from sync.support import Feature
 
 HELD_MS_MAX: Final = 60_000  # measured from the request; capped at half of its timeout
 TASKS_MAX: Final = 256  # watched tasks; the oldest is evicted first
@@ -25,7 +26,7 @@ class Attention:
 
     local: LocalApprovals
     remote: RemoteApprovals
-    reads_shown: Callable[[bytes], bool]  # whether a peer understands a "shown" message
+    supports: Callable[[bytes, Feature], bool]  # whether a peer has advertised a feature
     changed: Signal
 
     def __post_init__(self) -> None:
@@ -71,5 +72,6 @@ class Attention:
     def _hold_remote(self) -> None:
         if max(self._tasks.values(), default=0) > self.local.now_ms():
             for seen in self.remote.all():
-                if self._hold_if_attended(seen.approval) and self.reads_shown(seen.peer):
+                is_held = self._hold_if_attended(seen.approval)
+                if is_held and self.supports(seen.peer, Feature.CHOICES):  # includes "shown"
                     self.remote.notify_viewed(seen)

@@ -35,6 +35,7 @@ WITH_PRIVATE_VALUES: Final = frozenset(
         "schedule.move-match",
     }
 )
+# An amount that is directly followed by its currency, such as "0.40EUR".
 _AMOUNT: Final = re.compile(r"(?<![\w.])(\d{1,15}(?:\.\d{1,6})?)([A-Z]{3,8})\b")
 # A tool name that starts with one of these verbs can be used directly in the sentence.
 _VERBS: Final = (
@@ -67,8 +68,9 @@ class CallWording(NamedTuple):
         names: The labels of its arguments. One that is named `when` is put into words. An
             argument with an empty label is a JSON object whose keys label its values.
         outline: A phrase that reveals no argument, for notifications.
+        build: A function that builds the whole phrase, for calls that `wants` cannot describe.
         wants: The heading, if it is not `outline`. `{fact}` stands for the argument of that name:
-            the heading says "this fact", and a row quotes it. A function builds the whole phrase.
+            the heading says "this fact", and a row quotes it.
         effect: Why the owner should care, if the risk fields and the label do not say it.
         target: The label of what the node resolved the arguments to. Empty leaves that out, which
             is only right if the owner configured it, as with the directory behind a folder's name.
@@ -77,15 +79,16 @@ class CallWording(NamedTuple):
 
     names: tuple[str, ...]
     outline: str = ""
-    wants: str | Callable[[ApprovalInfo, Parts], Phrase] = ""
+    build: Callable[[ApprovalInfo, Parts], Phrase] | None = None
+    wants: str = ""
     effect: str = ""
     target: str = "target"
     button: str = ALLOW_ONCE
 
     def phrase(self, info: ApprovalInfo, parts: Parts) -> Phrase:
         """Describe a call. Raises KeyError if it lacks a value that the phrase needs."""
-        if callable(self.wants):
-            return self.wants(info, parts)
+        if self.build is not None:
+            return self.build(info, parts)
         parts = tuple(
             (name, describe_rule(text) if name == "when" else text) for name, text in parts
         )
@@ -185,6 +188,7 @@ def _use_tool(info: ApprovalInfo, parts: Parts) -> Phrase:
 
 def _tool_action(verb: str, nouns: list[str], server: str, parts: Parts) -> Phrase:
     """Describe a tool call as an action, such as "send an email to ann, using mail"."""
+    # The items of a list are named "to 1", "to 2" and so on.
     short_values = [
         (plain_name(name.partition(" ")[0]), text)
         for name, text in parts
@@ -286,13 +290,17 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "journal.search": CallWording(("words", "limit"), "search its journal"),
     "database.query": CallWording(("statement", "values"), "read its database"),
     "database.execute": CallWording(("statement", "values"), "change its database"),
-    "filesystem.read-file": CallWording(("file",), "read a file", "read {file}"),
+    "filesystem.read-file": CallWording(("file",), "read a file", wants="read {file}"),
     "filesystem.read-piece": CallWording(
-        ("file", "offset", "length"), "read part of a file", "read part of {file}"
+        ("file", "offset", "length"), "read part of a file", wants="read part of {file}"
     ),
     "filesystem.list-files": CallWording(("folder", "after", "limit"), "list a folder"),
     "filesystem.append-note": CallWording(
-        ("note", "text"), "add to a note", "add to {note}", target="", button="Add to the note"
+        ("note", "text"),
+        "add to a note",
+        wants="add to {note}",
+        target="",
+        button="Add to the note",
     ),
     "filesystem.edit-note": CallWording(
         ("note", "before", "after"),
@@ -304,25 +312,25 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "filesystem.keep-file": CallWording(
         ("save as", "attachment"),
         "save an attachment",
-        "save {attachment}",
+        wants="save {attachment}",
         target="",
         button="Save the file",
     ),
     "memory.remember": CallWording(
         ("fact",),
         "remember a fact",
-        "remember {fact}",
-        "it would keep this for later conversations",
+        wants="remember {fact}",
+        effect="it would keep this for later conversations",
         button="Remember",
     ),
     "memory.remember-privately": CallWording(
         ("fact",),
         "remember a private fact",
-        "remember {fact} privately",
+        wants="remember {fact} privately",
         button="Remember privately",
     ),
     "memory.forget": CallWording(
-        ("fact",), "forget a fact", "forget {fact}", button="Forget the fact"
+        ("fact",), "forget a fact", wants="forget {fact}", button="Forget the fact"
     ),
     "schedule.add-reminder": CallWording(
         ("when", "reminder"), "set a reminder", button="Set the reminder"
@@ -349,6 +357,6 @@ KINDS: Final[Mapping[str, CallWording]] = {
         ("zone",), "change your time zone", button="Change the time zone"
     ),
     "schedule.cancel-schedule": CallWording(
-        ("schedule",), "cancel a schedule", "cancel {schedule}", button="Cancel the schedule"
+        ("schedule",), "cancel a schedule", wants="cancel {schedule}", button="Cancel the schedule"
     ),
 }

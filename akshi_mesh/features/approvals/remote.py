@@ -40,6 +40,7 @@ from sandbox.rules.approvals import (
 from sync.clock import DAY_MS
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
+from sync.support import Feature
 
 log = structlog.get_logger()
 
@@ -322,12 +323,12 @@ class RemoteApprovals:
         return self._cache.get((peer, id)) or self._read(peer, id)
 
     def ids_with_prefix(self, prefix: str) -> list[tuple[bytes, str]]:
-        """Return (peer, ID) for up to two approval requests whose ID starts with `prefix`."""
+        """Return (peer, ID) for each approval request whose ID starts with `prefix`."""
         rows = self.database.rows(
             "SELECT peer, id FROM approvals_seen WHERE id >= ? AND id < ? ORDER BY id",
             (prefix, prefix + "\x7f"),
         )
-        return [(peer, id) for peer, id in rows if self.is_trusted(peer)][:2]
+        return [(peer, id) for peer, id in rows if self.is_trusted(peer)]
 
     def has_open_request_from(self, peer: bytes) -> bool:
         """Return whether `peer` has an open approval request on this node."""
@@ -477,9 +478,7 @@ class OperatorNotifier:
     Attributes:
         send: Sends a signed message. Returns False if there is no link, or its queue is full.
         operators: Returns the public keys of the current operators.
-        lacks_long_tasks: Whether a peer's release rejects requests that last over a day.
-            Such requests are not sent to it.
-        reads_reasons: Whether a peer understands structured reasons. Otherwise it gets text.
+        supports, lacks: Whether a peer is known to have, or not to have, a protocol feature.
         offer: Returns the "always allow" rules that a remote operator may choose from, or None if
             they are not ready yet.
         take_always: Queues an operator's choice of such a rule.
@@ -491,8 +490,8 @@ class OperatorNotifier:
     seal: Seal
     send: Callable[[bytes, bytes], bool]
     operators: Callable[[], Iterable[bytes]]
-    lacks_long_tasks: Callable[[bytes], bool]
-    reads_reasons: Callable[[bytes], bool]
+    supports: Callable[[bytes, Feature], bool]
+    lacks: Callable[[bytes, Feature], bool]
     offer: Callable[[bytes, Approval], AlwaysOffer | None]
     take_always: Callable[[bytes, Approval, ApprovalAnswer], None]
     hold: Callable[[Approval], object]
@@ -616,12 +615,12 @@ class OperatorNotifier:
     def _can_take(self, peer: bytes, row: Approval) -> bool:
         if row.subject.is_deployment:
             return False
-        if row.expires_ms - row.asked_ms > DAY_MS and self.lacks_long_tasks(peer):
-            return False
+        if row.expires_ms - row.asked_ms > DAY_MS and self.lacks(peer, Feature.LONG_TASKS):
+            return False  # the peer would reject the request
         return not _is_too_far_ahead(row, self.approvals.now_ms())
 
     def _send(self, peer: bytes, notice: ApprovalNotice) -> bool:
-        if not self.reads_reasons(peer):
+        if not self.supports(peer, Feature.REASONS):  # such a peer gets the reasons as text
             notice = replace(notice, approval=without_reason_fields(notice.approval))
         end_ms = max(notice.approval.expires_ms, self.approvals.now_ms()) + NOTICE_LIFE_MS
         data = self.seal(peer, Kind.APPROVAL_REQUEST, notice.encode(), expires_ms=end_ms)

@@ -18,22 +18,16 @@ from akshi_mesh.context.hooks import Waiting
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.approvals.always import AlwaysAllow
 from akshi_mesh.features.approvals.attention import Attention
+from akshi_mesh.features.approvals.changes import ChangeFeed
 from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.fact_kinds import private_fact, public_fact
 from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
-from akshi_mesh.features.approvals.operations import (
-    ApprovalChange,
-    ApprovalInfo,
-    SavedRule,
-)
+from akshi_mesh.features.approvals.operations import ApprovalChange, ApprovalInfo, SavedRule
 from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import SCHEMA as SEEN_SCHEMA
-from akshi_mesh.features.approvals.remote import (
-    OperatorNotifier,
-    RemoteApprovals,
-)
+from akshi_mesh.features.approvals.remote import OperatorNotifier, RemoteApprovals
 from akshi_mesh.features.approvals.rules import RuleFile, documents_rule
 from akshi_mesh.features.approvals.saved_rules import rules_by
 from akshi_mesh.features.approvals.store import SCHEMA as TABLE_SCHEMA
@@ -55,10 +49,6 @@ from sync.support import Feature
 
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
 POLL_S = 5.0  # how often a watch checks for expired requests
-
-
-async def _no_rules(_did: str) -> list[SavedRule]:
-    return []
 
 
 @dataclass(eq=False, repr=False)
@@ -86,16 +76,14 @@ class ApprovalService:
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
+    supports: Callable[[bytes, Feature], bool]  # for a peer that never connected, both are false
+    lacks: Callable[[bytes, Feature], bool]
     rules: RuleFile
+    rules_by: Callable[[str], Awaitable[list[SavedRule]]]
     prompts: PromptFiles | None = None
     wake: Callable[[bytes], None] = lambda _: None  # wakes the call with this nonce
-    lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # these four test a peer's features
-    takes_offers: Callable[[bytes], bool] = lambda _: False
-    reads_reasons: Callable[[bytes], bool] = lambda _: False
-    takes_choices: Callable[[bytes], bool] = lambda _: False
     documents_rule: Callable[[ApprovalInfo], str] = lambda _: ""
     reload: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint  # activates a new rule
-    rules_by: Callable[[str], Awaitable[list[SavedRule]]] = _no_rules
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)
@@ -131,25 +119,24 @@ class ApprovalService:
             name_of=self.name_of,
             key_of=self.key_of,
             client_of=self.client_of,
+            lacks=self.lacks,
         )
+        self.changes = ChangeFeed(self.views)
         self.always = AlwaysAllow(
-            self.views,
-            self.rules,
-            documents_rule=self.documents_rule,
-            takes_choices=self.takes_choices,
+            self.views, self.rules, documents_rule=self.documents_rule, supports=self.supports
         )
         self._changed = Signal()
         self.local.listen(lambda _: self._changed.notify())
         self.remote.listen(self._changed.notify)
-        self.attention = Attention(self.local, self.remote, self.takes_choices, self._changed)
+        self.attention = Attention(self.local, self.remote, self.supports, self._changed)
         self._connect_operators()
 
     def _connect_operators(self) -> None:
         self._devices: DeviceRules = DeviceRules(
             self.local,
             self.always,
-            may_write=lambda peer: self.operators.is_own_device(peer) and self.takes_offers(peer),
-            may_choose=self.takes_choices,
+            is_own_device=self.operators.is_own_device,
+            supports=self.supports,
             reload=self.reload,
             offered=lambda: self._notifier.send_queued_requests(),  # noqa: PLW0108 - late binding
             refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
@@ -159,8 +146,8 @@ class ApprovalService:
             seal=self._signed,
             send=self._send_envelope,
             operators=self.operators.all,
-            lacks_long_tasks=self.lacks_long_tasks,
-            reads_reasons=self.reads_reasons,
+            supports=self.supports,
+            lacks=self.lacks,
             offer=self._devices.offer,
             take_always=self._devices.take,
             hold=self.attention.hold,
@@ -206,7 +193,7 @@ class ApprovalService:
         while True:
             changed = self._changed.watch()
             with share.charged():
-                changes, after = await self.views.changes(after)
+                changes, after = await self.changes.since(after)
             for change in changes:
                 yield change
             await share.settle()
@@ -316,10 +303,8 @@ def build(node: NodeContext) -> ApprovalService:
         client_of=node.tasks.sent.client_of,
         prompts=PromptFiles(node.home.cache_path / "prompts"),
         wake=node.tasks.parked.wake,
-        lacks_long_tasks=lambda peer: node.mesh.support.lacks(peer, Feature.LONG_TASKS),
-        takes_offers=lambda peer: node.mesh.support.supports(peer, Feature.ALWAYS),
-        reads_reasons=lambda peer: node.mesh.support.supports(peer, Feature.REASONS),
-        takes_choices=lambda peer: node.mesh.support.supports(peer, Feature.CHOICES),
+        supports=node.mesh.support.supports,
+        lacks=node.mesh.support.lacks,
         reload=partial(node.call, node_operations.reload),
         rules=RuleFile(config_file(node.config, node.home)),
         rules_by=partial(rules_by, node),
@@ -334,7 +319,6 @@ def build(node: NodeContext) -> ApprovalService:
     node.task_erased.append(erase)
     service.views.redact = node.cleaned
     service.views.schedule_of = node.hooks.describe_scheduled_run
-    service.views.lacks = node.mesh.support.lacks
     node.hooks.public_fact.fill(partial(public_fact, service.local.table))
     node.hooks.private_fact.fill(partial(private_fact, service.local.table))
     node.hooks.waiting.fill(service.waiting)

@@ -7,7 +7,7 @@ request is counted here, and a vote on a peer's request is sent to that peer.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
@@ -19,7 +19,6 @@ from akshi_mesh.features.approvals.operations import (
     NOT_PRIVATE,
     PRIVATE,
     ApprovalAnswered,
-    ApprovalChange,
     ApprovalInfo,
     Decision,
     ObjectionInfo,
@@ -39,19 +38,13 @@ from sync.errors import StoreError
 from sync.support import Feature
 
 PREFIX_CHARS_MIN: Final = 8  # `apr-` and four digits
+MATCHES_MAX: Final = 4  # requests that the error for an ambiguous ID names
 CLOSED_MAX: Final = 64  # closed local requests included in a full listing
 INFOS_AT_ONCE: Final = 16  # remote requests to convert before yielding to the event loop
 # The states of this node's vote. They read like prose, but are values in the public API.
 VOTE_QUEUED: Final = "on its way"  # in `ApprovalAnswered.state`, for a peer's request
 VOTE_UNCONFIRMED: Final = "waits for the link"  # in `ApprovalInfo.answer_state`
 VOTE_COUNTED: Final = "counted"  # likewise
-
-
-class _Reported(NamedTuple):
-    """The fields of a request that `changes` last saw, and the cursor that it gave that change."""
-
-    fields: tuple[object, ...]
-    cursor: int
 
 
 @dataclass(eq=False, repr=False)
@@ -65,16 +58,9 @@ class ApprovalViews:
     name_of: Callable[[bytes], str]  # returns the name of the node with a public key
     key_of: Callable[[str], bytes]  # returns the public key of a DID or a name
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
-    # Whether a peer is known not to support a protocol feature.
-    lacks: Callable[[bytes, Feature], bool] = lambda _peer, _feature: False
+    lacks: Callable[[bytes, Feature], bool]  # whether a peer is known not to support a feature
     redact: Callable[[str], str] = lambda text: text  # removes the node's secrets
     schedule_of: Callable[[bytes], str] = lambda _task_id: ""  # describes a scheduled task
-
-    def __post_init__(self) -> None:
-        self._reported: dict[tuple[str, str], _Reported] = {}  # by node and request ID
-        self._cursor = 0  # the highest so far
-        # Keeps an older snapshot from being numbered after a newer one.
-        self._numbering = trio.Lock()
 
     def find(self, id: str) -> ApprovalInfo:
         """Return the request with this id or id prefix.
@@ -83,12 +69,12 @@ class ApprovalViews:
             BadRequest: The id is malformed.
             NotFound: No request matches, or several do.
         """
-        peer, full_id = self._resolve(id)
-        if peer is not None:
-            if seen := self.remote.find(peer, full_id):
-                return self._remote_info(seen)
-        elif row := self.approvals.table.get(full_id):
-            return self._local_info(row)
+        node, full_id = self._resolve(id)
+        if node == self.me.public_key:
+            if row := self.approvals.table.get(full_id):
+                return self._local_info(row)
+        elif seen := self.remote.find(node, full_id):
+            return self._remote_info(seen)
         raise no_approval(id)
 
     def answer(
@@ -130,51 +116,19 @@ class ApprovalViews:
         rows += [seen.approval for seen in self.remote.all() if seen.approves is None]
         return sum(row.at(now_ms).state is ApprovalState.PENDING for row in rows)
 
-    async def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
-        """Return the changes since cursor `after`, and the latest cursor.
-
-        If `after` is None, return the pending requests. Cursors are based on the time in
-        milliseconds, so a client can resume watching after the node restarts.
-        """
-        async with self._numbering:
-            infos = await self.infos(closed=True)
-        is_first_call = not self._cursor
-        now_ms = self.approvals.now_ms()
-        reported: dict[tuple[str, str], _Reported] = {}
-        changes: list[tuple[int, ApprovalInfo]] = []
-        for info in sorted(infos, key=_closed_first):
-            key = (info["node"], info["id"])
-            is_pending = info["state"] == "pending"
-            fields = (info["state"], info["votes"], info["answer"], info["answer_state"])
-            latest = self._reported.get(key)
-            if latest is None or latest.fields != fields:
-                # After a restart, closed requests keep their original time, so they are not
-                # reported as new.
-                is_old = is_first_call and not is_pending
-                at_ms = min(info["changed_ms"], now_ms) if is_old else now_ms
-                self._cursor = max(at_ms, self._cursor + 1)
-                latest = _Reported(fields, self._cursor)
-            reported[key] = latest
-            is_wanted = is_pending if after is None else latest.cursor > after
-            if is_wanted:
-                changes.append((latest.cursor, info))
-        self._reported = reported
-        changes.sort(key=lambda change: change[0])
-        return [ApprovalChange(str(cursor), info) for cursor, info in changes], self._cursor
-
     def _answer(self, id: str, subject: bytes, *, approves: bool, note: str) -> str:
         """Vote on a local or remote request, and return its new state."""
-        peer, full_id = self._resolve(id)
-        if peer is None:
+        node, full_id = self._resolve(id)
+        if node == self.me.public_key:
             row = self.approvals.vote(
                 full_id, str(self.me), approves=approves, subject=subject, note=note
             )
             return row.state.value
         # A peer of an earlier release may not understand the note that chooses a fact's kind.
         needed = {NOT_PRIVATE: Feature.PUBLIC_FACTS, PRIVATE: Feature.PRIVATE_FACTS}.get(note)
-        if approves and needed and self.lacks(peer, needed):
-            raise Denied(f"{self.name_of(peer)} cannot {needed.ability}; upgrade it")
-        self.remote.answer(peer, full_id, approves=approves, subject=subject, note=note)
+        if approves and needed and self.lacks(node, needed):
+            raise Denied(f"{self.name_of(node)} cannot {needed.ability}; upgrade it")
+        self.remote.answer(node, full_id, approves=approves, subject=subject, note=note)
         return VOTE_QUEUED
 
     async def read_prompt(self, id: str, offset: int) -> bytes:
@@ -184,11 +138,11 @@ class ApprovalViews:
             BadRequest: The id is malformed, or the offset is negative.
             NotFound: There is no such request, or this node does not have its prompt.
         """
-        peer, full_id = self._resolve(id)
-        if peer is not None:
+        node, full_id = self._resolve(id)
+        if node != self.me.public_key:
             raise NotFound(
-                f"the whole prompt is only on {self.name_of(peer)}",
-                hint=f"{run_on(self.name_of(peer))} akshi-node approvals prompt {full_id}",
+                f"the whole prompt is only on {self.name_of(node)}",
+                hint=f"{run_on(self.name_of(node))} akshi-node approvals prompt {full_id}",
             )
         if offset < 0:
             raise BadRequest("expected an offset of 0 or more bytes")
@@ -200,39 +154,30 @@ class ApprovalViews:
             "pending, and never if it contains a secret"
         )
 
-    def _resolve(self, text: str) -> tuple[bytes | None, str]:
-        """Resolve an id prefix to (requesting peer, full id). The peer is None for this node.
+    def _resolve(self, text: str) -> tuple[bytes, str]:
+        """Resolve `PREFIX` or `NODE/PREFIX` to the requesting node's key and the full id.
 
         Raises:
             BadRequest: The id is malformed.
             NotFound: No request matches, or several do.
         """
-        node, _, prefix = text.rpartition("/")
+        node_name, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
             raise BadRequest(
                 f"invalid approval id {text[:80]!r}: expected apr- and at least 4 digits"
             )
-        found: list[tuple[bytes | None, str]] = []
-        peer = self._peer(node) if node else None
-        if not node or peer == self.me.public_key:
-            found += [(None, id) for id in self.approvals.table.ids_with_prefix(prefix)]
-        if not node or peer != self.me.public_key:
-            found += [
-                match for match in self.remote.ids_with_prefix(prefix) if peer in (None, match[0])
-            ]
+        me = self.me.public_key
+        found = [(me, id) for id in self.approvals.table.ids_with_prefix(prefix)]
+        found += self.remote.ids_with_prefix(prefix)
+        if node_name:
+            wanted = me if node_name in ("self", str(self.me)) else self.key_of(node_name)
+            found = [(node, id) for node, id in found if node == wanted]
         if not found:
             raise no_approval(text)
         if len(found) > 1:
-            names = ", ".join(
-                f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
-            )
+            names = ", ".join(f"{self.name_of(node)}/{id}" for node, id in found[:MATCHES_MAX])
             raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST_HINT)
         return found[0]
-
-    def _peer(self, node: str) -> bytes:
-        if node in ("self", str(self.me)):
-            return self.me.public_key
-        return self.key_of(node)
 
     async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
         """Return the local and remote requests, in order of expiry.
@@ -360,9 +305,3 @@ def _objection_info(objection: Objection) -> ObjectionInfo:
 
 def _decision(approves: bool) -> Decision:
     return "approve" if approves else "deny"
-
-
-def _closed_first(info: ApprovalInfo) -> tuple[bool, int]:
-    """Sort closed requests by when they closed, and then pending requests by expiry."""
-    is_pending = info["state"] == "pending"
-    return is_pending, info["expires_ms" if is_pending else "changed_ms"]

@@ -1,6 +1,7 @@
 """Approval services of several nodes, with links that deliver immediately and in order."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import trio
 import trio.testing
@@ -14,6 +15,7 @@ from identity.envelope import Envelope, open_envelope
 from identity.keys import Did, SigningKey
 from identity.trust import TrustStore
 from sandbox.rules.approvals import Approval, Decision, Question
+from sync.support import Feature
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB, MALLORY, ME, World
 from tests.sandbox.questions import question
 
@@ -57,9 +59,13 @@ class Site:
             key_of=lambda who: Did.parse(who).public_key,
             client_of=lambda _: self.client,
             rules=self.rules,
-            takes_offers=lambda _: self.takes_offers,
-            reads_reasons=lambda _: self.reads_reasons,
-            takes_choices=lambda _: self.takes_choices,
+            rules_by=AsyncMock(return_value=[]),
+            supports=lambda _peer, feature: {
+                Feature.ALWAYS: self.takes_offers,
+                Feature.REASONS: self.reads_reasons,
+                Feature.CHOICES: self.takes_choices,
+            }[feature],
+            lacks=lambda _peer, _feature: False,
         )
 
     def has_entry(self, key: bytes) -> bool:

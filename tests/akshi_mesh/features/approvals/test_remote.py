@@ -22,6 +22,7 @@ from identity.errors import BadSignature, Expired, WrongAudience
 from identity.keys import SigningKey
 from sandbox.errors import ApprovalRefused
 from sandbox.rules.approvals import Approval, ApprovalState, Approved, digest_of
+from sync.support import Feature
 from tests.akshi_mesh.features.approvals.linked_nodes import (
     NETWORK,
     NODE,
@@ -102,6 +103,19 @@ async def test_requests_are_counted_without_decoding_and_listed_in_batches(
             await views.infos(closed=False)
         assert described.call_count == INFOS_AT_ONCE
         assert len(await views.infos(closed=False)) == count
+
+
+def test_prefix_with_node_ignores_the_matches_of_other_peers(net: Net, alice: Site) -> None:
+    for number, peer in enumerate((MALLORY, MALLORY, BOB)):
+        send_notice(net, asked(number), by=peer)
+    assert alice.service.views.find(f"{BOB.did}/apr-0000")["id"] == asked(2).id
+
+
+def test_match_of_another_peer_does_not_hide_an_ambiguous_prefix(net: Net, alice: Site) -> None:
+    for number, peer in enumerate((MALLORY, BOB, BOB)):
+        send_notice(net, asked(number), by=peer)
+    with pytest.raises(NotFound, match="ambiguous"):
+        alice.service.views.find(f"{BOB.did}/apr-0000")
 
 
 def test_rolled_back_request_is_not_shown(net: Net, alice: Site) -> None:
@@ -188,7 +202,7 @@ async def test_operator_gets_only_request_reissued_after_clock_correction(
 async def test_older_operator_is_not_sent_request_with_long_timeout(
     net: Net, node: Site, alice: Site, nursery: trio.Nursery
 ) -> None:
-    node.service._notifier.lacks_long_tasks = lambda _: True
+    node.service._notifier.lacks = lambda _, feature: feature is Feature.LONG_TASKS
     Asking(node, nursery, timeout_s=24 * 3_600 + 1)
     await settle()
     assert row(node).is_open

@@ -205,14 +205,14 @@ def test_find_needs_an_unambiguous_id() -> None:
 
 async def test_changes_resume_from_cursor() -> None:
     service = service_with_history()
-    waiting, last = await service.views.changes(None)
+    waiting, last = await service.changes.since(None)
     assert [change.question["state"] for change in waiting] == ["pending"] * 3
-    assert await service.views.changes(last) == ([], last)
-    assert (await service.views.changes(int(waiting[0].cursor)))[0] == waiting[1:]
+    assert await service.changes.since(last) == ([], last)
+    assert (await service.changes.since(int(waiting[0].cursor)))[0] == waiting[1:]
     deny(service, "apr-77aa")
-    (change,), after = await service.views.changes(last)
+    (change,), after = await service.changes.since(last)
     assert (change.question["state"], change.cursor) == ("denied", str(after))
-    assert len((await service.views.changes(None))[0]) == 2
+    assert len((await service.changes.since(None))[0]) == 2
 
 
 async def test_changes_are_complete_after_a_restart() -> None:
@@ -221,11 +221,11 @@ async def test_changes_are_complete_after_a_restart() -> None:
         asked = question(number=number)
         approval = Approval.asked(f"apr-{number:016}", asked, now_ms=site.world.wall_ms)
         site.service.local.table.save(approval)
-    _, last = await site.service.views.changes(None)
+    _, last = await site.service.changes.since(None)
     site.net.world.pass_ms(1_000)
     deny(site.service, "apr-0000000000000000")
     site.start()
-    told, _ = await site.service.views.changes(last)
+    told, _ = await site.service.changes.since(last)
     assert [change.question["state"] for change in told] == ["denied", "pending"]
 
 
@@ -253,7 +253,7 @@ async def test_watch_yields_to_event_loop_under_constant_changes(
         service._changed.notify()
         return [], 0
 
-    monkeypatch.setattr(service.views, "changes", look)
+    monkeypatch.setattr(service.changes, "since", look)
     with trio.move_on_after(2):
         async with aclosing(service.watch(None)) as changes:
             await anext(changes)
