@@ -24,13 +24,11 @@ from akshi_mesh.features.channels.choices import (
 from akshi_mesh.features.channels.messenger import ChatEvent
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.outcomes import (
-    KEY_START,
     NO_LONGER_OPEN,
     ChatOutcomes,
-    hashes_in,
-    identifier_of,
+    ShownRequests,
     outcome_of,
-    token_of,
+    request_key,
 )
 from akshi_mesh.features.channels.rendering import TextSpan, approval_messages
 from akshi_mesh.features.channels.request_text import WHY, request_spans, sources_text
@@ -97,7 +95,7 @@ class ChatApprovals:
 
     async def _step_of(self, info: ApprovalInfo) -> list[ApprovalInfo]:
         """Return the requests that share a message with `info`, which is one of them."""
-        shown = [hashes_in(approval) for approval in self._store.open_approvals()]
+        shown = [ShownRequests.parse(stored).hashes for stored in self._store.open_approvals()]
         for references in shown:
             if _reference(info) in references:
                 return [await self._node.call(approvals.show, member) for member in references]
@@ -131,17 +129,17 @@ class ChatApprovals:
         first, *more = approval_messages(cleaned, limits)
         if more:
             return False
-        approval = identifier_of(infos)
-        token = token_of(approval)
+        requests = ShownRequests.of(infos)
+        key = request_key(requests.token)
         offered = choices if limits.has_buttons else []
-        buttons = {choice.label: f"{choice.words[0]} {token}" for choice in offered}
-        self._outcomes.expect(approval)
-        self._outbox.add_request(KEY_START + token, first, buttons=buttons, approval=approval)
+        buttons = {choice.label: f"{choice.words[0]} {requests.token}" for choice in offered}
+        self._outcomes.expect(requests)
+        self._outbox.add_request(key, first, buttons=buttons, approval=str(requests))
         for info in infos:
             # `waiting_tasks` has this node's own requests under `self`, and not under its DID.
             for reference in (_reference(info), f"self/{info['id']}"):
                 if self.waiting_tasks.get(reference) == info["task_id"]:
-                    self._answerable[reference] = KEY_START + token
+                    self._answerable[reference] = key
         return True
 
     async def _show(self, reference: str, request: Waiting) -> None:
@@ -155,12 +153,12 @@ class ChatApprovals:
             if await self._offer(step) or (len(step) > 1 and await self._offer([info])):
                 return
             obstacle = "it is too long to show here"
-        self._outcomes.expect(identifier_of([info]))
-        token = token_of(identifier_of([info]))
+        requests = ShownRequests.of([info])
+        self._outcomes.expect(requests)
         dashboard = self._node.hooks.dashboard_url()
         where = f"{dashboard}/open/approvals/{reference}" if dashboard else ""
         self._outbox.say(
-            KEY_START + token,
+            request_key(requests.token),
             f"Approval needed: {request.sentence}.\n\nAnswer it in the dashboard, because "
             f"{obstacle}.\n{where or f'Or run: akshi-node approvals show {request.id}'}",
         )
@@ -172,7 +170,7 @@ class ChatApprovals:
         """
         if event.button:
             word, _, token = event.button.partition(" ")
-            shown = self._store.by_key(KEY_START + token)
+            shown = self._store.by_key(request_key(token))
             if shown is None or not shown.approval:
                 return NO_LONGER_OPEN
             return await self._decide(shown.approval, word, is_button=True)
@@ -204,7 +202,8 @@ class ChatApprovals:
 
     async def _decide(self, approval: str, word: str, *, is_button: bool = False) -> str:
         """Answer the open requests of a message, each with the hash that the message showed."""
-        hashes = hashes_in(approval)
+        requests = ShownRequests.parse(approval)
+        hashes = requests.hashes
         try:
             infos = [await self._node.call(approvals.show, reference) for reference in hashes]
         except NotFound:
@@ -229,7 +228,7 @@ class ChatApprovals:
                     decision=choice.decision,
                     note=choice.note or f"by channel {self._store.name}",
                 )
-            await self._outcomes.close(approval, choice.outcome)
+            await self._outcomes.close(requests, choice.outcome)
         return ""
 
 

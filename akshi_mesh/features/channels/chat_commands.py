@@ -11,7 +11,7 @@ from typing import Final
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.channels.confirmations import undoable_task
+from akshi_mesh.features.channels.keys import MessageKey
 from akshi_mesh.features.channels.messenger import ChatEvent
 from akshi_mesh.features.channels.rendering import with_hint
 from akshi_mesh.features.channels.store import ChannelRow, ChannelStore
@@ -67,14 +67,18 @@ class ChatCommands:
                 return help_for(row)
             case "resume" if command.task and event.is_typed:
                 return await self._resume(command.task)
+        # A command that names a task, as an Undo button does, works in every channel.
         is_offered = command.task or (row.is_conversational and command.name in chat.NODE_COMMANDS)
         if not (is_offered and event.is_typed):
             return None
         quoted = self.store.by_message_id(event.reply_to)
-        argument = command.argument
-        if command.name == "undo" and quoted and not argument:
-            argument = undoable_task(quoted.key)
-        return await self._ask_node(command.name, argument, quoted.context_id if quoted else "")
+        if quoted is None:
+            return await self._ask_node(command.name, command.argument, row.context_id)
+        # A reply applies to the quoted message's conversation, and /undo to the task it confirms.
+        key = MessageKey.parse(quoted.key)
+        undoes_quoted = command.name == "undo" and not command.argument and key.is_undoable
+        argument = key.subject if undoes_quoted else command.argument
+        return await self._ask_node(command.name, argument, quoted.context_id or row.context_id)
 
     async def _resume(self, prefix: str) -> str:
         for task in self.store.tasks():
@@ -97,7 +101,7 @@ class ChatCommands:
                 name,
                 argument,
                 is_trusted=bool(row.is_trusted),
-                context_id=context_id or row.context_id,
+                context_id=context_id,
             )
         except (StoreError, AuditUnavailable):
             raise  # the message stays in the inbox, and is retried

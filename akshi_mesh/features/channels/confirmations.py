@@ -1,25 +1,20 @@
 """Deliver the node's confirmations to a chat.
 
 A confirmation is the node's own report that a task has changed something, such as a reminder, or
-that a fallback model is answering. The outbox key of each message identifies the confirmations in
-it, so that none is sent twice:
-
-    changes TASK to-N            the task's changes up to its confirmation number N
-    changes TASK to-N undoable   the same, if the task's changes can be undone
-    condition ID                 a lasting condition, such as one outage of a model
+that a fallback model is answering. The changes of one task are sent together when it ends, unless
+that takes too long. A message's outbox key identifies its confirmations, so none is sent twice.
 """
 
-import math
 from collections import deque
 from collections.abc import Iterable, Sequence
-from itertools import groupby
+from itertools import groupby, takewhile
 from typing import Final
 
 import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.features.channels.keys import MessageKey, MessageKind
+from akshi_mesh.features.channels.keys import changes_key
 from akshi_mesh.features.channels.messenger import ChatText, MessengerLimits
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.rendering import TextSpan, approval_messages, verbatim
@@ -35,7 +30,6 @@ ENDED_MAX: Final = 16  # finished tasks to keep checking for late confirmations
 CHECK_S: Final = 2.0  # between checks of a running task, which can change with every token
 # A running task may go unchecked for 5 s, so its changes fall due that much earlier.
 DUE_S: Final = chat.CONFIRM_S - 5.0
-_UNDOABLE: Final = " undoable"  # ends the key of a message whose turn can be undone
 
 
 class ChatConfirmations:
@@ -61,26 +55,31 @@ class ChatConfirmations:
 
     def add(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:
         """Add the confirmations that are not in the outbox yet, in the caller's transaction."""
-        self._next_check_s.pop(task.id, None)
-        self._due_s.pop(task.id, None)
+        self.reset_timers(task)
         for notice in confirmations:
-            if notice.condition:
+            if notice.condition:  # such as a model's outage, which every affected task reports
                 messages = confirmation_messages([notice.text], self._outbox.limits)
                 key = f"condition {notice.condition}"
                 self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True)
         if changes := self._unsent(task, confirmations):
             self._add_changes(task, changes)
 
+    def reset_timers(self, task: ChatTask) -> None:
+        """Stop timing a task that has nothing left to send."""
+        self._next_check_s.pop(task.id, None)
+        self._due_s.pop(task.id, None)
+
     async def collect(self, task: ChatTask) -> None:
         """Add a task's new confirmations to the outbox now."""
         self.add(task, await self.fetch(task))
 
     async def collect_if_due(self, task: ChatTask) -> None:
-        """Add an unfinished task's changes once the first of them has waited for a minute."""
+        """Add an unfinished task's changes once the first of them has waited for `DUE_S`."""
         now_s = trio.current_time()
-        if now_s >= self._due_s.get(task.id, math.inf):
-            await self.collect(task)
-        elif task.id not in self._due_s and now_s >= self._next_check_s.get(task.id, now_s):
+        if task.id in self._due_s:
+            if now_s >= self._due_s[task.id]:
+                await self.collect(task)
+        elif now_s >= self._next_check_s.get(task.id, now_s):
             self._next_check_s[task.id] = now_s + CHECK_S
             if self._unsent(task, await self.fetch(task)):
                 self._due_s[task.id] = now_s + DUE_S
@@ -115,22 +114,23 @@ class ChatConfirmations:
 
     def _unsent(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> list[Confirmation]:
         """Return the changes that follow the last one in the outbox."""
-        changes: list[Confirmation] = []
-        for change in (item for item in confirmations if not item.condition):
-            changes.append(change)
-            key = _key(task, change)
-            # A message is keyed by its last change, so the earlier changes were sent as well.
-            if self._store.by_key(key) or self._store.by_key(key + _UNDOABLE):
-                changes.clear()
-        return changes
+        changes = [item for item in confirmations if not item.condition]
+        unsent = takewhile(lambda change: not self._ends_message(task, change), reversed(changes))
+        return list(unsent)[::-1]
+
+    def _ends_message(self, task: ChatTask, change: Confirmation) -> bool:
+        return any(
+            self._store.by_key(changes_key(task.id, change.number, is_undoable=is_undoable))
+            for is_undoable in (False, True)
+        )
 
     def _add_changes(self, task: ChatTask, changes: Sequence[Confirmation]) -> None:
         limits = self._outbox.limits
-        key = _key(task, changes[-1])
+        is_undoable = any(change.can_undo for change in changes)
+        key = changes_key(task.id, changes[-1].number, is_undoable=is_undoable)
         lines = chat.confirmation_lines(changes)
         last: dict[str, object] = {}  # extra content for the last message
-        if any(change.can_undo for change in changes):
-            key += _UNDOABLE
+        if is_undoable:
             if limits.has_buttons:
                 last["buttons"] = {"Undo": chat.undo_command(task.id)}
             else:
@@ -139,13 +139,6 @@ class ChatConfirmations:
             last["shown"] = (task.id, number)  # the outbox calls `mark_shown` after delivery
         messages = confirmation_messages(lines, limits)
         self._outbox.add_texts(key, messages, context_id=task.context_id, is_silent=True, last=last)
-
-
-def undoable_task(key: str) -> str:
-    """Return the ID of the task whose undoable changes the message `key` confirms, or ""."""
-    kind, task_id = MessageKey.parse(key)
-    # If the text takes several messages, the outbox appends a number to the later keys.
-    return task_id if kind == MessageKind.CHANGES and _UNDOABLE in key else ""
 
 
 def confirmation_messages(lines: Iterable[str], limits: MessengerLimits) -> list[ChatText]:
@@ -158,7 +151,3 @@ def confirmation_messages(lines: Iterable[str], limits: MessengerLimits) -> list
         text = "\n".join(group)
         spans += [TextSpan("\n"), verbatim(text) if is_quoted else TextSpan(text)]
     return approval_messages(spans[1:], limits)  # without the leading newline
-
-
-def _key(task: ChatTask, confirmation: Confirmation) -> str:
-    return f"{MessageKind.CHANGES} {task.id} to-{confirmation.number}"

@@ -8,7 +8,7 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.chat_commands import ChatCommands
-from akshi_mesh.features.channels.keys import MessageKind
+from akshi_mesh.features.channels.keys import MessageKind, question_key
 from akshi_mesh.features.channels.message_queue import (
     ALBUM_MAX,
     ALBUM_S,
@@ -16,8 +16,8 @@ from akshi_mesh.features.channels.message_queue import (
     RetryCounter,
 )
 from akshi_mesh.features.channels.messenger import ChatEvent
-from akshi_mesh.features.channels.outbound import AnswerCollector, question_key
-from akshi_mesh.features.channels.outbox import IDLE_HOURS, ChatOutbox
+from akshi_mesh.features.channels.outbound import AnswerCollector
+from akshi_mesh.features.channels.outbox import IDLE_HOURS, IDLE_MS, ChatOutbox
 from akshi_mesh.features.channels.references import ReferenceFinder
 from akshi_mesh.features.channels.store import ChannelStore, ChatRoute, InboxEntry
 from sandbox.pacing.signal import Signal
@@ -95,7 +95,7 @@ class InboxHandler:
                     return ChatRoute(context_id, task.id, question["id"])
             if info is not None:
                 quoted_context = context_id  # a conversation with an open task is not idle
-        is_idle = event.at_ms - row.active_ms > IDLE_HOURS * 3_600_000
+        is_idle = event.at_ms - row.active_ms > IDLE_MS
         return ChatRoute(quoted_context or ("" if is_idle else context_id) or secrets.token_hex(6))
 
     def _store_route(self, entry: InboxEntry, event: ChatEvent, route: ChatRoute) -> None:

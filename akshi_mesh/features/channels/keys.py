@@ -1,10 +1,15 @@
-"""The keys of those messages in a channel's store that the owner's replies can refer to.
+"""Build and parse the stored keys of the chat messages that the owner can reply to.
 
-A key has the form "KIND SUBJECT …", and is the only stored record of what its message is about.
+A key is a list of words, "KIND SUBJECT DETAIL…". It makes adding its message idempotent, and is the
+only stored record of what the message is about. If a text takes several messages, the outbox
+appends a number to the later keys.
 """
 
 from enum import StrEnum
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
+
+_UNDOABLE: Final = "undoable"
+_DETACHED: Final = "detached"
 
 
 class MessageKind(StrEnum):
@@ -23,12 +28,32 @@ class MessageKind(StrEnum):
 
 
 class MessageKey(NamedTuple):
-    """The first two words of a key. The node's other messages have kinds outside `MessageKind`."""
+    """What a key says about its message."""
 
-    kind: str
+    kind: str  # the node's other messages have kinds outside `MessageKind`
     subject: str
+    is_undoable: bool  # it confirms changes that /undo can revert
+    is_detached: bool  # it is a post that leaves the chat's current conversation alone
 
     @classmethod
     def parse(cls, key: str) -> Self:
         kind, _, rest = key.partition(" ")
-        return cls(kind, rest.partition(" ")[0])
+        subject, *details = rest.split(" ")
+        is_undoable = kind == MessageKind.CHANGES and _UNDOABLE in details
+        is_detached = kind == MessageKind.POST and _DETACHED in details
+        return cls(kind, subject, is_undoable, is_detached)
+
+
+def question_key(task_id: str, question_id: str) -> str:
+    return f"{MessageKind.QUESTION} {task_id} {question_id}"
+
+
+def changes_key(task_id: str, last_number: int, *, is_undoable: bool) -> str:
+    """Return the key of the message that ends with a task's confirmation `last_number`."""
+    key = f"{MessageKind.CHANGES} {task_id} to-{last_number}"
+    return f"{key} {_UNDOABLE}" if is_undoable else key
+
+
+def post_key(post_id: bytes, message_number: int, *, is_detached: bool) -> str:
+    key = f"{MessageKind.POST} {post_id.hex()} {message_number}"
+    return f"{key} {_DETACHED}" if is_detached else key

@@ -52,13 +52,12 @@ QUEUED_MAX: Final = 200  # messages read from the inbox at a time, oldest first
 RECHECK_S: Final = 0.2  # how often to check whether a conversation is still busy
 ATTEMPTS_MAX: Final = 8  # about two minutes; then a message stops holding up the later ones
 
-_Parts = list[dict[str, Any]]
-
 
 class _Queued(NamedTuple):
     entry: InboxEntry
     event: ChatEvent
     route: ChatRoute
+    parts: Sequence[dict[str, Any]] = ()  # its content for the task, which `_prepare` adds
 
 
 @dataclass(slots=True)
@@ -76,9 +75,10 @@ class RetryCounter:
         if isinstance(failure, StoreError | AuditUnavailable):
             raise failure
         self.count += 1
-        is_refusal = isinstance(failure, OperatorError | AkshiError)
         if isinstance(failure, MessengerFailed):
             is_refusal = isinstance(failure, ContentRejected)
+        else:
+            is_refusal = isinstance(failure, OperatorError | AkshiError)
         if not is_refusal and self.count < ATTEMPTS_MAX:
             raise failure
         self.count = 0
@@ -129,11 +129,10 @@ class MessageQueue:
         the failure and the batch stays queued, so that the caller can retry after a delay.
         """
         with trio.CancelScope() as self._submitting:
-            batch = await self._next_batch()
-            batch, parts = await self._prepare(messenger, batch)
+            batch = await self._prepare(messenger, await self._next_batch())
             if batch:
                 try:
-                    await self._submit(batch, parts)
+                    await self._submit(batch)
                 except Exception as failure:
                     await self._drop_or_raise(batch, failure)
         self._attempts.count = 0
@@ -168,16 +167,12 @@ class MessageQueue:
             with trio.move_on_after(RECHECK_S if queue else math.inf):
                 await self._added.wait()
 
-    async def _prepare(
-        self, messenger: Messenger, batch: Sequence[_Queued]
-    ) -> tuple[list[_Queued], list[_Parts]]:
-        """Return the leading messages of `batch` that fit in one task, and the parts of each.
+    async def _prepare(self, messenger: Messenger, batch: Sequence[_Queued]) -> list[_Queued]:
+        """Return the leading messages of `batch` that fit in one task, with their parts.
 
         A message that is dropped because it cannot be downloaded or transcribed is left out.
         """
         prepared: list[_Queued] = []
-        parts_by_message: list[_Parts] = []
-        all_parts: _Parts = []
         for queued in batch:
             try:
                 entry = await with_transcript(
@@ -188,12 +183,12 @@ class MessageQueue:
             except Exception as failure:
                 await self._drop_or_raise([queued], failure)
                 continue
-            all_parts += parts
-            if prepared and queued.route.is_waiting and not _fits(all_parts):
+            message = _Queued(entry, event, queued.route, parts)
+            # A sealed batch may have been submitted already, so it is never split.
+            if prepared and queued.route.is_waiting and not _fits([*prepared, message]):
                 break
-            prepared.append(_Queued(entry, event, queued.route))
-            parts_by_message.append(parts)
-        return prepared, parts_by_message
+            prepared.append(message)
+        return prepared
 
     async def _drop_or_raise(self, batch: Sequence[_Queued], failure: Exception) -> None:
         """Drop `batch` and tell the owner, or re-raise `failure` if it should be retried."""
@@ -212,12 +207,24 @@ class MessageQueue:
                 self.store.set_route(queued.entry._replace(route=route))
         return route
 
-    async def _submit(self, batch: Sequence[_Queued], messages: Sequence[_Parts]) -> None:
-        first = batch[0]
-        route = await self._seal(batch) if first.route.is_waiting else first.route
+    async def _submit(self, batch: Sequence[_Queued]) -> None:
+        """Send `batch` to the agent, and replace it in the store with its task."""
+        route = await self._seal(batch) if batch[0].route.is_waiting else batch[0].route
+        task = await self._send(batch, route)
+        opened = ChatTask(task["id"], route.context_id, batch[-1].event.message_id)
+        with self.store.database.transaction():
+            self.store.open_task(opened)
+            for queued in batch:
+                self.store.mark_handled(queued.entry.number)
+        self._open_tasks.start_timing(opened)
+        self.answers.changed.notify()
+
+    async def _send(self, batch: Sequence[_Queued], route: ChatRoute) -> tasks.TaskInfo:
+        """Start a task, or reply to its question. The message ID makes this idempotent."""
         row = self.store.row
-        key = route.batch_key or first.event.key
+        key = route.batch_key or batch[0].event.key
         message_id = f"{row.messenger}:{row.account}:{row.owner}:{key}"
+        messages = [queued.parts for queued in batch]
         if route.batch_key and not route.task_id:
             note = await self._open_tasks.open_requests_note(route.context_id)
             messages = [note, *messages] if note else messages
@@ -229,27 +236,19 @@ class MessageQueue:
             "metadata": {"messageStarts": starts} if starts else None,
         }
         if route.task_id:
-            task = await self.node.call(
+            return await self.node.call(
                 tasks.reply, route.task_id, question_id=route.question_id, **message
             )
-        else:
-            task = await self.node.call(
-                tasks.send,
-                row.agent,
-                context_id=route.context_id,
-                is_lasting=True,
-                is_attended=bool(row.is_trusted and row.is_conversational),
-                # A batch's parts can differ on a retry, so only the ID identifies it.
-                given_id=message_id if route.batch_key else None,
-                **message,
-            )
-        opened = ChatTask(task["id"], route.context_id, batch[-1].event.message_id)
-        with self.store.database.transaction():
-            self.store.open_task(opened)
-            for queued in batch:
-                self.store.mark_handled(queued.entry.number)
-        self._open_tasks.start_timing(opened)
-        self.answers.changed.notify()
+        return await self.node.call(
+            tasks.send,
+            row.agent,
+            context_id=route.context_id,
+            is_lasting=True,
+            is_attended=bool(row.is_trusted and row.is_conversational),
+            # A batch's parts can differ on a retry, so only the ID identifies it.
+            given_id=message_id if route.batch_key else None,
+            **message,
+        )
 
 
 def _first_batch(queue: Sequence[_Queued], context_id: str) -> list[_Queued]:
@@ -269,8 +268,9 @@ def _first_batch(queue: Sequence[_Queued], context_id: str) -> list[_Queued]:
     return batch
 
 
-def _fits(parts: _Parts) -> bool:
-    """Return whether `parts` fit in one task, leaving one part for the open requests."""
+def _fits(batch: Sequence[_Queued]) -> bool:
+    """Return whether `batch` fits in one task, leaving one part for the open requests."""
+    parts = [part for queued in batch for part in queued.parts]
     encoded = json.dumps(parts, ensure_ascii=False)
     return (
         len(parts) < PARTS_MAX

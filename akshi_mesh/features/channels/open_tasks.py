@@ -12,9 +12,9 @@ import trio
 
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.channels.approvals import ChatApprovals
-from akshi_mesh.features.channels.messenger import ChatEvent, join_lines
+from akshi_mesh.features.channels.messenger import join_lines
 from akshi_mesh.features.channels.outbound import AnswerCollector
-from akshi_mesh.features.channels.parts import text_parts
+from akshi_mesh.features.channels.parts import untyped_part
 from akshi_mesh.features.channels.store import ChannelStore, ChatRoute, ChatTask
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo
@@ -34,6 +34,14 @@ _NOTE_START: Final = (
 _NOTE_END: Final = "The new message follows.)"
 
 
+@dataclass(slots=True)
+class _Timing:
+    """When a task was first seen, and when it was first seen waiting for each of its blockers."""
+
+    started_s: float = field(default_factory=trio.current_time)
+    blocked_since_s: dict[str, float] = field(default_factory=dict)
+
+
 @dataclass(eq=False, repr=False)
 class OpenTasks:
     """Tracks how long a channel's unfinished tasks have run, and what they are waiting for."""
@@ -42,14 +50,13 @@ class OpenTasks:
     store: ChannelStore
     answers: AnswerCollector
     approvals: ChatApprovals
-    # When each task was first seen, and first seen waiting for something. See `_age_s`.
-    _since_s: dict[tuple[ChatTask, str], float] = field(default_factory=dict)
+    _timings: dict[ChatTask, _Timing] = field(default_factory=dict)
 
     def start_timing(self, task: ChatTask) -> None:
         """Start timing `task` unless it is timed already, and forget the finished tasks."""
-        still_open = set(self.store.tasks())
-        self._since_s = {key: at_s for key, at_s in self._since_s.items() if key[0] in still_open}
-        self._since_s.setdefault((task, ""), trio.current_time())
+        for finished in self._timings.keys() - self.store.tasks():
+            del self._timings[finished]
+        self._timings.setdefault(task, _Timing())
 
     async def is_asking(self, route: ChatRoute) -> bool:
         """Return whether `route` replies to a question that its task is still asking."""
@@ -61,10 +68,16 @@ class OpenTasks:
     async def is_busy(self, context_id: str) -> bool:
         """Return whether a task of the conversation is likely to end soon."""
         for task, info in await self._unfinished(context_id):
-            if self._needed_from_owner(info) or self._age_s(task) >= TURN_S:
+            if self._needed_from_owner(info):
                 continue
-            awaited = await self._awaited(info)
-            if not awaited or self._age_s(task, awaited) < STALL_S:
+            timing = self._timings.setdefault(task, _Timing())  # a restart loses the timings
+            if trio.current_time() - timing.started_s >= TURN_S:
+                continue
+            blocker = await self._blocker(info)
+            if blocker is None:
+                return True
+            now_s = trio.current_time()
+            if now_s - timing.blocked_since_s.setdefault(blocker, now_s) < STALL_S:
                 return True
         return False
 
@@ -83,13 +96,13 @@ class OpenTasks:
             request = " ".join(words)[:SHOWN_CHARS_MAX]
             state = self._needed_from_owner(info) or "Still in progress"
             lines.append(f"- {state}: {request or '(only attachments)'}")
-        note = join_lines(_NOTE_START, *lines, _NOTE_END) if lines else ""
+        if not lines:
+            return []
+        note = join_lines(_NOTE_START, *lines, _NOTE_END)
         if has_speech and row.is_trusted:
             # The file name makes the note an attachment on a node that does not know this origin.
             return [with_origin({"text": note, "filename": "open-requests.txt"}, VOICE)]
-        # Otherwise, the note gets the origin of text that arrived in this chat without being typed.
-        event = ChatEvent(key="", message_id=0, text=note, is_typed=False)
-        return await text_parts(self.node, event, is_trusted=row.is_trusted)
+        return [await untyped_part(self.node, note, is_trusted=row.is_trusted)]
 
     async def _unfinished(self, context_id: str) -> list[tuple[ChatTask, TaskInfo]]:
         found = []
@@ -100,16 +113,16 @@ class OpenTasks:
                     found.append((task, info))
         return found
 
-    def _needed_from_owner(self, info: TaskInfo) -> str:
-        """Describe what a task needs from the owner, or return ""."""
+    def _needed_from_owner(self, info: TaskInfo) -> str | None:
+        """Describe what a task needs from the owner, if anything."""
         if self.approvals.is_awaited_by(info):
             return "Waiting for approval, which the user gives only on the approval request itself"
         if info["question"]:
             return "Waiting for the user's answer to a question"
-        return "Paused until the user resumes it" if info.get("is_held") else ""
+        return "Paused until the user resumes it" if info.get("is_held") else None
 
-    async def _awaited(self, info: TaskInfo) -> str:
-        """Identify the device, subtask or tool call that a task waits for, or return ""."""
+    async def _blocker(self, info: TaskInfo) -> str | None:
+        """Identify the device, subtask or tool call that a task waits for, if any."""
         if info["direction"] == "sent" and info["why"]:
             return "device"
         _, *subtasks = await self.node.call(tasks.spans, info["id"])
@@ -117,12 +130,7 @@ class OpenTasks:
         steps = await self.node.call(tasks.steps, info["id"])
         awaited = [subtask.id for subtask in subtasks if subtask.ended_ms is None]
         awaited += [f"step {step.number}" for step in steps if step.status == "running"]
-        return awaited[0] if awaited else ""
-
-    def _age_s(self, task: ChatTask, awaited: str = "") -> float:
-        """Return the time since the task was first seen, or first seen waiting for `awaited`."""
-        now_s = trio.current_time()
-        return now_s - self._since_s.setdefault((task, awaited), now_s)
+        return awaited[0] if awaited else None
 
 
 def _may_repeat(part: dict[str, Any], *, is_trusted: bool) -> bool:

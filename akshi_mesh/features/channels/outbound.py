@@ -11,7 +11,7 @@ from akshi_mesh.context.posts import StoredPost
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.channels.approvals import ChatApprovals
 from akshi_mesh.features.channels.confirmations import ChatConfirmations, confirmation_messages
-from akshi_mesh.features.channels.keys import MessageKind
+from akshi_mesh.features.channels.keys import MessageKind, question_key
 from akshi_mesh.features.channels.messenger import ChatText
 from akshi_mesh.features.channels.outbox import ChatOutbox
 from akshi_mesh.features.channels.parts import content_of, parts_in
@@ -33,11 +33,6 @@ RECHECK_S: Final = 5.0  # a task's reason for waiting can change without an even
 SILENT_MS: Final = 15_000  # then the owner is told why a task is not running
 FOLLOWED_MAX: Final = 64  # the oldest open tasks; later ones are collected when these end
 REASON_CHARS_MAX: Final = 1_000
-
-
-def question_key(task_id: str, question_id: str) -> str:
-    """Return the outbox key of a task's question."""
-    return f"{MessageKind.QUESTION} {task_id} {question_id}"
 
 
 class AnswerCollector:
@@ -96,7 +91,7 @@ class AnswerCollector:
         if info is not None and not info["final"]:
             await self.confirmations.collect_if_due(task)
         if info is None:
-            self.confirmations.add(task, ())
+            self.confirmations.reset_timers(task)
             self._store.close_task(task.id)
         elif info["final"]:
             await self._add_output(task, info, f"{MessageKind.ANSWER} {task.id}")

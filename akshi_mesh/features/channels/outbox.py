@@ -11,7 +11,7 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import OwnerNotice, StoredPost
-from akshi_mesh.features.channels.keys import MessageKind
+from akshi_mesh.features.channels.keys import MessageKey, post_key
 from akshi_mesh.features.channels.messenger import (
     ChatText,
     ContentRejected,
@@ -36,8 +36,8 @@ UNSENT_MAX: Final = 1_000
 FULL_WAIT_S: Final = 10.0
 BUSY_MS: Final = 600_000  # a post does not take over a conversation that was active so recently
 IDLE_HOURS: Final = 6  # shorter than a night, and longer than a meeting
+IDLE_MS: Final = IDLE_HOURS * 3_600_000
 FOLLOW_UP_MS: Final = 600_000  # how long a frequent post keeps a chat from being idle
-DETACHED: Final = " detached"  # ends the keys of a post that leaves the current conversation alone
 log = structlog.get_logger()
 
 
@@ -86,12 +86,12 @@ class ChatOutbox:
         self.added.notify()
 
     def add_post(
-        self, post: StoredPost, messages: Sequence[ChatText], *, is_detached: bool = False
+        self, post: StoredPost, messages: Sequence[ChatText], *, is_detached: bool
     ) -> None:
         """Add a post. It stays unread until it is delivered, so other services can announce it."""
         for number, message in enumerate(messages, start=1):
             mark = {"post": post.id.hex()} if number == len(messages) else {}
-            key = f"{MessageKind.POST} {post.id.hex()} {number}{DETACHED if is_detached else ''}"
+            key = post_key(post.id, number, is_detached=is_detached)
             content = message._asdict() | {"is_silent": post.is_silent}
             self._store.enqueue(key, content | mark, context_id=post.context_id)
         self.added.notify()
@@ -154,13 +154,13 @@ class ChatOutbox:
                 self._store.mark_sent(key, message_id)
                 if "post" in content:
                     post_id = bytes.fromhex(content["post"])
-                    self._finish_post(post_id, is_detached=key.endswith(DETACHED))
+                    self._finish_post(post_id, is_detached=MessageKey.parse(key).is_detached)
             if "shown" in content:
                 await self._node.call(chat.mark_shown, self._store.row.agent, *content["shown"])
         finally:
             sent.set()
 
-    def _finish_post(self, post_id: bytes, *, is_detached: bool = False) -> None:
+    def _finish_post(self, post_id: bytes, *, is_detached: bool) -> None:
         """Mark a delivered post as read. The owner's next message is probably about it.
 
         So that message continues the post's conversation, or quotes the post if it is detached.
@@ -171,14 +171,13 @@ class ChatOutbox:
             return
         post = posts.get(post_id)
         now_ms = wall_ms()
-        idle_ms = IDLE_HOURS * 3_600_000
-        is_frequent = now_ms - self._posted_ms < idle_ms
+        is_frequent = now_ms - self._posted_ms < IDLE_MS
         self._posted_ms = now_ms
         active_ms = self._store.row.active_ms
         if post is None or self._store.tasks() or now_ms - active_ms < BUSY_MS:
             return
         # If every post restarted the idle time, the conversation would never end.
-        age_ms = idle_ms - FOLLOW_UP_MS if is_frequent else BUSY_MS
+        age_ms = IDLE_MS - FOLLOW_UP_MS if is_frequent else BUSY_MS
         self._store.update(context_id=post.context_id, active_ms=max(active_ms, now_ms - age_ms))
 
     async def settle(self) -> None:

@@ -1,8 +1,7 @@
 """Edit an approval request's chat message to show its outcome, wherever it was decided.
 
-One message can show several requests. Its *identifier* is a stored string with one line
-"NODE/ID HASH" for each request, which `identifier_of` writes and `hashes_in` reads. The channel's
-store has up to three records for a message, whose keys end with its `token_of`:
+One message can show several requests. The channel's store has up to three records for a message,
+under these keys:
 
     approval TOKEN   the message that shows the request
     open TOKEN       a marker that the message has not been edited yet
@@ -12,9 +11,10 @@ Because the marker is stored, a request that ends while the node is stopped is c
 """
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from dataclasses import dataclass
+from typing import Final, Self
 
 import trio
 
@@ -27,7 +27,6 @@ from akshi_mesh.features.channels.rendering import TextSpan, approval_messages, 
 from akshi_mesh.features.channels.request_text import action_spans
 from akshi_mesh.features.channels.store import ChannelStore
 
-KEY_START: Final = "approval "
 NO_LONGER_OPEN: Final = "That request is no longer open."
 # The outcomes are keyed by a request's state, or by this node's vote while it is still pending.
 _ALLOWED: Final = ("approve", "approved", "used")
@@ -39,20 +38,35 @@ _OUTCOMES: Final = {
 }
 
 
-def identifier_of(infos: Sequence[ApprovalInfo]) -> str:
-    """Return the identifier of the message that shows the requests `infos`."""
-    return "\n".join(f"{info['node']}/{info['id']} {info['hash']}" for info in infos)
+@dataclass(frozen=True, slots=True)
+class ShownRequests:
+    """The requests in one message. `str` returns the stored form, and `parse` reads it."""
+
+    hashes: Mapping[str, bytes]  # the hash that was shown for each request, by "NODE/ID"
+
+    @classmethod
+    def of(cls, infos: Sequence[ApprovalInfo]) -> Self:
+        return cls({f"{info['node']}/{info['id']}": bytes.fromhex(info["hash"]) for info in infos})
+
+    @classmethod
+    def parse(cls, stored: str) -> Self:
+        lines = (line.split(" ") for line in stored.split("\n"))
+        return cls({reference: bytes.fromhex(shown_hash) for reference, shown_hash in lines})
+
+    def __str__(self) -> str:
+        return "\n".join(f"{reference} {hash.hex()}" for reference, hash in self.hashes.items())
+
+    @property
+    def token(self) -> str:
+        """A digest that identifies the message, and fits into a button's 64 bytes of data."""
+        return hashlib.sha256(str(self).encode()).hexdigest()[:32]
+
+    def includes(self, request_id: str) -> bool:
+        return any(reference.endswith(f"/{request_id}") for reference in self.hashes)
 
 
-def token_of(identifier: str) -> str:
-    """Return a digest of a message's identifier that fits into a button's 64 bytes of data."""
-    return hashlib.sha256(identifier.encode()).hexdigest()[:32]
-
-
-def hashes_in(identifier: str) -> dict[str, bytes]:
-    """Return the hash that a message shows for each of its requests, by "NODE/ID"."""
-    lines = (line.split(" ") for line in identifier.split("\n"))
-    return {reference: bytes.fromhex(shown_hash) for reference, shown_hash in lines}
+def request_key(token: str) -> str:
+    return f"approval {token}"
 
 
 def outcome_of(info: ApprovalInfo) -> str:
@@ -79,31 +93,31 @@ class ChatOutcomes:
         self._outbox = outbox
         self.answering = trio.Lock()
 
-    def expect(self, identifier: str) -> None:
+    def expect(self, requests: ShownRequests) -> None:
         """Note that a request is about to be shown, or shown again after a rejected answer."""
-        token = token_of(identifier)
+        token = requests.token
         with self._store.database.transaction():
             if self._store.by_key(f"outcome {token}"):
-                self._store.forget(KEY_START + token)
+                self._store.forget(request_key(token))
                 self._store.forget(f"outcome {token}")
-            self._store.mark_open(f"open {token}", identifier)
+            self._store.mark_open(f"open {token}", str(requests))
 
     async def close_ended(self, request_id: str | None = None) -> None:
         """Close every request that has ended, or only those with the ID `request_id`."""
         async with self.answering:
-            for identifier in self._store.open_approvals():
-                if request_id is None or f"/{request_id} " in identifier:
-                    await self.close(identifier)  # this leaves an open request's message alone
+            for requests in map(ShownRequests.parse, self._store.open_approvals()):
+                if request_id is None or requests.includes(request_id):
+                    await self.close(requests)  # this leaves an open request's message alone
 
-    async def close(self, identifier: str, allowed_text: str = "") -> None:
+    async def close(self, requests: ShownRequests, allowed_text: str | None = None) -> None:
         """Edit a message to show its outcomes, if all of its requests have ended.
 
         `allowed_text` replaces the default outcome of the requests that were allowed.
         """
-        token = token_of(identifier)
-        shown = self._store.by_key(KEY_START + token)
+        token = requests.token
+        shown = self._store.by_key(request_key(token))
         spans: list[TextSpan] = []
-        for reference in hashes_in(identifier):
+        for reference in requests.hashes:
             with suppress(NotFound):  # a request that was deleted is left out
                 info = await self._node.call(approvals.show, reference)
                 if not (outcome := outcome_of(info)):

@@ -107,14 +107,18 @@ async def text_parts(
     if event.is_forwarded:
         stored = await file_part(node, whole.encode())
         return [stored | {"filename": "forwarded.txt", "mediaType": "text/plain"}]
-    if not is_trusted:
-        return [await _text_part(node, whole) | {"filename": "untrusted-chat.txt"}]
-    if not event.is_typed:
-        return [await _text_part(node, whole) | {"metadata": UNTYPED}]
+    if not (is_trusted and event.is_typed):
+        return [await untyped_part(node, whole, is_trusted=is_trusted)]
     parts = [await _text_part(node, event.text)]
     if event.hidden_links:
-        parts.append(await _text_part(node, event.hidden_links) | {"metadata": UNTYPED})
+        parts.append(await untyped_part(node, event.hidden_links, is_trusted=is_trusted))
     return parts
+
+
+async def untyped_part(node: NodeContext, text: str, *, is_trusted: bool) -> dict[str, Any]:
+    """Return a part for a chat's text that the owner is not known to have typed."""
+    part = await _text_part(node, text)
+    return part | ({"metadata": UNTYPED} if is_trusted else {"filename": "untrusted-chat.txt"})
 
 
 async def _text_part(node: NodeContext, text: str) -> dict[str, Any]:

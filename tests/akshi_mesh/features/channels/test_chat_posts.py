@@ -75,7 +75,7 @@ class TimedChat:
     def post(self, minute):
         clock = "akshi_mesh.features.channels.outbox.wall_ms"
         self._monkeypatch.setattr(clock, lambda: START_MS + minute * MINUTE_MS)
-        self._chat.outbox._finish_post(POST_ID)
+        self._chat.outbox._finish_post(POST_ID, is_detached=False)
 
     async def send_new(self, minute):
         await self._inbox._handle_directly(self._event("/new", minute), None)
