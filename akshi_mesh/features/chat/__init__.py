@@ -17,7 +17,6 @@ Start with `commands.py`.
     editor_view.py    renders a conversation as editor updates
     editor_wire.py    JSON-RPC over standard input and output
     keyboard.py       reads from a terminal, with prompt_toolkit
-    lines.py          reads from a pipe
 
 Conversations themselves belong to the `task` feature.
 """

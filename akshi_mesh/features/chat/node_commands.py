@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import lacks_of
@@ -12,7 +12,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.operations import NODE_COMMANDS, CommandReply
-from akshi_mesh.features.chat.undoing import undo_turn
+from akshi_mesh.features.chat.undoing import UndoImpossible, undo_turn
 from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedule
@@ -36,6 +36,13 @@ LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the o
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
 YEAR_SHOWN_MS: Final = 180 * 86_400_000  # a date this far from today is ambiguous without its year
+_TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
+
+
+class _Fact(NamedTuple):
+    id: int
+    text: str
+    is_private: bool
 
 
 @dataclass(eq=False, repr=False)
@@ -66,20 +73,23 @@ class NodeCommands:
                 return await self._cancel_reminder(" ".join(names))
             case "reminders", _:
                 return await self._list_reminders(argument)
-            case "memory", [verb, *numbers] if verb.lower() in {"forget", "private"}:
-                return await self._change_fact(verb.lower(), " ".join(numbers))
+            case "memory", [verb, *ids] if verb.lower() == "forget":
+                return await self._forget_fact(" ".join(ids))
+            case "memory", [verb, *ids] if verb.lower() == "private":
+                return await self._make_fact_private(" ".join(ids))
             case "memory", _:
                 return self._list_facts(argument)
             case "undo", [] | ["older"] as words:
                 return await self._undo(includes_older=words == ["older"])
-            case "undo", [task_id] if re.fullmatch(r"[0-9a-f]{64}", task_id):
+            case "undo", [task_id] if _TASK_ID.fullmatch(task_id):
                 self._require_trust("undo a change")
                 return await self._undo_turn(bytes.fromhex(task_id))
             case "resume", [task_id]:
                 return await self._resume(task_id)
         if name not in NODE_COMMANDS:
             raise BadRequest(f"unknown command /{name[:32]}")
-        raise BadRequest(f"usage: /{name} {NODE_COMMANDS[name][0]}".rstrip())
+        usage, _description = NODE_COMMANDS[name]
+        raise BadRequest(f"usage: /{name} {usage}".rstrip())
 
     def _require_trust(self, action: str) -> None:
         if not self.is_trusted:
@@ -184,7 +194,7 @@ class NodeCommands:
         # A phone capitalizes words, and the list also shows the provider's name for each model.
         spellings = {route.model.lower(): route.name for route in routes if route.name in usable}
         spellings |= {model.lower(): model for model in usable}
-        spellings.setdefault("default", "")
+        spellings.setdefault("default", "")  # an empty model clears the agent's setting
         model = typed if typed in usable else spellings.get(typed.lower())
         if model is None:
             raise NotFound(f"there is no model {typed[:64]!r} to chat with; /model lists them")
@@ -245,9 +255,9 @@ class NodeCommands:
 
     # --- memory -----------------------------------------------------------------------------------
 
-    def _facts(self) -> Sequence[tuple[int, str, bool]]:
-        """Return the ID and text of each fact, and whether it is private."""
-        return self.node.hooks.recalled_facts(self.spec.name, self.requester)
+    def _facts(self) -> list[_Fact]:
+        facts = self.node.hooks.recalled_facts(self.spec.name, self.requester)
+        return [_Fact(*fact) for fact in facts]
 
     def _list_facts(self, word: str) -> CommandReply:
         name = self.spec.name
@@ -255,10 +265,10 @@ class NodeCommands:
             hint = f"akshi-node memory on {name}" if self.spec.builtin == ASSISTANT else ""
             return CommandReply(f"Memory is off for {name}.", hint)
         # Several devices may have stored the same fact, which is listed once.
-        numbers = {(text, is_private): number for number, text, is_private in self._facts()}
+        distinct = {(fact.text, fact.is_private): fact for fact in self._facts()}
         lines = [
-            f"{number} · {'private' if is_private else 'ordinary'} · {self._quoted(text)}"
-            for (text, is_private), number in reversed(numbers.items())
+            f"{id} · {'private' if is_private else 'ordinary'} · {self._quoted(text)}"
+            for id, text, is_private in reversed(distinct.values())
             if word.casefold() in text.casefold()
         ]
         if not lines:
@@ -266,27 +276,32 @@ class NodeCommands:
         actions = ["To forget one: /memory forget ID", "To make one private: /memory private ID"]
         return self._listing(f"{name} remembers, newest first", lines, "/memory", actions)
 
-    async def _change_fact(self, verb: str, typed: str) -> CommandReply:
-        self._require_trust("forget a fact" if verb == "forget" else "make a fact private")
-        if not typed:
-            raise BadRequest(f"usage: /memory {verb} ID")
+    def _copies_of(self, typed_id: str, *, usage: str) -> list[_Fact]:
+        """Return the fact with the ID `typed_id`, and all others that have the same text."""
+        if not typed_id:
+            raise BadRequest(f"usage: {usage}")
         facts = self._facts()
-        wanted = next((text for number, text, _ in facts if str(number) == typed), None)
-        if wanted is None:
-            raise NotFound(f"no fact has the ID {typed[:64]!r}; /memory lists them")
-        copies = [number for number, text, _ in facts if text == wanted]
-        if verb == "private":
-            self._audit(f"made fact {typed} private")
-            for number in copies:
-                await self.node.call(memory.mark, number, "private")
-            return CommandReply(f"Now private: {self._quoted(wanted)}")
-        self._audit(f"removed fact {typed}")
-        for number in copies:
-            await self.node.call(memory.remove, number)
-        lines = [f"Forgot: {self._quoted(wanted)}"]
-        if self.spec.behaviors.hides_private_facts and any(
-            is_private for _, text, is_private in facts if text == wanted
-        ):
+        for wanted in facts:
+            if str(wanted.id) == typed_id:
+                return [fact for fact in facts if fact.text == wanted.text]
+        raise NotFound(f"no fact has the ID {typed_id[:64]!r}; /memory lists them")
+
+    async def _make_fact_private(self, typed_id: str) -> CommandReply:
+        self._require_trust("make a fact private")
+        copies = self._copies_of(typed_id, usage="/memory private ID")
+        self._audit(f"made fact {typed_id} private")
+        for fact in copies:
+            await self.node.call(memory.mark, fact.id, "private")
+        return CommandReply(f"Now private: {self._quoted(copies[0].text)}")
+
+    async def _forget_fact(self, typed_id: str) -> CommandReply:
+        self._require_trust("forget a fact")
+        copies = self._copies_of(typed_id, usage="/memory forget ID")
+        self._audit(f"removed fact {typed_id}")
+        for fact in copies:
+            await self.node.call(memory.remove, fact.id)
+        lines = [f"Forgot: {self._quoted(copies[0].text)}"]
+        if self.spec.behaviors.hides_private_facts and any(fact.is_private for fact in copies):
             lines.append(memory.STILL_IN_CONVERSATIONS)
         return CommandReply("\n".join(lines))
 
@@ -295,14 +310,13 @@ class NodeCommands:
     async def _undo(self, *, includes_older: bool) -> CommandReply:
         """Undo the latest turn of an agent with `ask_less`, or else the latest change to a note."""
         self._require_trust("undo a change")
-        labels = self.spec.labels
+        records_turns = self.spec.labels and self.spec.labels.ask_less
         # Until a turn is recorded, there can only be changes from before `ask_less` was set.
-        if (
-            labels
-            and labels.ask_less
-            and self.node.hooks.undoable_turns().log.has_any(self.spec.name)
-        ):
+        if records_turns and self.node.hooks.undoable_turns().log.has_any(self.spec.name):
             return await self._undo_latest_turn(None if includes_older else self._conversation())
+        return await self._undo_note(includes_older=includes_older)
+
+    async def _undo_note(self, *, includes_older: bool) -> CommandReply:
         try:
             # Ask before undoing an older change: the owner may have meant, say, the last reminder.
             if not includes_older and (older := self.node.hooks.older_note_change(self.spec.name)):
@@ -326,12 +340,12 @@ class NodeCommands:
         """Return the key of the chat's conversation at this node, if the chat has named it."""
         if not self.context_id:
             return None
-        context = DeviceContext.parse(self.context_id) or DeviceContext(
-            self.requester, self.context_id
-        )
-        return received_key(context.device, self.spec.name, context.name)
+        if shared := DeviceContext.parse(self.context_id):  # it names the device that started it
+            return received_key(shared.device, self.spec.name, shared.name)
+        return received_key(self.requester, self.spec.name, self.context_id)
 
     async def _undo_latest_turn(self, conversation: bytes | None) -> CommandReply:
+        """Undo the latest turn with changes in `conversation`, or in any if that is None."""
         turns = self.node.hooks.undoable_turns().log
         if task_id := turns.latest(self.spec.name, conversation):
             return await self._undo_turn(task_id)
@@ -349,13 +363,12 @@ class NodeCommands:
             return CommandReply("That turn has no change left to undo.")
         self._audit(f"asked to undo the changes of task {task_id.hex()}")
         try:
-            why_not = await undo_turn(self.node, self.spec.name, task_id)
+            await undo_turn(self.node, self.spec.name, task_id)
         except PortRefused as refused:
             raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
-        if why_not:
-            return CommandReply(
-                f"{self._one_line(why_not)} The next /undo concerns an earlier turn."
-            )
+        except UndoImpossible as impossible:
+            why = self._one_line(str(impossible))
+            return CommandReply(f"{why} The next /undo concerns an earlier turn.")
         listed = _first_screen([self._quoted(quote) for quote in quotes])
         return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
 
@@ -365,9 +378,7 @@ class NodeCommands:
         self, title: str, lines: Sequence[str], command: str, actions: Sequence[str]
     ) -> CommandReply:
         """Return one screen of `lines`. Only a trusted chat is told about the `actions`."""
-        shown = [f"{title}:", *lines[:LISTED_MAX]]
-        if len(lines) > LISTED_MAX:
-            shown.append(f"… and {len(lines) - LISTED_MAX} more. To search: {command} WORD")
+        shown = [f"{title}:", *_first_screen(lines, advice=f". To search: {command} WORD")]
         if self.is_trusted:
             shown += ["", *actions]
         return CommandReply("\n".join(shown))
@@ -393,9 +404,11 @@ class NodeCommands:
         return (port.local_zone_name() if port else "") or f"{datetime.now().astimezone():%Z}"
 
 
-def _first_screen(lines: Sequence[str]) -> list[str]:
-    more = [f"… and {len(lines) - LISTED_MAX} more"] if len(lines) > LISTED_MAX else []
-    return [*lines[:LISTED_MAX], *more]
+def _first_screen(lines: Sequence[str], *, advice: str = "") -> list[str]:
+    """Return the first of `lines`. If any are left out, end with their count and `advice`."""
+    if len(lines) <= LISTED_MAX:
+        return list(lines)
+    return [*lines[:LISTED_MAX], f"… and {len(lines) - LISTED_MAX} more{advice}"]
 
 
 def _total(amounts: Iterable[Money]) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Self
 
 import trio
 
@@ -74,6 +74,18 @@ class _Request:
         raise StreamRefused("the command is malformed")
 
 
+class _ShownReport(NamedTuple):
+    """The arguments of a call of `mark_shown`."""
+
+    target: str
+    task_id: str
+    number: int
+
+    @property
+    def wire_argument(self) -> str:
+        return f"{self.task_id} {self.number}"
+
+
 @dataclass(eq=False, repr=False)
 class ChatService:
     """Answers the commands of this node's chats, and those of the owner's other devices."""
@@ -82,20 +94,17 @@ class ChatService:
 
     def __post_init__(self) -> None:
         self.unshown = unshown.UnshownChanges(self.node)
-        self._reported: deque[tuple[str, str]] = deque(maxlen=REPORTS_MAX)
-        self._report_sender, self._report_receiver = trio.open_memory_channel[tuple[str, str]](
-            REPORTS_MAX
-        )
+        self._reported: deque[_ShownReport] = deque(maxlen=REPORTS_MAX)
+        self._to_report, self._queued_reports = trio.open_memory_channel[_ShownReport](REPORTS_MAX)
 
     def mark_shown(self, target: str, task_id: str, number: int) -> None:
         """Queue a report for the agent's node, so that a chat need not wait for that node."""
-        argument = f"{task_id} {number}"
-        report = (target, argument)
-        if not _SHOWN_ARGUMENT.fullmatch(argument):
+        report = _ShownReport(target, task_id, number)
+        if not _SHOWN_ARGUMENT.fullmatch(report.wire_argument):
             raise BadRequest("expected a task's full id, and the number of a confirmation")
         if report not in self._reported:
             with suppress(trio.WouldBlock):  # if the report is lost, the changes are posted again
-                self._report_sender.send_nowait(report)
+                self._to_report.send_nowait(report)
                 self._reported.append(report)
 
     async def send_reports(
@@ -104,9 +113,11 @@ class ChatService:
         """Send the reports of `mark_shown`, until cancelled."""
         task_status.started()
         while True:
-            target, argument = await self._report_receiver.receive()
+            report = await self._queued_reports.receive()
             with contained("confirmation.not_reported"):
-                await self.command(target, _SHOWN_COMMAND, argument, is_trusted=True)
+                await self.command(
+                    report.target, _SHOWN_COMMAND, report.wire_argument, is_trusted=True
+                )
 
     async def is_assistant(self, target: str) -> bool:
         reply = await self.command(target, _KIND_COMMAND, "", is_trusted=False)
@@ -149,6 +160,7 @@ class ChatService:
         if request.name == _KIND_COMMAND and not argument.strip():
             return CommandReply(spec.builtin)
         if request.name == "undo" and request.is_trusted and _ID_PREFIX.fullmatch(argument):
+            # A button has room for only the start of a task's ID.
             argument = (await self.node.call(tasks.get, argument))["id"]
         commands = NodeCommands(self.node, spec, requester, request.is_trusted, request.context_id)
         reply = await commands.answer(request.name, argument)

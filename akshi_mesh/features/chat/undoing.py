@@ -2,6 +2,7 @@
 
     check the notes ──▶ one transaction: revert the schedules, mark the turn ──▶ revert the notes
 
+The log records each change as "made", "undoing" once its turn is marked, "undone" or "refused".
 Files cannot join that transaction, so the node finishes a marked turn when it next starts.
 """
 
@@ -17,10 +18,15 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 
-async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> str:
-    """Revert a task's changes. Return an empty string, or a sentence that says why that failed.
+class UndoImpossible(Exception):
+    """A change can no longer be reverted. The message tells the owner why, and what was undone."""
+
+
+async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> None:
+    """Revert a task's changes.
 
     Raises:
+        UndoImpossible: A note or schedule no longer allows it.
         PortRefused: The undo could not be finished for now, and may be tried again.
     """
     turns = node.hooks.undoable_turns().log
@@ -34,19 +40,18 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> str:
                     node.hooks.undo_schedule(change.schedule)
             turns.advance(task_id, "made", "undoing")
 
-    failure = ""
     try:
         await node.hooks.undo_notes_of(task_id, begin)
     except MalformedInput as impossible:
         is_begun = task_id in turns.interrupted()
         outcome = "Only some changes were undone" if is_begun else "Nothing was undone"
-        failure = f"{outcome}: {impossible.why}."
-    with node.ports.memory.transaction(durable=True):
-        # The changes are "undoing" if `begin` has committed, and otherwise still "made".
-        turns.advance(task_id, "undoing", "undone")
-        if failure:
+        with node.ports.memory.transaction(durable=True):
+            # The changes are "undoing" if `begin` has committed, and otherwise still "made".
+            turns.advance(task_id, "undoing", "undone")
             turns.advance(task_id, "made", "refused")
-    return failure
+        raise UndoImpossible(f"{outcome}: {impossible.why}.") from impossible
+    with node.ports.memory.transaction(durable=True):
+        turns.advance(task_id, "undoing", "undone")
 
 
 async def finish_interrupted(

@@ -7,6 +7,7 @@ The agent's node keeps the list, because the device that sent the message may be
 report from a chat only causes a second copy. Spec: docs/spec/tasks.md, "Confirmations".
 """
 
+import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -56,24 +57,26 @@ class UnshownChanges:
         """Post the confirmations that are still unshown after `WAIT_S`, until cancelled."""
         task_status.started()
         while True:
-            sql = "SELECT task_id, number FROM unshown_confirmations ORDER BY number"
-            rows = self.node.database.rows(sql)
-            new_due_s = trio.current_time() + WAIT_S
-            self._due_s = {row: self._due_s.get(row, new_due_s) for row in rows}
-            if not rows:
-                await self._added.wait()
-                continue
-            oldest = min(self._due_s, key=self._due_s.__getitem__)
-            if self._due_s[oldest] > trio.current_time():
-                with trio.move_on_at(self._due_s[oldest]):
-                    await self._added.wait()
-                continue
-            self._due_s[oldest] = new_due_s  # the time of the retry, if posting fails
-            task_id, _ = oldest
+            task_id = await self._next_due()
             # A post clears all rows of its task, so include any that are waiting for a retry.
-            first = min(number for row_task, number in rows if row_task == task_id)
+            first = min(number for row_task, number in self._due_s if row_task == task_id)
             with contained("confirmation.not_posted", task=task_id.hex()):
                 await self._post(task_id, first)
+
+    async def _next_due(self) -> bytes:
+        """Wait until a confirmation is due, schedule its retry, and return its task's ID."""
+        sql = "SELECT task_id, number FROM unshown_confirmations ORDER BY number"
+        while True:
+            rows = self.node.database.rows(sql)
+            now_s = trio.current_time()
+            self._due_s = {row: self._due_s.get(row, now_s + WAIT_S) for row in rows}
+            next_due_s = min(self._due_s.values(), default=math.inf)
+            if next_due_s <= now_s:
+                task_id, number = min(self._due_s, key=lambda row: self._due_s[row])
+                self._due_s[task_id, number] = now_s + WAIT_S
+                return task_id
+            with trio.move_on_at(next_due_s):
+                await self._added.wait()
 
     async def _post(self, task_id: bytes, first: int) -> None:
         """Post a task's confirmations from the number `first` on, if one of them must be seen."""

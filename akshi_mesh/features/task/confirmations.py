@@ -92,17 +92,8 @@ class TaskConfirmations:
             *chunks_of(self.redact(change.whole)),
             self._change_record(change.sentence, change.quote),
         ]
-        tasks = self.mesh.tasks
-        # MalformedTask means that the owner has deleted the task.
-        with suppress(MalformedTask), self.mesh.transaction():
-            for record in records:
-                effects = tasks.record_confirmation(
-                    task_id, encode(record), self.clock(), may_have_ended=True
-                )
-                self.mesh.after_commit(effects)
-            if change.is_attended:
-                self.expect_shown(task_id, tasks.views.confirmations.count(task_id))
-            self.require_flush()
+        with suppress(MalformedTask):  # the owner has deleted the task
+            self._append(task_id, records, is_attended=change.is_attended, may_have_ended=True)
 
     def note_takeover(self, task: TaskRun, takeover: ModelTakeover) -> None:
         """Report that a fallback model is answering, once per task and outage."""
@@ -124,16 +115,25 @@ class TaskConfirmations:
     def _store(self, task: TaskRun, record: Record) -> None:
         if not self.is_owner(task):
             return
-        tasks = self.mesh.tasks
         try:
-            with self.mesh.transaction():
-                effects = tasks.record_confirmation(task.id, encode(record), self.clock())
-                self.mesh.after_commit(effects)
-                if task.is_attended:
-                    self.expect_shown(task.id, tasks.views.confirmations.count(task.id))
-                self.require_flush()
+            self._append(task.id, [record], is_attended=task.is_attended, may_have_ended=False)
         except MalformedTask as ended:
             raise PortRefused(FaultCode.CANCELLED, "the task has ended") from ended
+
+    def _append(
+        self, task_id: bytes, records: Iterable[Record], *, is_attended: bool, may_have_ended: bool
+    ) -> None:
+        """Store `records` atomically. `is_attended` means that a chat is expected to show them."""
+        tasks = self.mesh.tasks
+        with self.mesh.transaction():
+            for record in records:
+                effects = tasks.record_confirmation(
+                    task_id, encode(record), self.clock(), may_have_ended=may_have_ended
+                )
+                self.mesh.after_commit(effects)
+            if is_attended:
+                self.expect_shown(task_id, tasks.views.confirmations.count(task_id))
+            self.require_flush()
 
     def of(self, task_id: bytes, peer: bytes) -> list[Confirmation]:
         """Return the confirmations of a task that was exchanged with `peer`, ready for display."""
@@ -166,10 +166,8 @@ class TaskConfirmations:
             if len(changes) >= limit:
                 break
             change = decode(step)
-            if (
-                not isinstance(change, ChangeRecord)
-                or change.subject is ChangeSubject.FACT_UNCHANGED
-            ):
+            assert isinstance(change, ChangeRecord), "the query selects only this kind"
+            if change.subject is ChangeSubject.FACT_UNCHANGED:
                 continue
             if change.subject in (ChangeSubject.FACT_STORED, ChangeSubject.FACT_DELETED):
                 change = change.without_quote()
