@@ -134,7 +134,8 @@ class MemoryService:
         fact = self._fact(fact_id)
         with self.database.transaction():
             self.database.execute("DELETE FROM memory_facts WHERE id = ?", (fact_id,))
-        await self._erase_copies(fact.agent)
+            self.copies.fact_erased(fact.agent)
+        await self.copies.erase()
         return fact
 
     def mark(self, fact_id: int, *, is_private: bool) -> StoredFact:
@@ -165,12 +166,9 @@ class MemoryService:
             return []
         with self.database.transaction():
             self.database.execute("DELETE FROM memory_facts WHERE agent = ?", (agent,))
-        await self._erase_copies(agent)
-        return facts
-
-    async def _erase_copies(self, agent: str) -> None:
-        self.copies.fact_erased(agent)
+            self.copies.fact_erased(agent)
         await self.copies.erase()
+        return facts
 
     def _fact(self, fact_id: int) -> StoredFact:
         fact = next((fact for fact in self.facts(None) if fact.id == fact_id), None)
@@ -277,6 +275,8 @@ def build(node: "NodeContext") -> MemoryService:
     node.tasks.conversations.on_change.fill(recall.indexer.note_change)
     node.conversation_erased.append(conversation_erased)
     node.erasure.steps += [service.copies.erase, offers.erase_old, recall.indexer.flush]
+    if service.copies.is_pending():
+        node.erasure.finish_soon()
     node.follow(recall.indexer.wake, after_agents=True)
     node.trust.listen(recall.indexer.wake)
     node.runs.append(recall.indexer.run)

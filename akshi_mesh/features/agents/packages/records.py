@@ -5,7 +5,7 @@
     previous   the version that the last update or rollback replaced
     change     the version change in progress
 
-The memory feature keeps one more kind in the same table; see its `hidden_facts.py`.
+The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
 
 A version change writes both runtime.toml and node.db, and the node can crash in between. The change
 is therefore recorded first, and after a crash runtime.toml decides the outcome:

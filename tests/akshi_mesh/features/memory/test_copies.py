@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from akshi_mesh.features.agents.packages import records
 from akshi_mesh.features.memory.copies import RecordedCopies
 from sandbox.capabilities.assistant.offers import RequestOffers
 from sync.tasks.running import Recordings
@@ -16,13 +17,19 @@ TRACES = (
 )
 
 
+def linked_pair():
+    ann, bob = pair()
+    linked(ann, bob)
+    bob.db.create([records.TABLE])
+    return ann, bob
+
+
 @pytest.mark.parametrize(
     ("erased", "agent", "kept"),
     [("fact_erased", "echo", 1), ("conversation_erased", "echo", 3), ("fact_erased", "other", 4)],
 )
 async def test_only_recordings_that_may_hold_the_text_are_deleted(erased, agent, kept):
-    ann, bob = pair()
-    linked(ann, bob)
+    ann, bob = linked_pair()
     recordings = Recordings(bob.db)
     task_ids = [ann.submit(bob) for _ in TRACES]
     with bob.db.transaction():
@@ -36,8 +43,7 @@ async def test_only_recordings_that_may_hold_the_text_are_deleted(erased, agent,
 
 
 async def test_task_that_was_running_leaves_no_recording():
-    ann, bob = pair()
-    linked(ann, bob)
+    ann, bob = linked_pair()
     task_id = ann.submit(bob)
     pass_time(1, ann, bob)
     with bob.db.transaction():
@@ -52,17 +58,41 @@ async def test_task_that_was_running_leaves_no_recording():
 
 
 async def test_cancelled_erase_is_finished_by_the_next_call():
-    ann, bob = pair()
-    linked(ann, bob)
+    ann, bob = linked_pair()
     recordings = Recordings(bob.db)
-    task_ids = [ann.submit(bob) for _ in range(2)]
+    task_ids = [ann.submit(bob) for _ in range(5)]
     with bob.db.transaction():
         for task_id in task_ids:
             recordings.keep(task_id, b"memory.ordinary-facts")
     pass_time(1, ann, bob)
     copies = RecordedCopies(bob.db)
     copies.fact_erased("echo")
-    with trio.move_on_after(0):
-        await copies.erase()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(copies.erase)
+        while all(map(recordings.find, task_ids)):
+            await trio.lowlevel.checkpoint()
+        nursery.cancel_scope.cancel()
+    assert any(map(recordings.find, task_ids))
     await copies.erase()
     assert not any(map(recordings.find, task_ids))
+
+
+async def test_fact_that_is_erased_during_an_erase_gets_another_pass():
+    ann, bob = linked_pair()
+    recordings = Recordings(bob.db)
+    late, *task_ids = [ann.submit(bob) for _ in range(6)]
+    with bob.db.transaction():
+        for task_id in task_ids:
+            recordings.keep(task_id, b"memory.ordinary-facts")
+    pass_time(1, ann, bob)
+    copies = RecordedCopies(bob.db)
+    copies.fact_erased("echo")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(copies.erase)
+        while all(map(recordings.find, task_ids)):
+            await trio.lowlevel.checkpoint()
+        with bob.db.transaction():
+            recordings.keep(late, b"memory.ordinary-facts")
+            copies.fact_erased("echo")
+    assert recordings.find(late) is None
+    assert not copies.is_pending()
