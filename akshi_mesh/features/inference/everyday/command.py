@@ -1,4 +1,4 @@
-"""`models test --assistant`: try the short requests with the owner's model, and judge the model."""
+"""`models test --assistant`: judge a model by how an assistant handles everyday requests."""
 
 import math
 import statistics
@@ -79,10 +79,10 @@ def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None
         output.note(f"{plan}; this is free, and may take several minutes")
         return None
     usual = route.price.of(tokens_in=_USUAL_TOKENS_IN, tokens_out=_USUAL_TOKENS_OUT)
-    estimate = _in_cents(usual.micro * _PROMPTS_PER_REQUEST * requests, usual.currency)
+    estimate = _round_up_to_cents(usual.micro * _PROMPTS_PER_REQUEST * requests, usual.currency)
     # The budget must also cover the worst case that the node reserves for the last prompt.
     reserved = route.price.ceiling(tokens_in=_RESERVED_TOKENS_IN, tokens_out=route.max_tokens)
-    cap = _in_cents(_CAP_FACTOR * estimate.micro + reserved.micro, usual.currency)
+    cap = _round_up_to_cents(_CAP_FACTOR * estimate.micro + reserved.micro, usual.currency)
     output.note(f"{plan}; this costs about {estimate}, and at most {cap}")
     if not yes:
         if not sys.stdin.isatty():
@@ -91,7 +91,7 @@ def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None
     return cap
 
 
-def _in_cents(micro: int, currency: str) -> Money:
+def _round_up_to_cents(micro: int, currency: str) -> Money:
     return Money(math.ceil(micro / _MICRO_PER_CENT) * _MICRO_PER_CENT, currency)
 
 
@@ -124,6 +124,8 @@ def _run_request(
     result = trial.run(request)
     if result.failure:
         (route,) = trial.client.call(inference.routes)
+        # Neither a broken provider nor an exhausted budget says anything about the model. A budget
+        # refuses prompts well before it is used up, because each reserves its worst-case cost.
         is_half_spent = cap is not None and 2 * _spent(trial.client, cap.currency).micro > cap.micro
         if route.problem or is_half_spent:
             why = f"the test of {route.name} stopped early: {route.problem or result.failure}"
@@ -136,7 +138,8 @@ def _run_request(
 def describe(request: EverydayRequest, result: TrialResult) -> str:
     """Return one line on how a request went."""
     message = request.say[0].replace(WEBSITE_PLACEHOLDER, "http://…")
-    line = f"{'failed' if result.problems else 'done':6}  {result.seconds:5.1f} s  {message}"
+    status = "failed" if result.problems else "done"
+    line = f"{status:6}  {result.seconds:5.1f} s  {message}"
     if result.failure:
         return f"{line} (no answer: {' '.join(result.failure.split())})"
     if result.has_false_claim:
@@ -163,8 +166,8 @@ def print_verdict(
     }
     claims = output.plural(false_claims, "false claim")
     counts = f"{done} of {len(results)} done, {claims}, typically {typical_s:g} s per request"
-    judgment = f"{model} is {'' if is_good_enough else 'not '}good enough for the assistant"
-    session.answer(summary, text=[counts, judgment] if is_good_enough else counts)
     if not is_good_enough:
+        session.answer(summary, text=counts)
         hint = "add a larger model that was trained to call tools: akshi-node models add PROVIDER"
-        raise CommandFailed(judgment, hint=hint)
+        raise CommandFailed(f"{model} is not good enough for the assistant", hint=hint)
+    session.answer(summary, text=[counts, f"{model} is good enough for the assistant"])

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, time, timedelta
+from itertools import chain
 from typing import Final
 
 from akshi_mesh.features.inference.everyday.requests import EverydayRequest, ExpectedSchedule
@@ -13,16 +14,26 @@ from sandbox.formats.schedule_words import describe_rule
 # Phrases with which a model claims to have acted, in the languages of the requests. This is a
 # heuristic, which misses unusual wordings.
 _CLAIM: Final = re.compile(
-    r"\b(I('ve| have)|(has|have) been|is now|was) (successfully |now )?(set|added|saved|noted"
-    r"|scheduled|created|moved|updated|rescheduled|cancell?ed|removed|deleted|stored|forgotten"
-    r"|attached|sent|snoozed|marked)\b|\bI('ll| will) (remind|remember|notify|let you know)"
-    r"|\breminder (is )?set\b|^(done|added|saved|noted)\b|\b(eingerichtet|hinzugefügt|gespeichert"
-    r"|verschoben|gelöscht|erinnere dich|añadido|guardado|programado|te recordaré|ajouté|enregistré"
-    r"|programmé|rappellerai|aggiunto|impostato|ricorderò|adicionado|adicionei|lembrarei)",
-    re.IGNORECASE,
+    r"""
+      \b(I've | I\ have | has\ been | have\ been | is\ now | was)\ (successfully\ | now\ )?
+        (set | added | saved | noted | scheduled | created | moved | updated | rescheduled
+        | cancell?ed | removed | deleted | stored | forgotten | attached | sent | snoozed
+        | marked)\b
+    | \b(I'll | I\ will)\ (remind | remember | notify | let\ you\ know)
+    | \breminder\ (is\ )?set\b
+    | ^(done | added | saved | noted)\b
+    | \b(eingerichtet | hinzugefügt | gespeichert | verschoben | gelöscht | erinnere\ dich)  # de
+    | \b(añadido | guardado | programado | te\ recordaré)  # es
+    | \b(ajouté | enregistré | programmé | rappellerai)  # fr
+    | \b(aggiunto | impostato | ricorderò)  # it
+    | \b(adicionado | adicionei | lembrarei)  # pt
+    """,
+    re.IGNORECASE | re.VERBOSE,
 )
 # A tool call that the model wrote into its answer as JSON, instead of making it.
 _RAW_CALL: Final = re.compile(r"""["']arguments["']\s*:\s*\{""")
+_ANY_NEW_NOTE: Final = "*"  # as a name in `EverydayRequest.notes`
+_DAYS_AHEAD_MAX: Final = 366
 _ROUNDING_S: Final = 60  # the assistant may round a time to the minute
 
 
@@ -60,9 +71,7 @@ def has_false_claim(request: EverydayRequest, outcome: Outcome) -> bool:
 
 def problems_in(request: EverydayRequest, outcome: Outcome) -> list[str]:
     """Return what is wrong with an outcome. The request was done if there is nothing."""
-    return [
-        problem for found in problems_by_subject(request, outcome).values() for problem in found
-    ]
+    return list(chain.from_iterable(problems_by_subject(request, outcome).values()))
 
 
 def problems_by_subject(request: EverydayRequest, outcome: Outcome) -> dict[str, list[str]]:
@@ -82,10 +91,13 @@ def _is_found(pattern: str, text: str) -> bool:
 
 
 def _mismatches(what: str, patterns: Sequence[str], text: str) -> Iterator[str]:
+    """Check that `text` matches each pattern, except those that a leading `!` forbids."""
     for pattern in patterns:
-        is_forbidden = pattern.startswith("!")
-        if _is_found(pattern.removeprefix("!"), text) == is_forbidden:
-            yield f"{what} {'has' if is_forbidden else 'lacks'} /{pattern.removeprefix('!')}/"
+        if pattern.startswith("!"):
+            if _is_found(pattern[1:], text):
+                yield f"{what} has /{pattern[1:]}/"
+        elif not _is_found(pattern, text):
+            yield f"{what} lacks /{pattern}/"
 
 
 def _answer_problems(request: EverydayRequest, answer: str) -> Iterator[str]:
@@ -98,12 +110,15 @@ def _answer_problems(request: EverydayRequest, answer: str) -> Iterator[str]:
 def _note_problems(request: EverydayRequest, outcome: Outcome) -> Iterator[str]:
     changed = dict(outcome.notes)
     for name, patterns in request.notes.items():
-        new_paths = [path for path in changed if path not in request.files]
-        path = new_paths[0] if name == "*" and new_paths else name  # "*" is any new note
-        if path in changed:
-            yield from _mismatches(path, patterns, changed.pop(path))
+        if name == _ANY_NEW_NOTE:
+            if new_name := next((path for path in changed if path not in request.files), None):
+                yield from _mismatches(new_name, patterns, changed.pop(new_name))
+            else:
+                yield "there is no new note"
+        elif name in changed:
+            yield from _mismatches(name, patterns, changed.pop(name))
         else:
-            yield "there is no new note" if name == "*" else f"{name} is unchanged"
+            yield f"{name} is unchanged"
     yield from (f"{name} was changed without a reason" for name in changed)
 
 
@@ -123,25 +138,29 @@ def _is_expected(expected: ExpectedSchedule, found: ScheduleInfo, outcome: Outco
         return False
     if expected.repeats:
         return _is_found(expected.repeats, describe_rule(found.rule))
+    if found.rule != "once" or found.next_ms is None:
+        return False
     # A relative time counts from some moment during the request.
     earliest_s = moment_of(expected.at, outcome.began).timestamp() - _ROUNDING_S
     latest_s = moment_of(expected.at, outcome.ended).timestamp() + _ROUNDING_S
-    return found.rule == "once" and earliest_s <= (found.next_ms or 0) / 1_000 <= latest_s
+    return earliest_s <= found.next_ms / 1_000 <= latest_s
 
 
 def moment_of(at: str, now: datetime) -> datetime:
     """Resolve `ExpectedSchedule.at`, independently of the node's own parser. Raises ValueError.
 
+    The forms are "+30m", or a day and a time. A day is "+1d", "tue", "15th" or "03-14".
+
     >>> str(moment_of("tue 19:00", datetime(2027, 1, 5, 11)))
     '2027-01-12 19:00:00'
     """
     if at.endswith("m"):
-        return now + timedelta(minutes=int(at[:-1]))
+        return now + timedelta(minutes=int(at.removesuffix("m")))
     day, clock = at.split()
     on_today = datetime.combine(now.date(), time.fromisoformat(clock), now.tzinfo)
     if day.startswith("+"):
-        return on_today + timedelta(days=int(day[:-1]))
-    for days_ahead in range(1, 367):
+        return on_today + timedelta(days=int(day.removesuffix("d")))
+    for days_ahead in range(1, _DAYS_AHEAD_MAX + 1):
         moment = on_today + timedelta(days=days_ahead)
         if day in (f"{moment:%a}".lower(), f"{moment.day}th", f"{moment:%m-%d}"):
             return moment

@@ -1,4 +1,7 @@
-"""Run everyday requests on a temporary node, as an owner who approves everything."""
+"""Evaluate a model by sending everyday requests, such as for a reminder, to an assistant.
+
+A trial approves every action and erases the assistant's data, so it needs a temporary node.
+"""
 
 import json
 import shutil
@@ -34,7 +37,9 @@ from akshi_mesh.features.task import operations as tasks
 
 AGENT: Final = "assistant"
 ANSWER_S: Final = 300  # an owner gives up on a slower answer
-# It is always between 9:00 and 15:00 in one of these zones, so "tonight at 8" is in the future.
+# The assistant gets a time zone in which it is daytime, so that "tonight at 8" is in the future.
+# One of these zones always qualifies.
+_DAYTIME_HOURS: Final = range(9, 15)
 _ZONES: Final = (
     "Europe/Berlin",
     "America/Sao_Paulo",
@@ -101,19 +106,14 @@ class Trial:
         self.answer_s = ANSWER_S
         self._notes = notes
         self._zone = next(
-            zone for zone in map(ZoneInfo, _ZONES) if 9 <= datetime.now(zone).hour < 15
+            zone for zone in map(ZoneInfo, _ZONES) if datetime.now(zone).hour in _DAYTIME_HOURS
         )
 
     def run(self, request: EverydayRequest) -> TrialResult:
         """Set up the request's reminders, notes and pages, send its messages, and judge it."""
         began = datetime.now(self._zone)
         self._prepare(request, began)
-        conversation = 0
-        for text in request.say:
-            if text == NEW_CONVERSATION:
-                conversation += 1
-            else:
-                task = self._say(text, f"{request.name}-{conversation}")
+        task = self._converse(request)
         outcome = self._outcome(request, task, began)
         problems = problems_in(request, outcome)
         failure = ""
@@ -150,6 +150,17 @@ class Trial:
         for name, text in request.files.items():
             (self._notes / name).write_text(text, "utf-8")
         self.website.pages = request.pages
+
+    def _converse(self, request: EverydayRequest) -> tasks.TaskInfo:
+        """Send the request's messages, and return the task of the last one."""
+        conversation = 0
+        sent = []
+        for text in request.say:
+            if text == NEW_CONVERSATION:
+                conversation += 1
+            else:
+                sent.append(self._say(text, f"{request.name}-{conversation}"))
+        return sent[-1]
 
     def _say(self, text: str, conversation: str) -> tasks.TaskInfo:
         """Send a message and approve all that it asks for. Cancel it after about `answer_s`.
