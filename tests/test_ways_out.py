@@ -55,7 +55,7 @@ WAYS = {
     "payments": "~spend/service.py ~spend/webhook.py",
     "prompts and embeddings": (
         "~inference/connections.py ~inference/exchange.py ~inference/router.py"
-        " ~inference/retries.py ~inference/lender.py ~inference/remote/* ~inference/service.py"
+        " ~inference/failures.py ~inference/lender.py ~inference/remote/* ~inference/service.py"
     ),
     "voice notes": "~inference/transcription/*",
     "tasks, replies and files for other nodes": "~blob/service.py",

@@ -4,6 +4,7 @@ A configured model is called a route. Start with `router.py`.
 
     router.py        sends a prompt to its route, and records the cost
     retries.py       retries a prompt when that is safe
+    failures.py      explains a failed request to the owner and to the agent
     exchange.py      one request to a provider, and its response
     side_process.py  runs `side/`, a helper process in which pydantic-ai handles provider APIs
     providers.py     the providers that the node knows by name

@@ -5,11 +5,11 @@
 Nothing is stored until the test prompt succeeds.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -35,6 +35,7 @@ from sandbox.rules.endpoint import Url
 ROUTES: Final = ("router", "routes")
 DEFAULT: Final = ("router", "default_route")
 _HINTS: Final = {401: "check the API key", 404: "check the model name and the URL"}
+ResultT = TypeVar("ResultT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,12 +70,8 @@ class RouteEditor:
             raise BadRequest("a peer's model needs no API key")
         is_paid = checked.price is not None
 
-        def put(edit: ConfigEdit) -> None:
+        def put(edit: ConfigEdit) -> tuple[ConfigEdit, Config]:
             _put_route(edit, route, default=default, replace=replace)
-
-        def write() -> tuple[ConfigEdit, Config]:
-            with changing(self.path) as edit:
-                put(edit)
             return edit, edit.check()
 
         tested = None
@@ -84,7 +81,7 @@ class RouteEditor:
             tested = await self._tested(route, key)
         with trio.CancelScope(shield=True):
             # Write the file first: that can be undone, but replacing a key cannot.
-            edit, config = await trio.to_thread.run_sync(write)
+            edit, config = await self.save(put)
             if key is not None and "api_key" not in route:
                 header = PROVIDERS[checked.provider].key_header
                 with undone_on_failure(edit):
@@ -105,10 +102,19 @@ class RouteEditor:
 
     async def remove(self, name: str) -> str:
         """Remove a route and its API key, and return a confirmation message. Raises UsageError."""
-        default = await trio.to_thread.run_sync(_remove, self.path, name)
+        default = await self.save(lambda edit: _remove(edit, name))
         await self.reload()
         await self.delete_key(name)
         return f"{name} was removed" + (f"; the default is {default}" if default else "")
+
+    async def save(self, change: Callable[[ConfigEdit], ResultT]) -> ResultT:
+        """Apply `change` to the locked file in a thread, and return its result."""
+
+        def write() -> ResultT:
+            with changing(self.path) as edit:
+                return change(edit)
+
+        return await trio.to_thread.run_sync(write)
 
     async def store_key(self, name: str, key: str, url: Url, header: str, form: str) -> None:
         """Store the API key of the route `name`, for requests to `url` and below."""
@@ -126,9 +132,8 @@ class RouteEditor:
     async def delete_key(self, name: str) -> None:
         with suppress(OperatorError, AkshiError):  # there is no key, or the secret store is locked
             stored = await self.call(secrets_operations.list_)
-            if {entry.agent for entry in stored if entry.name == _secret(name)} == {
-                f"route.{name}"
-            }:
+            users = {entry.agent for entry in stored if entry.name == _secret(name)}
+            if users == {f"route.{name}"}:
                 await self.call(secrets_operations.remove, _secret(name))
 
     async def reload(self) -> None:
@@ -186,28 +191,26 @@ def _put_route(edit: ConfigEdit, route: Mapping[str, Any], *, default: bool, rep
     # A lone route was the implicit default, so make that explicit.
     if default or (has_chat_default and name not in names):
         edit.set(DEFAULT, name if default else before.default_route)
-    edit.check()
 
 
-def _remove(path: Path, name: str) -> str | None:
+def _remove(edit: ConfigEdit, name: str) -> str | None:
     """Remove a route from the file. If it was the default, return the new default."""
-    with changing(path) as edit:
-        config = edit.check()
-        names = [route.name for route in config.section(RouterConfig).routes]
-        if name not in names:
-            raise NotFound(f"no model {name[:64]!r}", hint="akshi-node models list")
-        for agent, profile in config.of_agents(RouteProfile).items():
-            if name in {profile.prefer, profile.fallback}:
-                raise BadRequest(
-                    f"[agents.route_profile] of {agent} refers to {name}; change that first"
-                )
-        edit.remove((*ROUTES, names.index(name)))
-        names.remove(name)
-        new_default = None
-        if edit.get(DEFAULT) == name:
-            edit.remove(DEFAULT)
-            if new_default := next(iter(names), None):
-                edit.set(DEFAULT, new_default)
+    config = edit.check()
+    names = [route.name for route in config.section(RouterConfig).routes]
+    if name not in names:
+        raise NotFound(f"no model {name[:64]!r}", hint="akshi-node models list")
+    for agent, profile in config.of_agents(RouteProfile).items():
+        if name in {profile.prefer, profile.fallback}:
+            raise BadRequest(
+                f"[agents.route_profile] of {agent} refers to {name}; change that first"
+            )
+    edit.remove((*ROUTES, names.index(name)))
+    names.remove(name)
+    new_default = None
+    if edit.get(DEFAULT) == name:
+        edit.remove(DEFAULT)
+        if new_default := next(iter(names), None):
+            edit.set(DEFAULT, new_default)
     return new_default
 
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 import trio
 
 from akshi_mesh.features.inference import ollama
+from akshi_mesh.features.inference.failures import HTTP_LOADING, HTTP_WRONG_KEY
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, is_embedding_model
-from akshi_mesh.features.inference.retries import HTTP_LOADING, HTTP_WRONG_KEY
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.models import traits
 from sandbox.rules.endpoint import Url
@@ -20,7 +20,8 @@ TIMEOUT_S: Final = 5.0  # per request; a server reads from its disk, on a machin
 MODELS_MAX: Final = 32  # per server; Ollama lists the latest downloads first
 # Models of two and three billion parameters failed most everyday requests; see `make bench-models`.
 SMALL_BILLIONS: Final = 4
-_OLLAMA_SIZE: Final = re.compile(r"([0-9]{1,4}(?:[.][0-9]{1,4})?)([MB])")
+# A number of parameters as Ollama writes it, such as "135M" or "3.2B".
+_OLLAMA_SIZE: Final = re.compile(r"(?P<number>[0-9]{1,4}(?:[.][0-9]{1,4})?)(?P<unit>[MB])")
 LLAMA_CPP_PORT: Final = "8080"
 # The model to suggest, if the provider still lists it.
 SUGGESTED: Final[Mapping[ProviderName, str]] = {
@@ -33,7 +34,7 @@ SUGGESTED: Final[Mapping[ProviderName, str]] = {
 }
 # Google's SDKs read these variables, and prefer this key to GEMINI_API_KEY.
 _PREFERRED_KEYS: Final = {"gemini": ("GOOGLE_API_KEY",)}
-GOOGLE_URL: Final = "GOOGLE_GEMINI_BASE_URL"
+_GOOGLE_URL_VARIABLE: Final = "GOOGLE_GEMINI_BASE_URL"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,20 +42,20 @@ class FoundModel:
     """A model that could be added.
 
     Attributes:
-        model: Empty if the user still has to choose among the provider's models.
-        remote_host: The host that receives the prompts, or empty if they stay on the server.
-        key_variable: The environment variable that holds the API key, or empty.
-        context_tokens: The `num_ctx` of an Ollama model's own definition, or 0.
+        model: None if the user still has to choose among the provider's models.
+        remote_host: The host that receives the prompts, or None if they stay on the server.
+        key_variable: The environment variable that holds the API key, if one is needed.
+        context_tokens: The `num_ctx` of an Ollama model's own definition, if it sets one.
         is_thinking: Whether Ollama says that the model reasons before it answers.
         is_small: Whether the server reports a size below `SMALL_BILLIONS`.
     """
 
     provider: ProviderName
     url: str
-    model: str = ""
-    remote_host: str = ""
-    key_variable: str = ""
-    context_tokens: int = 0
+    model: str | None = None
+    remote_host: str | None = None
+    key_variable: str | None = None
+    context_tokens: int | None = None
     is_thinking: bool = False
     is_small: bool = False
 
@@ -101,8 +102,8 @@ def _base_url(provider: ProviderName, environ: Mapping[str, str]) -> tuple[str, 
 
     As in the providers' SDKs, that variable means that the key belongs to another server.
     """
-    if provider == "gemini" and environ.get(GOOGLE_URL):
-        return f"{environ[GOOGLE_URL].rstrip('/')}/v1beta/openai", GOOGLE_URL
+    if provider == "gemini" and environ.get(_GOOGLE_URL_VARIABLE):
+        return f"{environ[_GOOGLE_URL_VARIABLE].rstrip('/')}/v1beta/openai", _GOOGLE_URL_VARIABLE
     variable = f"{provider.upper()}_BASE_URL"
     url = environ.get(variable, "").rstrip("/") or str(PROVIDERS[provider].base_url)
     if provider == "anthropic":  # its SDK's base URL has no version
@@ -112,30 +113,13 @@ def _base_url(provider: ProviderName, environ: Mapping[str, str]) -> tuple[str, 
 
 async def _find_ollama(found: ModelSearch, url: str) -> None:
     _, listing = await _try_request(f"{url}/api/tags")
-    entries = _entries(listing, "models", "name")
+    entries = _named_entries(listing.get("models"), name_key="name")
     without_tools = []
     for entry in entries:
-        name = entry["name"]
-        _, details = await _try_request(f"{url}/api/show", {"model": name})
-        capabilities = details.get("capabilities")
-        if not isinstance(capabilities, list):  # an old Ollama does not report them
-            capabilities = [] if is_embedding_model(name) else ["tools"]
-        if "tools" not in capabilities:
-            without_tools.append(name)
-        elif remote_host := ollama.forwarded_to(entry):
-            found.models.append(FoundModel("ollama", url, name, remote_host))
-        else:
-            is_thinking = "thinking" in capabilities
-            context = traits.read_shown(details).context_tokens or 0
-            model = FoundModel(
-                "ollama",
-                url,
-                name,
-                context_tokens=context,
-                is_thinking=is_thinking,
-                is_small=_is_small(entry),
-            )
+        if model := await _ollama_model(url, entry):
             found.models.append(model)
+        else:
+            without_tools.append(entry["name"])
     if without_tools:
         names = ", ".join(without_tools)
         found.notes.append(f"the assistant needs tool calling, which Ollama lacks for {names}")
@@ -143,12 +127,33 @@ async def _find_ollama(found: ModelSearch, url: str) -> None:
         found.notes.append("Ollama is running, but has no model")
 
 
+async def _ollama_model(url: str, entry: dict[str, Any]) -> FoundModel | None:
+    """Describe an entry of Ollama's listing, or return None if the model cannot call tools."""
+    name = entry["name"]
+    _, details = await _try_request(f"{url}/api/show", {"model": name})
+    capabilities = details.get("capabilities")
+    if not isinstance(capabilities, list):  # an old Ollama does not report them
+        capabilities = [] if is_embedding_model(name) else ["tools"]
+    if "tools" not in capabilities:
+        return None
+    if remote_host := ollama.forwarded_to(entry):
+        return FoundModel("ollama", url, name, remote_host=remote_host)
+    return FoundModel(
+        "ollama",
+        url,
+        name,
+        context_tokens=traits.read_shown(details).context_tokens,
+        is_thinking="thinking" in capabilities,
+        is_small=_is_small(entry),
+    )
+
+
 async def _find_llama_cpp(found: ModelSearch, url: str) -> None:
     status, listing = await _try_request(f"{url}/models")
     if traits.is_llama_cpp(listing):  # many other programs use its port
         found.models += [
             FoundModel("llama.cpp", url, entry["id"], is_small=_is_small(entry))
-            for entry in _entries(listing, "data", "id")
+            for entry in _named_entries(listing.get("data"), name_key="id")
             if not is_embedding_model(entry["id"])
         ]
     elif status == HTTP_LOADING:
@@ -161,32 +166,31 @@ def _is_small(entry: Mapping[str, Any]) -> bool:
     """Return whether an entry of Ollama's or llama.cpp's listing states a small size."""
     match entry:
         case {"details": {"parameter_size": str(text)}} if size := _OLLAMA_SIZE.fullmatch(text):
-            return size[2] == "M" or float(size[1]) < SMALL_BILLIONS
+            return size["unit"] == "M" or float(size["number"]) < SMALL_BILLIONS
         case {"meta": {"n_params": int(count)}}:
             return 0 < count < SMALL_BILLIONS * 10**9
     return False
 
 
-async def _try_request(url: str, body: object = None) -> tuple[int, dict[str, Any]]:
+async def _try_request(url: str, body: object = None) -> tuple[int | None, dict[str, Any]]:
     """Return the status and JSON object of a response. A `body` makes the request a POST.
 
-    Return (0, {}) after any failure, because most machines do not run these servers.
+    Return (None, {}) after any failure, because most machines do not run these servers.
     """
     with suppress(PortRefused, MalformedInput), trio.move_on_after(TIMEOUT_S):
         status, answer = await get_json(Url.parse(url), {}, body)
         if isinstance(answer, dict):
             return status, answer
-    return 0, {}
+    return None, {}
 
 
-def _entries(listing: Mapping[str, Any], key: str, name_key: str) -> list[dict[str, Any]]:
-    """Return those of the first MODELS_MAX objects in `listing[key]` that have a printable name."""
-    entries = listing.get(key)
-    return [
-        entry
-        for entry in (entries[:MODELS_MAX] if isinstance(entries, list) else ())
-        if isinstance(entry, dict)
-        and isinstance(name := entry.get(name_key), str)
-        and name
-        and name.isprintable()
-    ]
+def _named_entries(entries: object, *, name_key: str) -> list[dict[str, Any]]:
+    """Return those of the first MODELS_MAX items of a JSON array that have a printable name."""
+    if not isinstance(entries, list):
+        return []
+    named = []
+    for entry in entries[:MODELS_MAX]:
+        name = entry.get(name_key) if isinstance(entry, dict) else None
+        if isinstance(name, str) and name and name.isprintable():
+            named.append(entry)
+    return named

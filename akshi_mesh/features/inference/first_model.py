@@ -41,6 +41,23 @@ def offer_first_model(session: Session) -> None:
     route = _default_chat_route(session)
     if route is not None and (route.node is None or _is_responding(session, route)):
         return
+    models = _find_models()
+    remaining = list(models)
+    failed = []
+    while remaining and (chosen := _choose(remaining)):
+        if _is_accepted(chosen, is_picked=len(remaining) > 1):
+            if _add(session, chosen):
+                return
+            failed.append(chosen)
+        remaining.remove(chosen)
+    if route is None and session.call(operations.routes):
+        output.hint("to use a model from `models list`, set default_route in runtime.toml")
+    _hint_sources(declined=[found for found in models if found not in failed])
+    raise UsageError("the assistant needs a language model", hint="then continue: akshi-node chat")
+
+
+def _find_models() -> list[FoundModel]:
+    """Return the models on offer, and tell the user if the local ones are missing or small."""
     with_keys = finding.find_keys(os.environ)
     on_servers = trio.run(finding.find_servers, _ollama_url(), os.environ)
     # Local models come first, because Enter picks the first model if it is local.
@@ -51,22 +68,12 @@ def offer_first_model(session: Session) -> None:
     if any(found.is_small for found in models):
         output.note(_SMALL_MODELS)
         output.hint(f"for daily use, choose a larger one, such as: ollama pull {RECOMMENDED}")
-    unused_keys = [found.key_variable for found in with_keys.models]
-    while models and (chosen := _choose(models)):
-        is_picked = len(models) > 1  # `_choose` only asks if there is a choice
-        models.remove(chosen)
-        if _is_accepted(chosen, is_picked=is_picked):
-            if _add(session, chosen):
-                return
-            unused_keys = [name for name in unused_keys if name != chosen.key_variable]
-    if route is None and session.call(operations.routes):
-        output.hint("to use a model from `models list`, set default_route in runtime.toml")
-    _hint_sources(unused_keys)
-    raise UsageError("the assistant needs a language model", hint="then continue: akshi-node chat")
+    return models
 
 
-def _hint_sources(unused_keys: Sequence[str]) -> None:
-    """Say how to get a model. `unused_keys` names the variables whose keys were not accepted."""
+def _hint_sources(declined: Sequence[FoundModel]) -> None:
+    """Say how to get a model."""
+    unused_keys = [found.key_variable for found in declined if found.key_variable]
     if unused_keys:
         names = " or ".join(unused_keys)
         output.hint(f"to use the key in {names}, choose it and answer y: Enter declines it")
@@ -140,18 +147,15 @@ def _add(session: Session, found: FoundModel) -> bool:
     taken = {route.name for route in session.call(operations.routes)}
     new = questions.NewRoute(
         found.provider,
-        found.model or None,
+        found.model,
         name=f"{found.provider}-chat" if found.provider in taken else None,
         url=found.url,
-        key_env=None,
-        no_key=not found.key_variable,
+        no_key=found.key_variable is None,
         default=True,
-        replace=False,
-        no_test=False,
         yes=True,
         settings=_settings(found),
         # Stored in the vault, because the node may next start without this shell's variables.
-        key=os.environ.get(found.key_variable, ""),
+        key=os.environ[found.key_variable] if found.key_variable else "",
         suggested_model=finding.SUGGESTED.get(found.provider),
         is_for_chat=True,
     )
@@ -173,9 +177,10 @@ def _settings(found: FoundModel) -> dict[str, int]:
     """Return route settings that raise an Ollama model's context window, and never lower it."""
     if found.provider != "ollama" or found.remote_host:
         return {}
+    assert found.model is not None, "Ollama lists its models by name"
     with output.progress(f"loading {found.model}"):
         loaded = trio.run(ollama.load, found.url, found.model)
-    window = max(found.context_tokens, loaded.context_tokens, CONTEXT_TOKENS_MIN)
+    window = max(found.context_tokens or 0, loaded.context_tokens, CONTEXT_TOKENS_MIN)
     if found.is_thinking:  # its thoughts count against both limits
         return {"num_ctx": max(window, THINKING_TOKENS), "max_tokens": THINKING_TOKENS}
     return {"num_ctx": window}

@@ -36,8 +36,8 @@ _ALIASES: Final[Mapping[str, ProviderName]] = {
     "llama-cpp": "llama.cpp",
 }
 _ENDPOINT: Final = re.compile(r"/(chat/completions|responses|messages|api/chat)/?$")
-# These models cannot be self-hosted, so a local server that offers one must be a proxy.
 _CLAUDE_POINT_RELEASE: Final = re.compile(r"(claude-[a-z]+-[0-9]{1,2})-([0-9]{1,2})(?:-[0-9]{8})?")
+# These models cannot be self-hosted, so a local server that offers one must be a proxy.
 _CLOSED: Final = re.compile(r"(^|/)(gpt-[3-9]|o[1-9](-|$)|claude-|gemini-|grok-)|[-:]cloud$")
 NO_PRICES: Final = {"price_in": "0.00USD", "price_out": "0.00USD"}
 

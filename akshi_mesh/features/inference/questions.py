@@ -45,13 +45,13 @@ class NewRoute:
     model: str | None
     name: str | None
     url: str | None
-    key_env: str | None
-    no_key: bool
-    default: bool
-    replace: bool
-    no_test: bool
-    yes: bool
-    settings: Mapping[str, Any]
+    key_env: str | None = None
+    no_key: bool = False
+    default: bool = False
+    replace: bool = False
+    no_test: bool = False
+    yes: bool = False
+    settings: Mapping[str, Any] = field(default_factory=dict)
     key: str = field(default="", repr=False)
     suggested_model: str | None = None
     is_for_chat: bool = False
@@ -88,8 +88,8 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         return session.call(operations.propose, new.provider, model=model, **given)
 
     proposed = propose(new.model)
+    name = proposed.route["name"]
     if proposed.is_taken and not new.replace:
-        name = proposed.route["name"]
         raise UsageError(f"model {name} already exists; add --name OTHER, or --replace")
     how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
     if "node" in proposed.route:
@@ -98,7 +98,9 @@ def add_route(session: Session, new: NewRoute) -> AddedRoute:
         return session.call(operations.add, proposed.route, None, **how)
     url = Url.parse(proposed.route["base_url"])
     _note_environment(session, new, url)
-    key = new.key.strip() or read_key(new, proposed)
+    key = new.key.strip() or read_key(
+        new, name, is_needed=proposed.needs_key, may_ask=proposed.takes_key
+    )
     plain = {}
     is_typed = sys.stdin.isatty() and not new.key_env
     if key and len(key) < VALUE_BYTES_MIN and is_loopback(url) and is_typed:
@@ -136,10 +138,8 @@ def _note_environment(session: Session, new: NewRoute, url: Url) -> None:
                 output.note(notice)
 
 
-def read_key(new: NewRoute, proposed: ProposedRoute) -> str | None:
+def read_key(new: NewRoute, name: str, *, is_needed: bool, may_ask: bool = True) -> str | None:
     """Return the API key from the environment, the terminal or standard input; None without one."""
-    name = proposed.route["name"]
-    is_needed = proposed.needs_key
     if new.no_key:
         return None
     if new.key_env:
@@ -148,7 +148,7 @@ def read_key(new: NewRoute, proposed: ProposedRoute) -> str | None:
             raise UsageError(f"the environment variable {new.key_env[:64]} is not set")
     elif not sys.stdin.isatty():
         key = ask_value(name) if is_needed or _has_input() else ""
-    elif proposed.takes_key:
+    elif may_ask:
         key = getpass.getpass(f"API key for {name}{'' if is_needed else ' (Enter for none)'}: ")
     else:
         key = ""

@@ -1,6 +1,8 @@
 """The runtime state of a model route, and the circuit breaker for a failing provider."""
 
+import math
 import secrets
+from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -10,7 +12,7 @@ import trio
 from akshi_mesh.features.inference.billing import Billing
 from akshi_mesh.features.inference.routes import RouteSpec
 from akshi_mesh.features.inference.traits import RouteTraits
-from sandbox.errors import ActFailed
+from sandbox.errors import ActFailed, FaultCode
 from sandbox.pacing.rate import LoopShare
 
 log = structlog.get_logger()
@@ -28,7 +30,8 @@ class Breaker:
 
     def __init__(self) -> None:
         self._failures = 0
-        self._open_until = 0.0
+        self._open_until_s = -math.inf
+        self.avoid_until_s = -math.inf  # until then, the agent prefers its other model, if any
         self.last_failure: ActFailed | None = None
         self.outage_id = ""  # identifies the failures since the last success
 
@@ -40,9 +43,10 @@ class Breaker:
         """
         if self._failures < FAILURES_MAX:
             return True
-        if now_s < self._open_until:
+        if now_s < self._open_until_s:
+            self.avoid_until_s = now_s + PAUSE_S
             return False
-        self._open_until = now_s + PAUSE_S  # other requests are refused while the probe runs
+        self._open_until_s = now_s + PAUSE_S  # other requests are refused while the probe runs
         return True
 
     @property
@@ -59,7 +63,7 @@ class Breaker:
 
         Call this when a probe has ended without a failure that counts against the provider.
         """
-        self._open_until = 0.0
+        self._open_until_s = -math.inf
 
     def succeeded(self) -> None:
         self._failures = 0
@@ -68,8 +72,10 @@ class Breaker:
         self.last_failure = failure.with_traceback(None)
         if not self._failures:
             self.outage_id = secrets.token_hex(8)
+        if failure.code is FaultCode.UNAVAILABLE:
+            self.avoid_until_s = now_s + PAUSE_S
         self._failures += 1
-        self._open_until = now_s + PAUSE_S
+        self._open_until_s = now_s + PAUSE_S
 
 
 @dataclass(slots=True)
@@ -78,6 +84,7 @@ class RouteState:
 
     Attributes:
         turns: limits the number of concurrent prompts.
+        breakers: one for each agent, so that one agent's failures cannot block another agent.
         workarounds: request changes that made the provider accept what it had rejected.
         problem: the provider's last error message, for the owner; cleared on success.
         share: the route's share of event loop time.
@@ -89,6 +96,7 @@ class RouteState:
     turns: trio.CapacityLimiter
     workarounds: set[str] = field(default_factory=set)
     problem: str = ""
+    breakers: defaultdict[str, Breaker] = field(default_factory=lambda: defaultdict(Breaker))
     share: LoopShare | None = None
     billing: Billing = field(default_factory=Billing)
     traits: RouteTraits = field(default_factory=RouteTraits)

@@ -5,9 +5,7 @@ route    select the model from the prompt, the agent's profile or the default, a
 prompt   scan for secrets ─▶ circuit breaker ─▶ send ─▶ read the stream ─▶ redact secrets
 """
 
-import math
 import secrets as randomness
-from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -22,19 +20,14 @@ from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.connections import ProviderConnections
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
 from akshi_mesh.features.inference.exchange import PromptContext
+from akshi_mesh.features.inference.failures import HTTP_WRONG_KEY, ProviderUnreachable, unanswered
 from akshi_mesh.features.inference.limits import route_for
 from akshi_mesh.features.inference.passing import needs_cache_breakpoints, passed_to
 from akshi_mesh.features.inference.relay import PassedExchange
 from akshi_mesh.features.inference.remote.borrower import BorrowedPrompt
 from akshi_mesh.features.inference.remote.wire import OpenStream, refuse_while_stopped
-from akshi_mesh.features.inference.retries import (
-    HTTP_WRONG_KEY,
-    ProviderUnreachable,
-    RetryLoop,
-    record_limit,
-    unanswered,
-)
-from akshi_mesh.features.inference.route_state import PAUSE_S, Breaker, RouteState
+from akshi_mesh.features.inference.retries import RetryLoop, record_limit
+from akshi_mesh.features.inference.route_state import PAUSE_S, RouteState
 from akshi_mesh.features.inference.routes import PLAIN, RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.text_stream import TextStream, utf8_chunks
@@ -92,9 +85,6 @@ class Router:
         self.open_stream: OpenStream = refuse_while_stopped
         self.untagged_reasoners: set[str] = set()
         self._secrets = secrets
-        # Keyed by agent and route, so that one agent's failures cannot block another agent.
-        self._unavailable_until: dict[tuple[str, str], float] = {}
-        self._breakers: defaultdict[tuple[str, str], Breaker] = defaultdict(Breaker)
         # Each route's latency, and when it was measured.
         self._latencies: dict[str, tuple[float, float]] = {}
         self.change(spec)
@@ -124,9 +114,6 @@ class Router:
             return RouteState(spec, trio.CapacityLimiter(spec.concurrency))
         if known.spec == spec:
             return known
-        for key in [key for key in self._breakers if key[1] == spec.name]:
-            del self._breakers[key]
-            self._unavailable_until.pop(key, None)
         known.turns.total_tokens = spec.concurrency
         return RouteState(spec, known.turns)
 
@@ -150,14 +137,18 @@ class Router:
         If there are no such routes, return all configured routes.
         """
         usual = self.usual_names(agent)
-        used = [name for name in self.states if (agent, name) in self._breakers]
+        used = [name for name, state in self.states.items() if agent in state.breakers]
         names = [name for name in (*usual, *used) if name in self.states] or self.names
         return [self.states[name].spec for name in dict.fromkeys(names) if name]
 
     def was_recently_unavailable(self, agent: str, name: str) -> bool:
         """Return whether the model `name` was recently unavailable when `agent` called it."""
-        until_s = self._unavailable_until.get((agent, name), -math.inf)
-        return until_s > trio.current_time() and self._breakers[agent, name].has_failed
+        return self._is_avoided(agent, name) and self.states[name].breakers[agent].has_failed
+
+    def _is_avoided(self, agent: str, name: str) -> bool:
+        state = self.states.get(name)
+        breaker = state.breakers.get(agent) if state else None
+        return breaker is not None and trio.current_time() < breaker.avoid_until_s
 
     @property
     def vector_model(self) -> str:
@@ -232,10 +223,9 @@ class Router:
             if cheaper.max_tokens >= min(preferred.max_tokens, TOKENS_USUAL):
                 preferred = cheaper
         why = self._why_not(agent, profile, preferred)
-        now_s = trio.current_time()
         if why is None or profile.fallback is None:
             return replace(preferred, why="preferred")
-        if self._unavailable_until.get((agent, profile.fallback), now_s) > now_s:
+        if self._is_avoided(agent, profile.fallback):
             return replace(preferred, why=f"preferred, as {profile.fallback} is unavailable, too")
         other = self.route(agent, replace(prompt, model=profile.fallback))
         return replace(other, why=f"{preferred.name} {why}")
@@ -245,7 +235,7 @@ class Router:
         now_s = trio.current_time()
         name = preferred.name
         cost = preferred.ceiling
-        if self._unavailable_until.get((agent, name), now_s) > now_s:
+        if self._is_avoided(agent, name):
             return "is unavailable"
         latency_s, measured_s = self._latencies.get(name, (0.0, now_s))
         latency_ms = 1_000 * latency_s if now_s - measured_s < PAUSE_S else 0.0
@@ -276,9 +266,8 @@ class Router:
             found = await self._secrets.leaks(user, *texts)
             if found is not None:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt contains the secret {found}")
-        breaker = self._breakers[agent, route.name]
+        breaker = state.breakers[agent]
         if not breaker.try_acquire(trio.current_time()):
-            self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             raise _paused(route.name, breaker.last_failure)
         began_s = trio.current_time()
         is_probe = breaker.is_probing
@@ -288,8 +277,6 @@ class Router:
         except ActFailed as failure:
             # A cancelled or invalid prompt says nothing about the model's health.
             if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not still_allowed():
-                if failure.code is FaultCode.UNAVAILABLE:
-                    self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
                 breaker.failed(trio.current_time(), failure)
                 is_probe = False
             raise
@@ -308,7 +295,7 @@ class Router:
             return None
         if not self.was_recently_unavailable(agent, profile.prefer):
             return None
-        breaker = self._breakers[agent, profile.prefer]
+        breaker = self.states[profile.prefer].breakers[agent]
         return ModelTakeover(
             breaker.outage_id, profile.prefer, name, _cause_of(breaker.last_failure)
         )

@@ -6,7 +6,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import structlog
-import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.model import Config
@@ -38,7 +37,7 @@ from akshi_mesh.features.inference.routes import RouterSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.transcription.transcriber import transcribe
 from akshi_mesh.features.inference.trials import Trials
-from akshi_mesh.process.config_change import changing, config_file
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.transport.streams.errors import StreamRefused
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import Malformed
@@ -97,8 +96,10 @@ class InferenceService:
         section = self.trials.section
         if section.transcription is None or name not in {None, TRANSCRIPTION}:
             return await self.trials.test(name)
+        from akshi_mesh.features.inference.transcription.probe import probe  # loads tomlkit
+
         tests = await self.trials.test(None) if name is None and section.routes else []
-        return [*tests, await self.transcription.test(section.transcription)]
+        return [*tests, await probe(self.trials, section.transcription)]
 
     async def remove(self, name: str) -> str:
         """Remove a model, or all of a peer's for `NODE/*`. Return a confirmation message."""
@@ -119,14 +120,10 @@ class InferenceService:
 
         editor = self.editor
         entry = load_trust(self.node.home.path).by_petname(name)
-
-        def write() -> str:
-            with changing(editor.path) as edit:
-                return remove_peer(edit, name, entry.public_key if entry else None).node
-
-        did = await trio.to_thread.run_sync(write)
+        key = entry.public_key if entry else None
+        peer = await editor.save(lambda edit: remove_peer(edit, name, key))
         await editor.reload()
-        ModelCatalog(self.node.database).forget(did)
+        ModelCatalog(self.node.database).forget(peer.node)
         return f"the models of {name} were removed"
 
     async def propose(

@@ -17,11 +17,12 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.section import ProblemReport, Section
 from akshi_mesh.features.inference.config import RouteConfig, RouterConfig
+from akshi_mesh.features.inference.failures import HTTP_LOADING, ProviderUnreachable
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import NO_PRICES
 from akshi_mesh.features.inference.providers import PROVIDERS, plain_name
-from akshi_mesh.features.inference.retries import HTTP_LOADING, LOADING_PAUSE_S, ProviderUnreachable
+from akshi_mesh.features.inference.retries import LOADING_PAUSE_S
 from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess

@@ -29,7 +29,6 @@ from akshi_mesh.features.inference.followed.follower import (
     fetch_offers,
 )
 from akshi_mesh.features.inference.operations import FollowedModels, ModelSource
-from akshi_mesh.process.config_change import changing
 from identity.keys import Did
 from sandbox.errors import RequestFailed
 from sandbox.rules.names import NAME_PATTERN
@@ -90,13 +89,12 @@ class FollowEditor:
         if default and chosen is None:
             raise NotFound(f"{node} shares no model that could be the default")
 
-        def write() -> None:
-            with changing(self.editor.path) as edit:
-                is_default = default or _is_unused(edit)
-                _put(edit, peer, default=chosen if is_default else None)
+        def change(edit: ConfigEdit) -> None:
+            is_default = default or _is_unused(edit)
+            _put(edit, peer, default=chosen if is_default else None)
 
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(write)
+            await self.editor.save(change)
             self.follower.store(peer, offers, offers.settings if "*" in accept else accept)
             await self.editor.reload()
         routes = self.editor.trials.listed()

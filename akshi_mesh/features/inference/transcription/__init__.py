@@ -6,7 +6,7 @@ reach it. Only the node calls it, through `node.hooks.transcriber`. Start with `
     transcriber.py  reserves the cost of a recording, and settles it
     duration.py     the longest time that a recording can last
     request.py      one request to the server, and its response
-    editor.py       lists, tests, adds and removes the route
-    sample.ogg      the test recording
+    editor.py       lists, adds and removes the route
+    probe.py        tests a server with the recording `sample.ogg`
     dialog.py       `models add --transcription`
 """

@@ -8,7 +8,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.config import TRANSCRIPTION, TRANSCRIPTION_PATH, RouterConfig
-from akshi_mesh.features.inference.operations import ProposedRoute, written_price
+from akshi_mesh.features.inference.operations import RouteTest, written_price
 from akshi_mesh.features.inference.proposals import typed_url
 from akshi_mesh.features.inference.questions import NewRoute, read_key
 from akshi_mesh.features.inference.routes import is_loopback
@@ -41,15 +41,8 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
             hint="set its price per minute with --price",
         )
     url, service = _server(new)
-    route, per_minute = _route_table(new, url, service, price=price, budget=budget)
-    proposed = ProposedRoute(
-        {"name": TRANSCRIPTION},
-        needs_key=service is not None,
-        takes_key=True,
-        has_price=bool(per_minute.micro),
-        is_taken=False,
-    )
-    key = read_key(new, proposed)
+    route = _route_table(new, url, service, price=price, budget=budget)
+    key = read_key(new, TRANSCRIPTION, is_needed=service is not None)
     with output.progress(f"adding {route['model']}"):
         test = session.call(
             operations.add_transcription, route, key, replace=new.replace, test=not new.no_test
@@ -59,8 +52,17 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
     if saved and saved.path != TRANSCRIPTION_PATH:
         route |= {"base_url": str(saved.base_url), "path": saved.path}
         url = saved.url
+    _print_added(session, route, url, test)
+    if not is_loopback(url):
+        output.note(f"{url.host} will receive the voice notes and audio files in your chats")
+    if new.key_env and session.home.is_held():
+        output.note(f"the node reads {route['api_key']} from the environment in which it started")
+
+
+def _print_added(session: Session, route: dict[str, Any], url: Url, test: RouteTest | None) -> None:
     lines = [f"added {TRANSCRIPTION}: {route['model']} at {url}"]
-    if proposed.has_price:
+    per_minute = route.get("price_per_minute")
+    if per_minute is not None and Money.parse_written(per_minute).micro > 0:
         lines.append(f"a minute of audio costs {per_minute}; it may spend {route['budget']} a day")
     if test is not None:
         lines.append(f"it responded in {test.seconds:g} s")
@@ -71,10 +73,6 @@ def add(session: Session, new: NewRoute, *, price: str | None, budget: str | Non
     if test is not None and not test.ok:
         output.note(test.why)
         output.hint("use a server that hears long voice notes; see docs/howto/messengers.md")
-    if not is_loopback(url):
-        output.note(f"{url.host} will receive the voice notes and audio files in your chats")
-    if new.key_env and session.home.is_held():
-        output.note(f"the node reads {route['api_key']} from the environment in which it started")
 
 
 def _route_table(
@@ -84,19 +82,17 @@ def _route_table(
     *,
     price: str | None,
     budget: str | None,
-) -> tuple[dict[str, Any], Money]:
-    """Return the `[router.transcription]` table with its defaults, and the price per minute.
+) -> dict[str, Any]:
+    """Return the `[router.transcription]` table with defaults for any missing options.
 
     Raises UsageError if the price is unknown, unless the server is local and has no budget.
     """
-    route: dict[str, Any] = {
-        "base_url": str(url),
-        "model": new.model or (service.model if service else _USUAL_MODEL),
-    }
-    if service and route["model"] == service.model:
+    model = new.model or (service.model if service else _USUAL_MODEL)
+    route: dict[str, Any] = {"base_url": str(url), "model": model}
+    if service and model == service.model:
         price = price or service.price_per_minute
     if price is None and (budget or service or not is_loopback(url)):
-        why = f"the price of {route['model']} is not known, and its budget needs it"
+        why = f"the price of {model} is not known, and its budget needs it"
         raise UsageError(why, hint="add --price 0.006USD (per minute of audio; or 0.00USD)")
     per_minute = Money.parse_written(written_price(price or "0"))
     if price is not None:
@@ -108,7 +104,7 @@ def _route_table(
         route["timeout_secs"] = _OWN_SERVER_TIMEOUT_S
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
-    return route, per_minute
+    return route
 
 
 def _server(new: NewRoute) -> tuple[Url, _HostedService | None]:
@@ -126,5 +122,6 @@ def _server(new: NewRoute) -> tuple[Url, _HostedService | None]:
     for known in _HOSTED.values():
         if Url.parse(known.base_url).host == url.host:
             return Url.parse(known.base_url), known
-    path = url.path.rstrip("/").removesuffix(TRANSCRIPTION_PATH) if url.path.strip("/") else "/v1"
-    return Url.parse(url.origin + path), service
+    # Accept a bare host and the full endpoint, as well as the base URL.
+    path = url.path.rstrip("/") or "/v1"
+    return Url.parse(url.origin + path.removesuffix(TRANSCRIPTION_PATH)), service

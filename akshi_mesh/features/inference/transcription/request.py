@@ -17,20 +17,31 @@ from sandbox.formats import long_json
 from sandbox.formats.plain_text import replace_unprintable, truncate
 from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort
+from sandbox.rules.secrets import Redactor
 
 RESPONSE_BYTES_MAX: Final = 1 << 20  # `verbose_json` takes about 5 kB per minute
 WHY_CHARS_MAX: Final = 200
 _TEST_HINT: Final = "on the node, run: akshi-node models test transcription"
+# The statuses with which servers reject audio that they cannot decode. whisper.cpp uses 200.
+_UNDECODABLE: Final = frozenset({200, 400, 415, 422, 500})
+
+
+class _AudioFormat(NamedTuple):
+    extension: str
+    media_type: str
+    signature: bytes  # a regular expression for the first bytes of a file
+
+
 # Servers choose a decoder by the file name, but a messenger's names are unreliable: Telegram calls
 # Ogg files `.oga`, which not every server accepts. So the name is derived from the first bytes.
-_SIGNATURES: Final = (
-    (re.compile(rb"OggS"), "ogg", "audio/ogg"),
-    (re.compile(rb".{4}ftyp", re.DOTALL), "m4a", "audio/mp4"),
-    (re.compile(rb"RIFF.{4}WAVE", re.DOTALL), "wav", "audio/wav"),
-    (re.compile(rb"fLaC"), "flac", "audio/flac"),
-    (re.compile(rb"\x1a\x45\xdf\xa3"), "webm", "audio/webm"),
-    (re.compile(rb"\xff[\xf0\xf1\xf8\xf9]"), "aac", "audio/aac"),
-    (re.compile(rb"ID3|\xff[\xe2-\xff]"), "mp3", "audio/mpeg"),
+_FORMATS: Final = (
+    _AudioFormat("ogg", "audio/ogg", rb"OggS"),
+    _AudioFormat("m4a", "audio/mp4", rb".{4}ftyp"),
+    _AudioFormat("wav", "audio/wav", rb"RIFF.{4}WAVE"),
+    _AudioFormat("flac", "audio/flac", rb"fLaC"),
+    _AudioFormat("webm", "audio/webm", rb"\x1a\x45\xdf\xa3"),
+    _AudioFormat("aac", "audio/aac", rb"\xff[\xf0\xf1\xf8\xf9]"),  # mp3's pattern matches it too
+    _AudioFormat("mp3", "audio/mpeg", rb"ID3|\xff[\xe2-\xff]"),
 )
 # Delta Chat records AAC, which its older Android versions store without a container.
 _FORMAT_HINTS: Final = {
@@ -38,7 +49,6 @@ _FORMAT_HINTS: Final = {
     "m4a": "check that the server can decode AAC, which usually needs ffmpeg",
     "aac": "many servers reject raw AAC; update the app that recorded it",
 }
-_UNDECODABLE: Final = frozenset({200, 400, 415, 422, 500})  # whisper.cpp reports errors as 200
 
 
 class TranscriptionFailed(CommandFailed):
@@ -75,9 +85,9 @@ async def request_transcript(
         TranscriptionFailed: there is no transcript. `context` records whether anything was sent.
         PortRefused: the API key cannot be used.
     """
-    extension, media_type = _format_of(audio)
+    audio_format = _format_of(audio)
     boundary = secrets.token_hex(16)
-    body = _multipart_body(route, boundary, f"audio.{extension}", media_type, audio)
+    body = _multipart_body(route, boundary, audio_format, audio)
     headers = [("Content-Type", f"multipart/form-data; boundary={boundary}")]
     headers += [(key.header, key.value) for key in vault.injections(route.user, route.url, "POST")]
     try:
@@ -98,33 +108,27 @@ async def request_transcript(
         unreachable = "" if context.has_left else connection_problem(failure)
         why = f"the request to the transcription server failed: {failure.why}"
         raise TranscriptionFailed(why, unreachable=unreachable) from failure
-    with LoopShare().charged():
-        data = await without_secrets(vault.redactor(route.user, route.url), data)
-        try:
-            response = await long_json.read(data)
-        except MalformedInput:
-            response = None
-    if not isinstance(response, dict):
-        response = {}
+    response = await _read_object(data, vault.redactor(route.user, route.url))
     if status == HTTPStatus.OK and isinstance(response.get("text"), str):
         text = response["text"].encode(errors="replace").decode()  # JSON allows lone surrogates
         return TranscriptResponse(text, _duration(response))
-    why = f"the transcription server returned no transcript (HTTP {status}){_reason(response)}"
-    format_hint = _FORMAT_HINTS.get(extension) if status in _UNDECODABLE else None
+    why = f"the transcription server returned no transcript (HTTP {status})"
+    if (message := _error_message(response)) is not None:
+        why += f": {replace_unprintable(truncate(message, WHY_CHARS_MAX))}"
+    format_hint = _FORMAT_HINTS.get(audio_format.extension) if status in _UNDECODABLE else None
     raise TranscriptionFailed(why, hint=format_hint, status=status)
 
 
-def _format_of(audio: bytes) -> tuple[str, str]:
-    """Return the file extension and the media type of `audio`."""
-    for signature, extension, media_type in _SIGNATURES:
-        if signature.match(audio):
-            return extension, media_type
+def _format_of(audio: bytes) -> _AudioFormat:
+    for audio_format in _FORMATS:
+        if re.match(audio_format.signature, audio, re.DOTALL):
+            return audio_format
     hint = "send it as Ogg, MP3, M4A, WAV, FLAC or WebM"
     raise TranscriptionFailed("the recording is not in a known audio format", hint=hint)
 
 
 def _multipart_body(
-    route: TranscriptionConfig, boundary: str, name: str, media_type: str, audio: bytes
+    route: TranscriptionConfig, boundary: str, audio_format: _AudioFormat, audio: bytes
 ) -> bytes:
     # Whisper reports the billed duration in `verbose_json`, which OpenAI's other models reject.
     is_verbose = route.is_paid and "whisper" in route.model.lower()
@@ -134,8 +138,20 @@ def _multipart_body(
         fields["languages[]" if takes_list else "language"] = route.language
     start = f"--{boundary}\r\nContent-Disposition: form-data; name="
     head = "".join(f'{start}"{field}"\r\n\r\n{value}\r\n' for field, value in fields.items())
-    head += f'{start}"file"; filename="{name}"\r\nContent-Type: {media_type}\r\n\r\n'
+    head += f'{start}"file"; filename="audio.{audio_format.extension}"\r\n'
+    head += f"Content-Type: {audio_format.media_type}\r\n\r\n"
     return b"".join((head.encode(), audio, f"\r\n--{boundary}--\r\n".encode()))
+
+
+async def _read_object(data: bytes, redactor: Redactor) -> dict[str, Any]:
+    """Redact and parse a response body. Anything but a JSON object counts as an empty one."""
+    with LoopShare().charged():
+        data = await without_secrets(redactor, data)
+        try:
+            response = await long_json.read(data)
+        except MalformedInput:
+            return {}
+    return response if isinstance(response, dict) else {}
 
 
 def _duration(response: dict[str, Any]) -> float | None:
@@ -148,10 +164,7 @@ def _duration(response: dict[str, Any]) -> float | None:
     return None
 
 
-def _reason(response: dict[str, Any]) -> str:
-    """Return the server's error message with a leading colon, or an empty string."""
+def _error_message(response: dict[str, Any]) -> str | None:
     error = response.get("error") or response.get("detail")
     message = error.get("message") if isinstance(error, dict) else error
-    if not isinstance(message, str):
-        return ""
-    return f": {replace_unprintable(truncate(message, WHY_CHARS_MAX))}"
+    return message if isinstance(message, str) else None

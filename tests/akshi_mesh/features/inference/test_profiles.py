@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from akshi_mesh.features.inference import retries
+from akshi_mesh.features.inference import failures, retries
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.route_state import PAUSE_S
 from akshi_mesh.features.inference.router import Router
@@ -72,6 +72,22 @@ async def test_unavailable_model_is_skipped_temporarily(
     assert chosen(router) == ("small", "preferred")
 
 
+async def test_model_that_is_removed_and_added_again_starts_without_its_failures(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    router = router_of(PROFILE)
+
+    async def refuse(*_: object) -> None:
+        raise ActFailed(FaultCode.UNAVAILABLE, "it is not there")
+
+    monkeypatch.setattr(router, "ask", refuse)
+    with pytest.raises(ActFailed):
+        await ask(router)
+    router.change(RouterSpec((BIG,)))
+    router.change(RouterSpec((replace(SMALL, model="other"), BIG)), {"ann": PROFILE})
+    assert chosen(router) == ("small", "preferred")
+
+
 async def test_slow_model_is_skipped_for_fallback() -> None:
     async with serving(saying(HELLO)) as server:
         router = router_of(replace(PROFILE, max_latency_ms=60_000), server)
@@ -123,7 +139,7 @@ async def test_failed_prompt_uses_fallback_only_with_budget(
     [
         (ModelRefused(FaultCode.UNAVAILABLE, "sk-1", ProviderRefusal(401)), "key (HTTP 401)"),
         (ModelRefused(FaultCode.UNAVAILABLE, "sk-1", ProviderRefusal(429)), "quota (HTTP 429)"),
-        (retries.ProviderUnreachable("sk-1", None), "is unreachable"),
+        (failures.ProviderUnreachable("sk-1", None), "is unreachable"),
     ],
 )
 async def test_answer_of_the_fallback_names_the_outage(monkeypatch, autojump_clock, failure, why):

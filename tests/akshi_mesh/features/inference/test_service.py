@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from akshi_mesh.features.inference import retries
+from akshi_mesh.features.inference import failures, retries
 from akshi_mesh.features.inference.billing import PLAUSIBLE_FACTOR
 from akshi_mesh.features.inference.route_state import FAILURES_MAX
 from akshi_mesh.features.inference.router import Router
@@ -228,7 +228,7 @@ async def test_local_model_error_text_reaches_agent(error: object) -> None:
 @pytest.mark.parametrize("status", ["400 Bad Request", "401 Unauthorized", "302 Found"])
 async def test_provider_error_text_is_redacted(status: str) -> None:
     """No part of the secret remains, even where the text is truncated."""
-    text = "x" * (retries.MESSAGE_CHARS_MAX - len(KEY) // 2) + KEY
+    text = "x" * (failures.MESSAGE_CHARS_MAX - len(KEY) // 2) + KEY
     body = json.dumps({"error": {"message": text}}).encode()
     refusal = answer(body, "Location: http://127.0.0.1:1/", status=status)
     async with serving(saying(refusal)) as server:
