@@ -124,13 +124,15 @@ class NodeProcess:
 
     def kill(self) -> None:
         """Kill the process without warning, as in a crash."""
-        if self.process is not None and self.process.poll() is None:
-            self.process.send_signal(signal.SIGKILL)
-        self._reap()
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+            if self.process.stdout is not None:
+                self.process.stdout.close()
 
     def terminate(self) -> None:
         """Send SIGTERM without waiting for the process to exit."""
-        if self.process is not None and self.process.poll() is None:
+        if self.process is not None:
             self.process.terminate()
 
     def stop(self) -> None:
@@ -154,12 +156,6 @@ class NodeProcess:
 
     def _options(self) -> list[str]:
         return ["--home", str(self.home.path), "-c", str(self.config)]
-
-    def _reap(self) -> None:
-        if self.process is not None:
-            self.process.wait()
-            if self.process.stdout is not None:
-                self.process.stdout.close()
 
     def _read_stderr(self, stream: IO[bytes]) -> None:
         with stream:
@@ -189,7 +185,7 @@ def running_nodes(
             on_step(f"{node.name} is ready")
         yield
     finally:
-        with _ignoring_sigint():
+        with _handling([signal.SIGINT], signal.SIG_IGN):  # Ctrl-C must not leave a node running.
             for node in nodes:
                 node.terminate()
             for node in nodes:
@@ -214,25 +210,21 @@ def ended_by_signals() -> Iterator[None]:
             signal.signal(later, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    before = {number: signal.signal(number, interrupt) for number in handled}
-    try:
+    with _handling(handled, interrupt):
         yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
 
 
 @contextlib.contextmanager
-def _ignoring_sigint() -> Iterator[None]:
-    """Ignore Ctrl-C within the block, so that the cleanup stops all nodes."""
-    if threading.current_thread() is not threading.main_thread():
+def _handling(
+    signals: Sequence[signal.Signals], handler: Callable[..., None] | signal.Handlers
+) -> Iterator[None]:
+    """Install `handler` within the block, unless this is a thread that signals never reach."""
+    with contextlib.ExitStack() as restore:
+        if threading.current_thread() is threading.main_thread():
+            for number in signals:
+                previous = signal.signal(number, handler)
+                restore.callback(signal.signal, number, previous)
         yield
-        return
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, before)
 
 
 def leash() -> tuple[str, ...]:

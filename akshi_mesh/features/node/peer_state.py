@@ -29,14 +29,7 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
     if isinstance(failure, Unanswered) and failure.address:
         return _explain_unanswered(node, link, Address.parse(failure.address))
     if isinstance(failure, PortClosed) and failure.address:
-        remedy = f"{RunOn.OTHER_MACHINE} akshi-node run --detach"
-        has_never_linked = node.mesh.support.release_of(link.peer) is None
-        if has_never_linked:  # it may listen only on loopback
-            address = Address.parse(failure.address)
-            listen = address if address.is_local else WildcardAddress("", address.port)
-            remedy += f" --listen {listen} --keep"
-        hint = f"{link.hint}; if its address has changed: {_new_address_command(node, link)}"
-        return replace(link, cause="refused", hint=hint, remedy=remedy)
+        return _explain_closed_port(node, link, Address.parse(failure.address))
     if isinstance(failure, NoAddressAnswers):
         return replace(link, cause="silent", remedy=CHECK_MACHINE if failure.address else None)
     return link
@@ -45,7 +38,11 @@ def explain(node: NodeContext, link: LinkInfo) -> LinkInfo:
 def condition_of(
     link: LinkInfo | None, *, cause: LinkCause, entries_behind: int | None
 ) -> PeerCondition:
-    """Summarize a peer's state. `entries_behind` is None if no journal has been compared."""
+    """Summarize a peer's state.
+
+    `link` is None if this node is not trying to connect, `cause` is empty if there is no problem,
+    and `entries_behind` is None if no journal has been compared.
+    """
     if link is None:
         return "unreachable" if cause == "other" else "idle"
     if link.state != "up":
@@ -68,6 +65,16 @@ def _explain_storage(node: NodeContext, link: LinkInfo) -> LinkInfo:
         why = f"the disk of {name} is full, so it accepts nothing"
         hint = f"free disk space on {name}"
     return replace(link, cause="disk", last_failure=why, hint=hint)
+
+
+def _explain_closed_port(node: NodeContext, link: LinkInfo, address: Address) -> LinkInfo:
+    remedy = f"{RunOn.OTHER_MACHINE} akshi-node run --detach"
+    has_never_linked = node.mesh.support.release_of(link.peer) is None
+    if has_never_linked:  # it may listen only on loopback
+        listen = address if address.is_local else WildcardAddress("", address.port)
+        remedy += f" --listen {listen} --keep"
+    hint = f"{link.hint}; if its address has changed: {_new_address_command(node, link)}"
+    return replace(link, cause="refused", hint=hint, remedy=remedy)
 
 
 def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> LinkInfo:

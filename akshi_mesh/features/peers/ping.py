@@ -29,6 +29,23 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         raise Denied(
             f"could not ping {name}: it is not trusted", hint=f"akshi-node trust add {did}"
         )
+    trip_s = await _round_trip_s(node, key, name)
+    # The peer list also knows the relay in use, and why a peer that responds may refuse work.
+    peers = await node.call(node_operations.peers)
+    peer = next((peer for peer in peers if peer["did"] == did), None)
+    if peer is None:
+        raise PeerSilent(f"{name} closed the link", hint="akshi-node peers")
+    return PingAnswer(
+        did=did,
+        name=name,
+        round_trip_ms=round(trip_s * 1000, 1),
+        path=f"through {peer['via']}" if peer["via"] else _direct_path(node.links.info(key)),
+        why=peer["why"],
+        hint=peer["hint"],
+    )
+
+
+async def _round_trip_s(node: NodeContext, key: bytes, name: str) -> float:
     has_address = bool(node.addresses.addresses(key, trio.current_time()))
     may_be_relayed = node.links.has_neighbours
     if not (has_address or may_be_relayed or node.links.is_linked(key)):
@@ -36,7 +53,7 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         raise PeerSilent(f"could not reach {name}: {missing}", hint=missing.hint or "")
     try:
         with trio.fail_after(PING_S):
-            trip_s = await node.links.ping(key)
+            return await node.links.ping(key)
     except trio.TooSlowError:
         why = f"could not reach {name}: no answer within {PING_S:g} s"
         raise PeerSilent(why, hint="check that the other machine is on") from None
@@ -44,19 +61,6 @@ async def ping(node: NodeContext, who: str) -> PingAnswer:
         link = node.links.info(key)
         why = f"could not reach {name}: {link.last_failure or failure}"
         raise PeerSilent(why, hint=link.hint or failure.hint or "") from failure
-    # The peer list also knows the relay in use, and why a peer that responds may refuse work.
-    for peer in await node.call(node_operations.peers):
-        if peer["did"] == did:
-            path = f"through {peer['via']}" if peer["via"] else _direct_path(node.links.info(key))
-            return PingAnswer(
-                did=did,
-                name=name,
-                round_trip_ms=round(trip_s * 1000, 1),
-                path=path,
-                why=peer["why"],
-                hint=peer["hint"],
-            )
-    raise PeerSilent(f"{name} closed the link", hint="akshi-node peers")
 
 
 def _direct_path(link: LinkInfo) -> str:

@@ -155,7 +155,7 @@ def install_unit(session: Session, config: "Config") -> None:
 
 def require_replaceable(session: Session, config: "Config") -> None:
     """Raise Refused if the node is running, and a service with `config` cannot take over."""
-    why = ""
+    why = None
     if handover.is_detached(session.home):
         why = handover.obstacle(session, config, _missing_variables(config))
     elif session.home.is_held() and not unit_path(session.home).exists():

@@ -26,8 +26,8 @@ def is_detached(home: "Home") -> bool:
     return bool(_options(home) & _DETACH)
 
 
-def obstacle(session: Session, config: "Config", missing_variables: Sequence[str]) -> str:
-    """Return why a service with `config` cannot replace the detached node, or an empty string.
+def obstacle(session: Session, config: "Config", missing_variables: Sequence[str]) -> str | None:
+    """Return why a service with `config` cannot replace the detached node, or None if it can.
 
     `missing_variables` are the environment variables that `config` needs and the service lacks.
     """
@@ -46,7 +46,7 @@ def obstacle(session: Session, config: "Config", missing_variables: Sequence[str
         return f"the node's key has a passphrase, so the service needs {FILE_VARIABLE}"
     if session.call(spend.show).forced:
         return f"the service would not inherit {spend.SWITCH_VARIABLE}"
-    return ""
+    return None
 
 
 def _options(home: "Home") -> set[str]:
