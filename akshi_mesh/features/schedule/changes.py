@@ -21,7 +21,7 @@ from akshi_mesh.features.schedule.port import LISTED_MAX, PENDING_MAX, AgentSche
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, Rule, StoredSchedule, combined_label
 from akshi_mesh.features.schedule.undoing import ScheduleChange
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.assistant.schedule_changes import REMINDER, ScheduleReport, ScheduleSearch
+from sandbox.capabilities.assistant.schedule_changes import ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_target import format_target
@@ -75,7 +75,8 @@ class ScheduleChanges:
             with suppress(MalformedInput):
                 change = self._plan(found[0], when)
                 if not self._changes_nothing(change):
-                    return ScheduleSearch(_target(change), label, _is_snooze(change))
+                    is_reminder = change.schedule.kind == "remind"
+                    return ScheduleSearch(_target(change), label, _is_snooze(change), is_reminder)
         return ScheduleSearch("", label)
 
     @refuse_without_storage()
@@ -241,13 +242,10 @@ def _is_snooze(change: ScheduleChange) -> bool:
 
 
 def _target(change: ScheduleChange) -> str:
-    """Name a schedule for an approval request.
-
-    A reminder's name must start with REMINDER, by which the sandbox tells it from a task.
-    """
+    """Name a schedule for an approval request."""
     schedule = change.schedule
     if _is_snooze(change):
-        return f"{REMINDER}{schedule.name}, snoozed"
+        return f"reminder {schedule.name}, snoozed"
     return format_target(schedule.kind, schedule.name, _quoted(schedule.text))
 
 

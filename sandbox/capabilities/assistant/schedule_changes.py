@@ -36,7 +36,6 @@ from sandbox.rules.time_zone import zone_of_place
 if TYPE_CHECKING:
     from sandbox.ports import Ports, TaskRun
 
-REMINDER: Final = "reminder "  # starts the target of a call that affects a reminder
 _SCHEDULES_RUN: Final = "inference.schedule"  # the risk field of `AddRun`
 
 
@@ -47,11 +46,13 @@ class ScheduleSearch(NamedTuple):
         target: Names the schedule that would change. Empty if none would.
         label: The data flow label of all schedules that were searched.
         is_snooze: The change would only add a copy of a reminder that has fired.
+        is_reminder: The schedule is a reminder, so it runs no task.
     """
 
     target: str
     label: Label
     is_snooze: bool = False
+    is_reminder: bool = False
 
 
 class ScheduleReport(NamedTuple):
@@ -152,11 +153,11 @@ class CancelMatch(ScheduleCall):
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
         try:
-            target = self._changes(ports).search(agent, self.words, self.when).target
+            found = self._changes(ports).search(agent, self.words, self.when)
         except PortRefused as refused:
             return CallPreview(problem=refused.fault)
-        moves_task = self.when is not None and target and not target.startswith(REMINDER)
-        return CallPreview(target=target, fields=(_SCHEDULES_RUN,) if moves_task else ())
+        moves_task = self.when is not None and found.target and not found.is_reminder
+        return CallPreview(target=found.target, fields=(_SCHEDULES_RUN,) if moves_task else ())
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
         verdict = ScheduleCall.decide(self, agent, state)

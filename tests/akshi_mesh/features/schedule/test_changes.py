@@ -163,7 +163,7 @@ def test_several_matches_or_none_change_nothing_and_are_listed(agent):
 
 def test_other_agents_schedules_are_not_found(agent):
     agent.add("Call mom", "Monday", label=NOTES)
-    assert agent.changes.search("other", "mom", None) == ("", CLEAN, False)
+    assert agent.changes.search("other", "mom", None) == ("", CLEAN, False, False)
 
 
 @pytest.mark.parametrize("words", ["mom", "bank", "nobody"])
