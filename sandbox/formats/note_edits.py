@@ -4,53 +4,32 @@ An ambiguous or partial match is refused. Functions then raise MalformedInput wi
 model, which never quotes the note, because its content may be private.
 """
 
-import operator
 import re
 import unicodedata
 from bisect import bisect_left
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import takewhile
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 from sandbox.errors import MalformedInput
+from sandbox.formats.note_items import are_items, as_items, is_ticked, name_of, split_line, ticked
 from sandbox.formats.note_outline import Item, NoteSection, sections_of, visible_lines
-from sandbox.formats.note_text import (
-    LIST_ITEM,
-    NoteText,
-    Splice,
-    as_next_item,
-    indent_of,
-    strip_endings,
-)
+from sandbox.formats.note_passages import common_prefix_length, replace_passage
+from sandbox.formats.note_text import LIST_ITEM, NoteText, Splice, indent_of, strip_endings
 
 SPLICES_MAX: Final = 100  # per edit, because undoing it searches the note for each splice
-_MATCHES_MAX: Final = 200  # occurrences of `old` that are examined
 _LABEL_LEVEL: Final = 7  # a list's label acts as a heading below Markdown's six levels
-# Curly quotes, non-breaking spaces, and letters whose lowercase form has another length or varies.
-_LOOKALIKES: Final = str.maketrans(
-    "\u2018\u2019\u02bc\u201c\u201d\u201e\u00a0\u202f\u0130\u03c2", "'''\"\"\"  i\u03c3"
-)
-_BOX: Final = re.compile(r"\[.\](?:[ \t]+|$)")  # note apps have more states than [ ] and [x]
-_MARKUP: Final = re.compile(r"[\s*_~`\[\]]+")
-_NOT_AN_ITEM: Final = re.compile(r"$|[\s>|]|#+\s|```|~~~|---")
+_HEADING: Final = re.compile(r"#{1,6} ")
 _RULE: Final = re.compile(r"[-*_ ]*")  # a horizontal rule or a blank line
 _TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new table
 _FOOTER_RULE: Final = re.compile(r"[-*_]{3,} *")
 _FOOTER_LINES_MAX: Final = 4  # more lines below a horizontal rule are content, not a footer
-_TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")
+_TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")  # `#a #b`, or a spacer
+# `[[note]]` or `[text](url)`
 _LINK: Final = re.compile(r"\[\[[^\[\]]*\]\] *|\[[^\[\]]*\]\([^\s\[\]()]*\) *")
+_SPACE_NOT_BETWEEN_DIGITS: Final = re.compile(r"(?<!\d) | (?!\d)")
 _SENTENCE_ENDS: Final = (".", "!", "?", "\u3002")
 _NAME_A_HEADING: Final = "read the note, and set `heading` to the title above the right list"
-
-
-class _LineParts(NamedTuple):
-    """A line split into its list marker (with indentation), checkbox and text."""
-
-    marker: str
-    box: str
-    words: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,13 +56,13 @@ class Outline:
         Lines that can be items continue the section's first list. Other text goes at its end.
         """
         added = self.note.normalize(text).split("\n")
-        if re.match(r"#{1,6} ", text):
+        if _HEADING.match(text):
             section = self._without_footer(self._with_subsections(heading)[-1])
             title = self._section_named(heading).title if heading else ""
             return self._append_to(section, added), title
         section = self._section_named(heading) if heading else self._default_section()
         lists = self._lists(section)
-        if not _are_items(added):
+        if not are_items(added):
             return self._append_to(section, added), section.title
         if not lists:
             return self._first_items(section, added), section.title
@@ -94,7 +73,7 @@ class Outline:
         is_prose = _is_sentence(text) and any(map(_is_sentence, rest))
         if is_prose:  # it continues the text below the list
             return self._append_to(section, added), section.title
-        items = _as_items(added, self.lines[last.start])
+        items = as_items(added, self.lines[last.start])
         return Splice(last.end, (), self.note.with_endings(items)), section.title
 
     def marking(self, tick: Sequence[str], remove: Sequence[str], heading: str) -> list[Splice]:
@@ -106,8 +85,8 @@ class Outline:
         changed: dict[int, str | None] = {}  # new lines by index; None removes the line
         for name in tick:
             item = self._item(by_name, name, prefers_open=True)
-            if not _is_ticked(self.lines[item.start]):
-                changed[item.start] = _ticked(self.lines[item.start])
+            if not is_ticked(self.lines[item.start]):
+                changed[item.start] = ticked(self.lines[item.start])
         for name in remove:
             item = self._item(by_name, name, prefers_open=False)
             changed |= dict.fromkeys(range(item.start, item.end))
@@ -122,16 +101,10 @@ class Outline:
         text = "".join(f"{line}\n" for line in self.lines[first_line : sections[-1].end])
         old = self.note.normalize(old).strip("\n")
         new = self.note.normalize(new).strip("\n")
-        match_start = _only_match(text, old, needs_whole_lines=not new.strip())
-        match_end = match_start + len(old)
-        # Widen the match to whole lines. These are offsets in `text`; `start` is a line number.
-        lines_start = text.rfind("\n", 0, match_start) + 1
-        lines_end = text.index("\n", match_end)
-        start = first_line + text.count("\n", 0, lines_start)
-        removed = text[lines_start:lines_end].split("\n")
-        respelled = _keep_spelling(new, old, found=text[match_start:match_end])
-        replaced = _joined(text[lines_start:match_start], respelled) + text[match_end:lines_end]
-        added = replaced.split("\n") if new.strip() else []
+        passage = replace_passage(text, old, new)
+        start = first_line + passage.start
+        removed = passage.removed
+        added = passage.added
         if added == removed:
             raise MalformedInput("nothing to change: the note already says that")
         if len(added) == len(removed):
@@ -141,7 +114,7 @@ class Outline:
         return [self._smallest_splice(start, removed, added, items)]
 
     def _smallest_splice(
-        self, start: int, removed: list[str], added: list[str], items: Sequence[Item]
+        self, start: int, removed: Sequence[str], added: Sequence[str], items: Sequence[Item]
     ) -> Splice:
         """Replace the lines `removed` at `start` with `added`, keeping their common lines."""
         same = common_prefix_length(removed, added)
@@ -238,9 +211,9 @@ class Outline:
         others = [self.lines[other.items[0].start] for other in self.sections if other.items]
         has_prose = any(line[:1].isalnum() for line in self.lines[section.body : end])
         if title:  # in Logseq, a heading is itself an item, and its list is indented below it
-            added = _as_items(added, f"{title['indent']}\t-")
+            added = as_items(added, f"{title['indent']}\t-")
         elif others and not has_prose and not others[0].lstrip()[0].isdigit():
-            added = _as_items(added, others[0])
+            added = as_items(added, others[0])
         return self._append_to(section, added)
 
     def _append_to(self, section: NoteSection, added: Sequence[str]) -> Splice:
@@ -252,7 +225,7 @@ class Outline:
         above = self.lines[end - 1] if end else ""
         is_row = above.startswith("|") and added[0].startswith("|")
         is_item = bool(LIST_ITEM.fullmatch(added[0]))
-        is_text_below_text = not section.items and _are_items(added)
+        is_text_below_text = not section.items and are_items(added)
         if above.strip() and not (is_row or is_item or is_text_below_text):
             added = ["", *added]
         if not is_item and "".join(self.lines[end : end + 1]).strip():
@@ -300,7 +273,7 @@ class Outline:
                 f"nothing was changed: no list item is called {name!r}; give its whole text"
             )
         if prefers_open:
-            items = [item for item in items if not _is_ticked(self.lines[item.start])] or items[:1]
+            items = [item for item in items if not is_ticked(self.lines[item.start])] or items[:1]
         exact = [item for item in items if self.lines[item.start].strip() == name.strip()]
         if len(exact or items) > 1:
             raise MalformedInput(
@@ -324,58 +297,6 @@ class Outline:
         return [Splice(*run) for run in runs]
 
 
-def name_of(line: str) -> str:
-    """Return a line's text for matching, without its marker, checkbox, case and markup.
-
-    >>> name_of("  * [x] **Mum\u2019s**  gift"), name_of("mum's gift")
-    ("mum's gift", "mum's gift")
-    """
-    words = _split(line.strip()).words
-    return _MARKUP.sub(" ", _folded(unicodedata.normalize("NFC", words))).strip()
-
-
-def summary_of_ticks(removed: Sequence[str], added: Sequence[str]) -> str:
-    """Describe a change that only ticks off and removes several lines. Return "" for any other."""
-    unmatched = Counter(added)  # each added line must be the ticked form of a removed line
-    tickable = Counter(_ticked(line) for line in removed if line not in unmatched)
-    if len(removed) < 2 or not unmatched <= tickable:
-        return ""
-    words: dict[str, list[str]] = {"removed": [], "ticked off": []}
-    for line in filter(str.strip, removed):
-        verb = "ticked off" if unmatched[_ticked(line)] > 0 else "removed"
-        unmatched[_ticked(line)] -= 1
-        words[verb].append(_split(line).words.strip())
-    return ", and ".join(
-        f"{verb} {len(names)}: {'; '.join(names)}" for verb, names in words.items() if names
-    )
-
-
-def _split(line: str) -> _LineParts:
-    item = LIST_ITEM.fullmatch(line)
-    marker = line[: item.start("box" if item["box"] else "words")] if item else ""
-    box = _BOX.match(line, len(marker))
-    return _LineParts(marker, box[0] if box else "", line[box.end() if box else len(marker) :])
-
-
-def _is_marker(text: str) -> bool:
-    return not _split(text).words.strip()
-
-
-def _is_ticked(line: str) -> bool:
-    return _split(line).box.lower().startswith("[x]")
-
-
-def _ticked(line: str) -> str:
-    marker, box, words = _split(line)
-    return f"{marker}[x]{box[3:] or ' '}{words}"
-
-
-def _folded(text: str) -> str:
-    """Normalize letter case and quotes. Every character keeps its offset."""
-    # `lower` turns a capital sigma at the end of a word into a final sigma again.
-    return text.translate(_LOOKALIKES).lower().replace("\u03c2", "\u03c3")
-
-
 def _bare_title(title: str) -> str:
     return title.strip().lstrip("-# ")
 
@@ -383,114 +304,9 @@ def _bare_title(title: str) -> str:
 def _title_key(title: str) -> str:
     """Reduce a heading to its letters and numbers, so that "to-do" finds "To do:"."""
     spaced = "".join(c if unicodedata.category(c)[0] in "LMN" else " " for c in name_of(title))
-    return re.sub(r"(?<!\d) | (?!\d)", "", " ".join(spaced.split())) or _bare_title(title)
+    return _SPACE_NOT_BETWEEN_DIGITS.sub("", " ".join(spaced.split())) or _bare_title(title)
 
 
 def _is_sentence(text: str) -> bool:
-    return text.rstrip().endswith(_SENTENCE_ENDS) and not _split(text.partition("\n")[0]).marker
-
-
-def _are_items(lines: Sequence[str]) -> bool:
-    """Return whether `lines` can be list items, with indented lines as their children."""
-    outer = [lines[0], *(line for line in lines[1:] if not indent_of(line))]
-    return not any(map(_NOT_AN_ITEM.match, outer))
-
-
-def _as_items(lines: Sequence[str], template_line: str) -> list[str]:
-    """Format `lines` as items that continue the list item `template_line`."""
-    template = LIST_ITEM.fullmatch(template_line)
-    assert template is not None, "only list items are used as templates"
-    items = []
-    count = 0
-    for line in lines:
-        if indent_of(line):
-            items.append(template["indent"] + line)
-        else:
-            count += 1
-            items.append(as_next_item(template, line, count))
-    return items
-
-
-def _only_match(text: str, old: str, *, needs_whole_lines: bool) -> int:
-    """Return the offset of the single best match for `old` in `text`.
-
-    A match of whole lines beats a partial match, and then an exact spelling beats a similar one.
-    """
-    folded = _folded(text)
-    wanted = _folded(old)
-    by_rank: dict[tuple[bool, bool], list[int]] = {}
-    problem = "the note does not contain `old`; read it, and copy the passage"
-    for at in _occurrences(folded, wanted):
-        end = at + len(old)
-        before = text[text.rfind("\n", 0, at) + 1 : at]
-        after = text[end : text.index("\n", end)]
-        is_whole_start = _is_marker(before)
-        is_whole_end = not after.strip()
-        last_line = text[text.rfind("\n", 0, end) + 1 : end + 1]
-        starts_within_item = not is_whole_start and _split(before).marker
-        ends_within_item = not is_whole_end and _split(last_line).marker
-        cuts_item = starts_within_item or ends_within_item
-        cuts_word = _is_one_word(before[-1:] + old[0]) or _is_one_word(old[-1] + after[:1])
-        is_partial = not (is_whole_start and is_whole_end)
-        if cuts_item or cuts_word or (is_partial and needs_whole_lines):
-            problem = "`old` is only a part of an item or word; give its whole line"
-        else:
-            is_respelled = text[at:end] != old
-            by_rank.setdefault((is_partial, is_respelled), []).append(at)
-    if not by_rank:
-        raise MalformedInput(problem)
-    best, *others = by_rank[min(by_rank)]
-    if others:
-        raise MalformedInput("`old` occurs more than once; give its whole line, or the heading")
-    return best
-
-
-def _occurrences(text: str, part: str) -> Iterator[int]:
-    """Yield each offset of `part` in `text`. A blank `part` has none."""
-    if not part.strip():
-        return
-    at = -1
-    for _ in range(_MATCHES_MAX):
-        at = text.find(part, at + 1)
-        if at < 0:
-            return
-        yield at
-    raise MalformedInput("`old` occurs too often; give its whole line, or the heading")
-
-
-def _is_one_word(pair: str) -> bool:
-    """Return whether two characters belong to one word. Chinese and Japanese have no spaces."""
-    return len(pair) == 2 and all(
-        unicodedata.category(letter)[0] in "LMN" and unicodedata.east_asian_width(letter) != "W"
-        for letter in pair
-    )
-
-
-def common_prefix_length(first: Sequence[str], second: Sequence[str]) -> int:
-    """Return the length of the common prefix."""
-    return len(list(takewhile(bool, map(operator.eq, first, second))))
-
-
-def _keep_spelling(new: str, old: str, found: str) -> str:
-    """Return `new`, but where it repeats `old`, use the note's own spelling of it, `found`.
-
-    `found` differs from `old` only in case and quotes, so it has the same length. The repeated part
-    is all of `old`, or else the ending that `old` and `new` share. It must not split a word.
-    """
-    size = len(old) if old in new else common_prefix_length(old[::-1], new[::-1])
-    repeated_from = len(old) - size
-    start = new.rfind(old[repeated_from:])
-    end = start + size
-    if any(_is_one_word(new[at - 1 : at + 1]) for at in (start, end)):
-        return new
-    return new[:start] + found[repeated_from:] + new[end:]
-
-
-def _joined(before: str, new: str) -> str:
-    """Join the start of a line and `new`, without a second list marker or box."""
-    marker, _, words = _split(before)
-    new_marker, new_box, new_words = _split(new.partition("\n")[0])
-    if marker and not words and (new_marker or new_box):
-        box = new_box or before[len(marker) :]
-        return marker + box + new_words + new[len(new_marker + new_box + new_words) :]
-    return before + new
+    first_line = text.partition("\n")[0]
+    return text.rstrip().endswith(_SENTENCE_ENDS) and not split_line(first_line).marker

@@ -6,7 +6,8 @@ from typing import Final
 from akshi_mesh.features.documents.notes.names import NOTE_SUFFIXES
 from sandbox.capabilities.assistant.notes import Kind, NoteChange
 from sandbox.capabilities.confirmations import UndoableChange
-from sandbox.formats.note_edits import common_prefix_length, summary_of_ticks
+from sandbox.formats.note_items import summary_of_ticks
+from sandbox.formats.note_passages import common_prefix_length
 from sandbox.formats.note_text import Splice, strip_endings
 from sandbox.formats.plain_text import truncate
 

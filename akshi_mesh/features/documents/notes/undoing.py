@@ -21,7 +21,8 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from sandbox.errors import MalformedInput
-from sandbox.formats.note_edits import Outline, name_of
+from sandbox.formats.note_edits import Outline
+from sandbox.formats.note_items import name_of
 from sandbox.formats.note_outline import NoteSection, TooComplex
 from sandbox.formats.note_text import NoteText, Splice, indent_of, strip_endings
 
