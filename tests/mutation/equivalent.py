@@ -276,7 +276,7 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the folder would add no bit; the operand only saves checking the path",
     ),
-    ("sandbox/rules/undoable.py", "_indented", "constant changed"): (
+    ("sandbox/rules/note_blocks.py", "_indented", "constant changed"): (
         1,
         "a tab in the first four columns fills them at any width from 4",
     ),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandbox.rules import undoable
+from sandbox.rules import note_blocks, undoable
 from sandbox.rules.labels import CLEAN, SPEECH, Label, LabelRules
 from sandbox.rules.undoable import NOTICE_MS, FolderReader, ShownSize
 
@@ -162,4 +162,4 @@ def test_opening_fence_belongs_to_its_block():
 def test_overlapping_blocks_visit_each_line_once():
     """Otherwise a note with many kinds of tags would take quadratic time."""
     lines = ["<a>", "<b>", "</b><c>", "", "</a>", "</c>"]
-    assert list(undoable._between_marks(lines)) == list(range(len(lines)))
+    assert list(note_blocks._between_marks(lines)) == list(range(len(lines)))
