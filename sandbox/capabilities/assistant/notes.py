@@ -232,9 +232,18 @@ class _WriteCall(HostCall):
             is_wide=context.agent.behaviors.has_wide_note_exceptions,
             has_read_untrusted=_has_read_untrusted(context),
         )
-        mask = secrets_mask(context)
-        request = WriteRequest(self.kind, root, name, self.old, self.new, mask, exceptions)
-        request = replace(request, heading=self.heading, tick=self.tick, remove=self.remove)
+        request = WriteRequest(
+            self.kind,
+            root,
+            name,
+            old=self.old,
+            new=self.new,
+            mask=secrets_mask(context),
+            exceptions=exceptions,
+            heading=self.heading,
+            tick=self.tick,
+            remove=self.remove,
+        )
         context.charge(THREAD_MS)
         return _Plan(request, await _port(context).plan(context.task, request))
 
@@ -270,12 +279,7 @@ class _WriteCall(HostCall):
             self.prepared.plan = await self._plan(context)
             _require_still_free(context, self.prepared.plan)
         plan = self.prepared.plan
-        # Only a change that would otherwise have needed approval counts against the task's limit.
-        is_steered = _has_read_untrusted(context)
-        change = replace(plan.change, is_undoable=is_steered and plan.change.is_undoable)
-        if change.is_undoable or not (is_steered and _is_exempt(context, plan)):
-            change = replace(change, exemption=None)
-        await port.write(context.task, context.number, plan.request, change)
+        await port.write(context.task, context.number, plan.request, _as_counted(context, plan))
         return json_response(None)
 
 
@@ -300,6 +304,15 @@ def _reach(context: CallContext, plan: _Plan) -> Reach:
     return Reach.SENDS if may_leak else Reach.CHANGES
 
 
+def _as_counted(context: CallContext, plan: _Plan) -> NoteChange:
+    """Return the change with only the rule that spared it an approval, whose limit it then uses."""
+    if not _has_read_untrusted(context):
+        return replace(plan.change, is_undoable=False, exemption=None)
+    if plan.change.is_undoable or not _is_exempt(context, plan):
+        return replace(plan.change, exemption=None)
+    return plan.change
+
+
 def _require_still_free(context: CallContext, plan: _Plan) -> None:
     """Refuse a write that was planned again after a crash, if it would now need approval.
 
@@ -307,8 +320,8 @@ def _require_still_free(context: CallContext, plan: _Plan) -> None:
     differ now.
     """
     rules = context.agent.labels
-    exit = Egress(_reach(context, plan), PLACE)
-    if rules and rules.ask_less and objection(rules, _label(context), exit):
+    egress = Egress(_reach(context, plan), PLACE)
+    if rules and rules.ask_less and objection(rules, _label(context), egress):
         raise ActFailed(FaultCode.INVALID, "the write was interrupted; make the same call again")
 
 

@@ -43,16 +43,36 @@ class Draft:
 
 
 @dataclass(frozen=True, slots=True)
+class _Edit:
+    """The passages that a write changes, and their heading if they share one."""
+
+    splices: Sequence[Splice]
+    heading: str = ""
+    exemption: Exemption | None = None
+
+    @property
+    def removed(self) -> list[str]:
+        return [line for splice in self.splices for line in strip_endings(splice.removed)]
+
+    @property
+    def added(self) -> list[str]:
+        return [line for splice in self.splices for line in strip_endings(splice.added)]
+
+
+@dataclass(frozen=True, slots=True)
 class Planner:
     """Plans writes, and keeps them out of the node's `home` and the workspaces of its `agents`.
 
-    `open_to_others` names the agents that other people may call. It is None unless the task may
-    make undoable changes without approval.
+    Attributes:
+        may_skip_approval: Whether the task may make undoable changes without approval. If not, no
+            change is marked as undoable.
+        open_to_others: The names of the agents that other people may call.
     """
 
     agents: Collection[AgentSpec]
     home: str
-    open_to_others: Collection[str] | None = None
+    may_skip_approval: bool = False
+    open_to_others: Collection[str] = ()
 
     def file(self, root: str, path: str) -> FolderFile:
         """Return the file at `path` in `root`, with the home and the workspaces protected."""
@@ -67,49 +87,45 @@ class Planner:
         data = file.read(NOTE_BYTES_MAX)
         note = NoteText.decode(data or b"")
         if request.kind == "append":
-            splices, heading, exemption = _appending(note, request, is_new=data is None)
+            edit = _appending(note, request, is_new=data is None)
         elif data is None:
             raise MalformedInput("there is no such note")
         elif request.mask is not None and request.mask.cover(data) != data:
             # Matching would reveal the secret, and changing a part of it would unmask the rest.
             raise MalformedInput("the note contains one of the node's secrets")
         else:
-            splices, heading = _editing(note, request)
-            exemption = request.exceptions.for_edit(*_lines_of(splices), Path(path).stem)
-        removed, added = _lines_of(splices)
-        after = note.spliced(*splices)
+            edit = _editing(note, request)
+            exemption = request.exceptions.for_edit(edit.removed, edit.added, Path(path).stem)
+            edit = replace(edit, exemption=exemption)
+        after = note.spliced(*edit.splices)
         change = NoteChange(
             path,
-            old=displayable(removed),
-            new=displayable(added),
-            heading=displayable([heading]),
+            old=displayable(edit.removed),
+            new=displayable(edit.added),
+            heading=displayable([edit.heading]),
             is_new=data is None,
-            exemption=exemption,
+            exemption=edit.exemption,
             changes_urls=changes_loaded_urls(note.text, after.text),
         )
-        draft = Draft(file, digest_of(data), after.encode(), list(reversals_of(note, splices)))
+        draft = Draft(file, digest_of(data), after.encode(), list(reversals_of(note, edit.splices)))
         change = self._with_folder_labels(change, file)
-        if self.open_to_others is None:  # it does not matter whether the change is undoable
-            return change, draft
-        readers = readers_of(_real_path(file), self.agents, self.open_to_others)
-        is_undoable = (
-            undoable.covers_folder(
-                readers, is_trusted=change.is_trusted, is_public=change.is_public
-            )
-            and undoable.covers_text(
-                strip_endings(note.lines),
-                strip_endings(after.lines),
-                [path, *removed, *added],
-                changes_urls=change.changes_urls,
-            )
+        if (
+            self.may_skip_approval
+            and self._has_safe_readers(change, file)
+            and _is_plain_text(change, edit, note, after)
             and _is_reversible(draft, data)
-        )
-        draft = replace(draft, diff=diff_of(change, splices))
-        return replace(change, is_undoable=is_undoable), draft
+        ):
+            change = replace(change, is_undoable=True)
+            draft = replace(draft, diff=diff_of(change, edit.splices))
+        return change, draft
 
-    def plan_attachment(
-        self, root: str, attachment: Attachment, data: bytes
-    ) -> tuple[NoteChange, Draft]:
+    def _has_safe_readers(self, change: NoteChange, file: FolderFile) -> bool:
+        readers = readers_of(_real_path(file), self.agents, self.open_to_others)
+        return undoable.covers_folder(
+            readers, is_trusted=change.is_trusted, is_public=change.is_public
+        )
+
+    def plan_attachment(self, root: str, attachment: Attachment) -> NoteChange:
         """Plan to store an attachment under a name that is free, such as "bill (2).pdf"."""
         wanted = name = attachment.stored_name()
         number = 1
@@ -120,7 +136,7 @@ class Planner:
         file.read()  # raises MalformedInput if the folder is protected
         exemption = Exemption(ExemptionReason.OWN_FILE) if attachment.is_own else None
         change = NoteChange(file.path, old="", new=attachment.name, exemption=exemption)
-        return self._with_folder_labels(change, file), Draft(file, before=NO_FILE, data=data)
+        return self._with_folder_labels(change, file)
 
     def _with_folder_labels(self, change: NoteChange, file: FolderFile) -> NoteChange:
         """Add whether any agent lists a folder that contains `file` as trusted or public."""
@@ -138,6 +154,15 @@ def _real_path(file: FolderFile) -> Path:
     return Path(os.path.realpath(file.root), file.path)
 
 
+def _is_plain_text(change: NoteChange, edit: _Edit, before: NoteText, after: NoteText) -> bool:
+    return undoable.covers_text(
+        strip_endings(before.lines),
+        strip_endings(after.lines),
+        [change.below, *edit.removed, *edit.added],
+        changes_urls=change.changes_urls,
+    )
+
+
 def _is_reversible(draft: Draft, before: bytes | None) -> bool:
     """Return whether undoing `draft` would restore every byte of the file."""
     try:
@@ -147,10 +172,8 @@ def _is_reversible(draft: Draft, before: bytes | None) -> bool:
         return False
 
 
-def _appending(
-    note: NoteText, request: WriteRequest, *, is_new: bool
-) -> tuple[list[Splice], str, Exemption | None]:
-    """Return an append's splices, the heading above them, and its exemption from approval."""
+def _text_and_heading(note: NoteText, request: WriteRequest) -> tuple[str, str | None]:
+    """Return the text to append, and the heading to put it under, as in `WriteRequest`."""
     text = request.new.strip("\n").rstrip()
     if not text:
         raise MalformedInput("the text is empty")
@@ -165,6 +188,11 @@ def _appending(
     if heading and not note.text.strip():  # the heading is new text, which the exceptions must see
         text = f"## {' '.join(heading.lstrip('# ').split())}\n{text}"
         heading = ""
+    return text, heading
+
+
+def _appending(note: NoteText, request: WriteRequest, *, is_new: bool) -> _Edit:
+    text, heading = _text_and_heading(note, request)
     new_name = stem_of(request.name) if is_new else None
     text = request.exceptions.respelled(text, new_name)
     exemption = request.exceptions.for_append(text, new_name)
@@ -175,28 +203,22 @@ def _appending(
             if heading:
                 raise
         else:
-            return [splice], title, exemption
-    return [note.appending(text)], "", exemption
+            return _Edit([splice], title, exemption)
+    return _Edit([note.appending(text)], exemption=exemption)
 
 
-def _editing(note: NoteText, request: WriteRequest) -> tuple[list[Splice], str]:
-    """Return an edit's changes, and their heading if they share one."""
+def _editing(note: NoteText, request: WriteRequest) -> _Edit:
     if request.heading is None:
-        return [note.replacing(request.old, request.new)], ""
+        return _Edit([note.replacing(request.old, request.new)])
     outline = Outline.of(note)
     if request.tick or request.remove:
         splices = outline.marking(request.tick, request.remove, request.heading)
     else:
         splices = outline.replacing(request.old, request.new, request.heading)
+    # An insertion belongs to the section of the line above it.
     starts = [splice.start if splice.removed else max(splice.start - 1, 0) for splice in splices]
     titles = {outline.section_at(start).title for start in starts}
-    return splices, titles.pop() if len(titles) == 1 else ""
-
-
-def _lines_of(splices: Sequence[Splice]) -> tuple[list[str], list[str]]:
-    """Return all the lines that `splices` remove, and all that they add."""
-    removed = [line for splice in splices for line in strip_endings(splice.removed)]
-    return removed, [line for splice in splices for line in strip_endings(splice.added)]
+    return _Edit(splices, titles.pop() if len(titles) == 1 else "")
 
 
 def plan_undo(file: FolderFile, swap: Swap, reversals: Sequence[Reversal]) -> Draft:

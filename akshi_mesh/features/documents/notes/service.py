@@ -1,15 +1,13 @@
-"""The node's `NotePort`: makes each write exactly once, confirms it, and undoes it on request.
+"""The node's `NotePort`: makes an agent's writes, confirms them, and undoes them on request.
 
-A change is recorded as pending before its file is replaced. To *settle* it is to find out from the
-folder whether the replacement happened. Each operation first settles the changes that are still
-pending, so a crash neither loses nor repeats a change. To *confirm* a change is to report it to the
-owner.
+To *confirm* a change is to report it to the owner. `planning.py` works out each change, and
+`writer.py` makes it exactly once, even across a crash.
 """
 
 import errno
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -27,8 +25,9 @@ from akshi_mesh.features.documents.notes.changes import (
     WriteCause,
 )
 from akshi_mesh.features.documents.notes.descriptions import SENTENCES, full_confirmation, quote_of
-from akshi_mesh.features.documents.notes.folder import FolderFile, Swap, digest_of
+from akshi_mesh.features.documents.notes.folder import NO_FILE, FolderFile, digest_of
 from akshi_mesh.features.documents.notes.planning import Draft, Planner, plan_undo, undone
+from akshi_mesh.features.documents.notes.writer import NoteWriter, as_unknown
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.agent_spec import AgentSpec
@@ -66,31 +65,38 @@ class NoteService:
     agents: Callable[[], Collection[AgentSpec]]
     conversation_of: Callable[[TaskRun], bytes | None]
     is_open_to_others: Callable[[str], bool]
-    _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
 
-    @property
-    def _log(self) -> ChangeLog:
-        return ChangeLog(self.database)
-
-    @property
-    def turns(self) -> UndoableTurns:
-        return UndoableTurns(TurnLog(self.database), self.ports, self.agents, self.conversation_of)
+    def __post_init__(self) -> None:
+        turn_log = TurnLog(self.database)
+        self.turns = UndoableTurns(turn_log, self.ports, self.agents, self.conversation_of)
+        self._log = ChangeLog(self.database)
+        self._writer = NoteWriter(self._log, self.turns, self.ports, self._file_of)
 
     @property
     def _planner(self) -> Planner:
         return Planner(self.agents(), self.home)
 
+    def _file_of(self, change: RecordedChange) -> FolderFile:
+        return self._planner.file(change.root, change.path)
+
     async def plan(self, task: TaskRun, request: WriteRequest) -> NoteChange:
-        async with self._exclusive():
-            change, _ = await self._plan(task, request, reads_attachment=False)
+        async with self._writer.exclusive():
+            self._check_change_count(task)
+            if request.kind == "keep":  # its content may be large, and is not needed yet
+                attachment = await self._attachment(task, request.name)
+                return await trio.to_thread.run_sync(
+                    self._planner.plan_attachment, request.root, attachment
+                )
+            change, _ = await self._draft_note(task, request)
             return change
 
     async def write(
         self, task: TaskRun, number: int, request: WriteRequest, change: NoteChange
     ) -> None:
-        async with self._exclusive():
+        async with self._writer.exclusive():
             for _ in range(TRIES_MAX):
-                current, draft = await self._plan(task, request, reads_attachment=True)
+                self._check_change_count(task)
+                current, draft = await self._draft(task, request)
                 if not _is_same_change(request, current, judged=change):
                     raise MalformedInput(_CHANGED)
                 cause = WriteCause(
@@ -106,9 +112,10 @@ class NoteService:
                 )
                 if change.is_undoable:
                     shown = full_confirmation(request.kind, current, draft.diff)
-                if await self._apply(draft, cause, partial(self._add_to_turn, task, shown)):
+                if await self._writer.apply(draft, cause, partial(self._add_to_turn, task, shown)):
                     self._confirm(task, number)
                     return
+                await trio.sleep(RETRY_S)
             raise OSError(errno.EBUSY, _BUSY)
 
     def _add_to_turn(self, task: TaskRun, shown: UndoableChange, change_id: int) -> None:
@@ -124,21 +131,21 @@ class NoteService:
         """Confirm the changes that a crash interrupted, since their tasks may not run again."""
         task_status.started()
         with suppress(PortRefused):  # the next operation tries again
-            async with self._exclusive():  # entering the block settles them
+            async with self._writer.exclusive():  # entering the block settles them
                 pass
 
     async def resume(self, task: TaskRun, number: int) -> bool:
-        async with self._exclusive():
+        async with self._writer.exclusive():
             change = self._confirm(task, number)
             if change is None:
                 return False
             with suppress(OSError, MalformedInput):  # only a hidden copy would remain
-                await trio.to_thread.run_sync(self._planner.file(change.root, change.path).clear)
+                await trio.to_thread.run_sync(self._file_of(change).clear)
             return True
 
     async def undo(self, agent: str) -> UndoOutcome | None:
         """Reverse the agent's latest change. Return None if there is none. Raises PortRefused."""
-        async with self._exclusive():
+        async with self._writer.exclusive():
             change = self._log.latest_to_undo(agent)
             if change is None:
                 return None
@@ -152,8 +159,8 @@ class NoteService:
             MalformedInput: A change cannot be reversed, or `begin` raised it.
             PortRefused: A file or the database is unavailable.
         """
-        refusal = None  # `_exclusive` would turn it into a fault
-        async with self._exclusive():
+        refusal = None  # `exclusive` would turn it into a fault
+        async with self._writer.exclusive():
             changes = self._log.to_undo(task_id)
             _require_settled(changes)
             try:
@@ -169,7 +176,7 @@ class NoteService:
 
     async def _revert(self, change: RecordedChange) -> str:
         """Reverse a change and close it. Return "", or why it cannot be reversed."""
-        file = self._planner.file(change.root, change.path)
+        file = self._file_of(change)
         for _ in range(TRIES_MAX):
             try:
                 draft = await trio.to_thread.run_sync(
@@ -179,8 +186,9 @@ class NoteService:
                 with self.ports.memory.transaction():
                     self._log.set_state(change.id, "closed")
                 return impossible.why
-            if await self._apply(draft, UndoCause(agent=change.agent, change_id=change.id)):
+            if await self._writer.apply(draft, UndoCause(agent=change.agent, change_id=change.id)):
                 return ""
+            await trio.sleep(RETRY_S)
         raise OSError(errno.EBUSY, _BUSY)
 
     @refuse_without_storage()
@@ -194,43 +202,33 @@ class NoteService:
             self._log.erase(task_id)
             self.turns.log.erase(task_id)
 
-    @asynccontextmanager
-    async def _exclusive(self) -> AsyncIterator[None]:
-        """Run the block alone and to its end, after settling any interrupted change."""
-        async with self._lock:
-            with trio.CancelScope(shield=True), refuse_without_storage(), _as_faults():
-                for change in self._log.pending():
-                    with suppress(OSError, MalformedInput):  # its disk may be unmounted for now
-                        file = self._planner.file(change.root, change.path)
-                        await self._settle(change.id, file, change.swap)
-                yield
+    def _may_skip_approval(self, task: TaskRun) -> bool:
+        return undoable.applies(self.turns.rules_of(task), is_attended=task.is_attended)
 
-    async def _plan(
-        self, task: TaskRun, request: WriteRequest, *, reads_attachment: bool
-    ) -> tuple[NoteChange, Draft]:
-        """Return what `request` would change now, and the draft that makes the change.
-
-        Without `reads_attachment`, the draft of an attachment is empty, and must not be applied.
-        """
+    def _check_change_count(self, task: TaskRun) -> None:
         # A task keeps only its latest confirmations, so more changes could hide an unapproved one.
-        may_skip_approval = undoable.applies(
-            self.turns.rules_of(task), is_attended=task.is_attended
-        )
-        if may_skip_approval and self._log.count(task.id) >= CHANGES_MAX:
+        if self._may_skip_approval(task) and self._log.count(task.id) >= CHANGES_MAX:
             raise MalformedInput(f"a turn may make {CHANGES_MAX} changes; go on in the next one")
-        if request.kind == "keep":
-            attachment = await self._attachment(task, request.name)
-            data = await attachment.read(self.ports.blobs) if reads_attachment else b""
-            return await trio.to_thread.run_sync(
-                self._planner.plan_attachment, request.root, attachment, data
-            )
+
+    async def _draft(self, task: TaskRun, request: WriteRequest) -> tuple[NoteChange, Draft]:
+        """Return what `request` would change now, and the draft that makes the change."""
+        if request.kind != "keep":
+            return await self._draft_note(task, request)
+        attachment = await self._attachment(task, request.name)
+        data = await attachment.read(self.ports.blobs)
+        planner = self._planner
+        change = await trio.to_thread.run_sync(planner.plan_attachment, request.root, attachment)
+        file = await trio.to_thread.run_sync(planner.file, request.root, change.below)
+        return change, Draft(file, before=NO_FILE, data=data)
+
+    async def _draft_note(self, task: TaskRun, request: WriteRequest) -> tuple[NoteChange, Draft]:
         # The lines are counted under the lock, so that concurrent calls share the task's limit.
         lines_used = self._log.exempt_lines(task.id, request.kind)
         request = replace(request, exceptions=replace(request.exceptions, lines_used=lines_used))
         planner = self._planner
-        if may_skip_approval:
-            names = (spec.name for spec in planner.agents)
-            planner = replace(planner, open_to_others=set(filter(self.is_open_to_others, names)))
+        if self._may_skip_approval(task):
+            shared = {spec.name for spec in planner.agents if self.is_open_to_others(spec.name)}
+            planner = replace(planner, may_skip_approval=True, open_to_others=shared)
         change, draft = await trio.to_thread.run_sync(planner.plan_note, request)
         if change.is_undoable:
             shown = full_confirmation(request.kind, change, draft.diff)
@@ -248,48 +246,6 @@ class NoteService:
                     return file
         return files[0]
 
-    async def _apply(
-        self,
-        draft: Draft,
-        cause: WriteCause | UndoCause,
-        on_begin: Callable[[int], None] = lambda _: None,
-    ) -> bool:
-        """Write `draft`, and record it. Return False if another program got in the way.
-
-        `on_begin` gets the change's ID, in the transaction that records it as pending.
-        """
-        file = draft.file
-        swap = Swap(draft.before, await trio.to_thread.run_sync(digest_of, draft.data))
-        try:
-            await trio.to_thread.run_sync(file.stage, draft.data)
-            with self.ports.memory.transaction(durable=True):
-                change_id = self._log.begin(cause, file, swap, draft.reversals)
-                on_begin(change_id)
-        except (OSError, PortRefused):
-            await trio.to_thread.run_sync(file.clear)
-            raise
-        with _as_unknown():
-            await self.ports.memory.flushed()
-            try:
-                await trio.to_thread.run_sync(file.swap, swap)
-            finally:
-                is_made = await self._settle(change_id, file, swap)
-        if not is_made:
-            await trio.sleep(RETRY_S)
-        return is_made
-
-    async def _settle(self, change_id: int, file: FolderFile, swap: Swap) -> bool:
-        """Find out whether a pending change was made, record that, and return it."""
-        is_made = await trio.to_thread.run_sync(file.settle, swap)
-        with self.ports.memory.transaction(durable=True):
-            self._log.settle(change_id, is_made=is_made)
-            if self.turns.settle(change_id, is_made=is_made):
-                self._log.set_state(change_id, "confirmed")
-        # The hidden file is the only evidence of the outcome until the row is on disk.
-        await self.ports.memory.flushed()
-        await trio.to_thread.run_sync(file.clear)
-        return is_made
-
     def _confirm(self, task: TaskRun, number: int) -> RecordedChange | None:
         """Confirm a call's change to the owner, once. Return the change, if the call made one."""
         change = self._log.of_call(task.id, number)
@@ -298,7 +254,7 @@ class NoteService:
         if change.state == "pending":
             raise ActFailed(FaultCode.UNKNOWN, "the write was interrupted, and its folder is gone")
         if change.state == "made" and self.ports.confirmations is not None:
-            with _as_unknown(), self.ports.memory.transaction():
+            with as_unknown(), self.ports.memory.transaction():
                 self.ports.confirmations.confirm(task, SENTENCES[change.kind], change.quote)
                 self._log.set_state(change.id, "confirmed")
         return change
@@ -364,28 +320,3 @@ def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> No
                     data = undone(data, change.swap, change.reversals)
         except MalformedInput as impossible:
             raise MalformedInput(f"in {path}, {impossible.why}") from impossible
-
-
-@contextmanager
-def _as_faults() -> Iterator[None]:
-    """Convert invalid input and file system errors to the ActFailed that the agent receives."""
-    try:
-        yield
-    except MalformedInput as malformed:
-        raise ActFailed(FaultCode.INVALID, malformed.why) from malformed
-    except OSError as failure:
-        if failure.errno in {errno.ELOOP, errno.EXDEV}:
-            why = "the path leads through a link, or to another file system"
-            raise ActFailed(FaultCode.INVALID, why) from failure
-        why = f"could not write the file: {failure.strerror}"
-        raise ActFailed(FaultCode.UNAVAILABLE, why) from failure
-
-
-@contextmanager
-def _as_unknown() -> Iterator[None]:
-    """Report a failure as an unknown outcome, because the file may have changed by then."""
-    try:
-        with refuse_without_storage(), _as_faults():
-            yield
-    except PortRefused as refused:
-        raise ActFailed(FaultCode.UNKNOWN, refused.why) from refused
