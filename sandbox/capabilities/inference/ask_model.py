@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
 
 
+_FACT_CHARS_MAX = 200  # keeps a client's field names from bloating the audit record
 _CUT_OFF = ("length", "max_tokens")  # the finish reasons of a truncated response
 # An optional callback that receives the model's text as it streams in.
 on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
@@ -168,9 +169,9 @@ class AskModel(CallWithoutTarget):
         if route.is_passed and self.prompt.original and (passed := self.prompt.original.passed):
             facts.append(("passed", passed.sha256))
             if passed.left_out:
-                facts.append(("left_out", " ".join(passed.left_out)[:200]))
+                facts.append(("left_out", " ".join(passed.left_out)[:_FACT_CHARS_MAX]))
         if route.restrictions:
-            facts.append(("restrictions", " ".join(route.restrictions)[:200]))
+            facts.append(("restrictions", " ".join(route.restrictions)[:_FACT_CHARS_MAX]))
         if route.is_lowered:
             facts.append(("max_tokens", f"{route.max_tokens}, not {route.wanted_tokens}"))
         return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=tuple(facts))
@@ -219,20 +220,20 @@ class AskModel(CallWithoutTarget):
             is_untagged = target in context.ports.models.untagged_reasoners
             think_filter = ThinkFilter(expects_lone_close=is_untagged)
 
-        # The start of a reply is held back while it looks like a tool call. None means that the
-        # text is passed on immediately.
-        held = "" if self._accepts_text_calls(context) else None
+        # The start of a reply is held back while it looks like a tool call.
+        is_holding = self._accepts_text_calls(context)
+        held = ""
 
         def show(text: str) -> None:
-            nonlocal offset, held
+            nonlocal offset, held, is_holding
             if think_filter is not None:
                 text = think_filter.feed(text)
-            if held is not None:
+            if is_holding:
                 held += text
                 if may_become_calls(held):
                     return
                 text = held
-                held = None
+                is_holding = False
             streamed.append(text)
             port.write(context.task, context.number, text, offset=offset)
             offset += len(text)
