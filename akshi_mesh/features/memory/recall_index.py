@@ -58,7 +58,7 @@ class Shelf(NamedTuple):
         return "@" + hashlib.sha256(self.device + self.agent.encode()).hexdigest()[:16]
 
 
-class Ranking(NamedTuple):
+class RankedMessages(NamedTuple):
     """The numbers of messages, best first. A newer message wins a tie."""
 
     matches: list[int]
@@ -131,7 +131,7 @@ class ConversationIndex:
 
     def rank(
         self, shelves: Collection[Shelf], words: Sequence[Word], extra: Sequence[int]
-    ) -> Ranking:
+    ) -> RankedMessages:
         """Rank the best matches for `words`, and separately all of the messages `extra`.
 
         The candidates come from a cheap estimate, and only the best of them are scored exactly.
@@ -162,7 +162,7 @@ class ConversationIndex:
             return sorted(numbers, key=lambda number: (scores[number], number), reverse=True)
 
         matches = (number for number in best if scores[number] >= score_min)
-        return Ranking(best_first(matches), best_first(extra))
+        return RankedMessages(best_first(matches), best_first(extra))
 
     def around(self, number: int) -> tuple[bytes, list[int]]:
         """Return the conversation's key, and the numbers from one message before to two after."""

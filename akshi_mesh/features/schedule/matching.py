@@ -29,14 +29,15 @@ def matching(words: str, schedules: Sequence[StoredSchedule]) -> list[StoredSche
 
 
 def _has_terms(text: str, terms: Sequence[str]) -> bool:
-    words = " ".join(_words(text))
-    return all(re.search(_pattern_of(term), words) for term in terms)
+    # An ASCII term must start a word. Other scripts may have no spaces between words.
+    spaced = _with_number_ends(" ".join(("", *_words(text))))
+    starts = (f" {term}" if term.isascii() else term for term in terms)
+    return all(_with_number_ends(start) in spaced for start in starts)
 
 
-def _pattern_of(term: str) -> str:
-    start = "(?:^| )" if term.isascii() else ""  # other scripts may have no spaces between words
-    end = r"(?!\d)" if term[-1].isdecimal() else ""  # 4 must not be found in 42
-    return start + re.escape(term) + end
+def _with_number_ends(text: str) -> str:
+    """Mark the end of each number, so that 4 is not found in 42."""
+    return re.sub(r"(?<=\d)(?!\d)", "#", text)
 
 
 def _words(text: str) -> list[str]:
