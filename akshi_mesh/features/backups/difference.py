@@ -6,11 +6,12 @@ The hashes are read from the disk as needed, so memory does not grow with the da
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple
 
+from akshi_mesh.features.backups.folders import may_be_newer
 from akshi_mesh.features.backups.pieces import BackupEntry, BackupPiece, PieceKind, pieces_of
 
 BLOCK_BYTES: Final = 4_096  # SQLite's page size
@@ -20,12 +21,12 @@ _FILES: Final = "files.json"
 
 
 class _IndexedFile(NamedTuple):
-    """A file of the full copy. Its hashes are at the offsets from `start` to `end`."""
+    """A file of the full copy, and the range of its hashes in the file `_HASHES`."""
 
     size_bytes: int
     modified_ns: int
-    start: int
-    end: int
+    hashes_start: int
+    hashes_end: int
 
 
 def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
@@ -47,53 +48,62 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPi
     (index / _FILES).write_text(json.dumps(files))
 
 
-def changed_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
+def changed_pieces(
+    entries: Sequence[BackupEntry], index: Path, full_made_ms: int
+) -> Iterator[BackupPiece]:
     """Yield the pieces that turn the full copy with this `index` into `entries`.
 
-    A file whose size and modification time are unchanged is not read.
+    `full_made_ms` is the time at which the full copy began, before it read any file.
     """
     stored = json.loads((index / _FILES).read_bytes())
-    # A file's parents exist even without entries of their own, which a size limit may drop.
-    files: dict[str, _IndexedFile | None] = dict.fromkeys(_parents(stored))  # None for a folder
-    files |= {name: _IndexedFile(*fields) if fields else None for name, fields in stored.items()}
-    is_folder = dict.fromkeys(_parents(entry.name for entry in entries), True)
-    is_folder |= {entry.name: entry.is_folder for entry in entries}
-    for name, old in list(files.items()):
-        was_folder = old is None
-        if is_folder.get(name) != was_folder:  # deleted, or changed between file and folder
-            del files[name]
-            yield BackupPiece(PieceKind.DELETED, name)
+    old_files = {name: _IndexedFile(*fields) for name, fields in stored.items() if fields}
+    old_folders = _folders(set(stored), set(old_files))
+    new_files = {entry.name for entry in entries if not entry.is_folder}
+    new_folders = _folders({entry.name for entry in entries}, new_files)
+    # Deletions come first, because a file may take the name of a folder, or the reverse.
+    for name in sorted((old_files.keys() - new_files) | (old_folders - new_folders)):
+        yield BackupPiece(PieceKind.DELETED, name)
     with (index / _HASHES).open("rb") as hashes:
         for entry in entries:
-            if entry.name not in files:
+            if entry.name not in (old_folders if entry.is_folder else old_files):
                 yield from pieces_of(entry)
-                continue
-            old = files[entry.name]
-            if old is not None and not _is_untouched(entry, old):
-                yield from _changes(entry, old, hashes)
+            elif not entry.is_folder:
+                old = old_files[entry.name]
+                if _may_differ(entry, old, full_made_ms):
+                    yield from _changes(entry, old, hashes)
 
 
-def _parents(names: Iterable[str]) -> Iterator[str]:
-    """Yield the folders that contain these relative paths, except for `.`."""
-    return (str(parent) for name in names for parent in PurePosixPath(name).parents[:-1])
+def _folders(names: set[str], files: set[str]) -> set[str]:
+    """Return the `names` that are not `files`, and all parents, which a size limit may omit."""
+    parents = {str(parent) for name in names for parent in PurePosixPath(name).parents[:-1]}
+    return (names | parents) - files
 
 
-def _is_untouched(entry: BackupEntry, old: _IndexedFile) -> bool:
+def _may_differ(entry: BackupEntry, old: _IndexedFile, full_made_ms: int) -> bool:
+    """Return False if the file's size and mtime show that it need not be read."""
+    # Two writes within one timestamp tick leave the same mtime. If the full copy may have read the
+    # file between them, only the content can tell. Git calls such a file "racily clean".
+    if may_be_newer(old.modified_ns, full_made_ms):
+        return True
     try:
         status = entry.path.lstat()
     except OSError:  # `_changes` handles a file that is missing or unreadable
-        return False
-    return (status.st_size, status.st_mtime_ns) == (old.size_bytes, old.modified_ns)
+        return True
+    return (status.st_size, status.st_mtime_ns) != (old.size_bytes, old.modified_ns)
 
 
 def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[BackupPiece]:
-    """Yield a DATA piece for each run of changed blocks, and then an END or DELETED piece."""
+    """Yield a DATA piece for each run of changed blocks, and then an END or DELETED piece.
+
+    An unchanged file has no pieces.
+    """
 
     def is_changed(block: bytes) -> bool:
         """Compare `block` with the next hash. `groupby` calls this once per block, in order."""
-        return hashes.tell() >= old.end or hashes.read(HASH_BYTES) != _hash(block)
+        return hashes.tell() >= old.hashes_end or hashes.read(HASH_BYTES) != _hash(block)
 
-    hashes.seek(old.start)
+    hashes.seek(old.hashes_start)
+    has_new_data = False
     last = BackupPiece(PieceKind.DELETED, entry.name)  # unless the file can still be read
     for piece in pieces_of(entry):
         if piece.kind is PieceKind.END:
@@ -102,9 +112,11 @@ def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterat
         for differs, blocks in groupby(_blocks(piece.data), is_changed):
             data = b"".join(blocks)
             if differs:
+                has_new_data = True
                 yield BackupPiece(PieceKind.DATA, entry.name, offset, data=data)
             offset += len(data)
-    yield last
+    if has_new_data or last != BackupPiece.end(entry.name, old.size_bytes, old.modified_ns):
+        yield last
 
 
 def _blocks(data: bytes) -> Iterator[bytes]:

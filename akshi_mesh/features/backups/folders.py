@@ -6,6 +6,7 @@ Everything here blocks. The running node imports this module, so it has no heavy
 import hashlib
 import os
 import stat
+import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 FOLDER_BYTES_MAX: Final = 256 << 20
 FOLDER_FILES_MAX: Final = 20_000
 NAMES_MAX: Final = 100_000  # listed per folder; this bounds the time and memory of a scan
+MTIME_RESOLUTION_MS: Final = 2_000  # some file systems round an mtime down by this much
 _LEVELS_MAX: Final = 100  # `shutil.rmtree` recurses
 _PATH_BYTES_MAX: Final = 2_048  # half of PATH_MAX, so that the path also fits in a new parent
 _SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # these can be regenerated
@@ -52,6 +54,28 @@ class FolderListing:
     unreadable: list[str] = field(default_factory=list)
     too_long: list[str] = field(default_factory=list)
     is_truncated: bool = False
+
+    def add(self, entry: os.DirEntry[str], parts: tuple[str, ...]) -> ListedFile | None:
+        """Record `entry`, whose relative path is `parts`. Return it if it can be backed up."""
+        relative_path = "/".join(parts)
+        try:
+            status = entry.stat(follow_symlinks=False)
+        except FileNotFoundError:
+            return None
+        except OSError:
+            self.unreadable.append(relative_path)
+            return None
+        is_directory = stat.S_ISDIR(status.st_mode)
+        if not is_directory and not stat.S_ISREG(status.st_mode):
+            return None
+        if len(os.fsencode(relative_path)) > _PATH_BYTES_MAX or len(parts) > _LEVELS_MAX:
+            self.too_long.append(relative_path)
+            return None
+        if not os.access(entry.path, os.R_OK):
+            self.unreadable.append(relative_path)
+            return None
+        self.files.append(ListedFile(parts, status.st_size, status.st_mtime_ns, is_directory))
+        return self.files[-1]
 
 
 def writable_folders(config: "Config") -> list[Path]:
@@ -86,27 +110,9 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
         for child in children:
             if is_skipped(child.name) or child.path == skipped_home:
                 continue
-            parts = (*parent, child.name)
-            relative_path = "/".join(parts)
-            try:
-                status = child.stat(follow_symlinks=False)
-            except FileNotFoundError:
-                continue
-            except OSError:
-                listing.unreadable.append(relative_path)
-                continue
-            is_directory = stat.S_ISDIR(status.st_mode)
-            if not is_directory and not stat.S_ISREG(status.st_mode):
-                continue
-            if len(os.fsencode(relative_path)) > _PATH_BYTES_MAX or len(parts) > _LEVELS_MAX:
-                listing.too_long.append(relative_path)
-            elif not os.access(child.path, os.R_OK):
-                listing.unreadable.append(relative_path)
-            else:
-                file = ListedFile(parts, status.st_size, status.st_mtime_ns, is_directory)
-                listing.files.append(file)
-                if is_directory:
-                    pending.append(parts)
+            file = listing.add(child, (*parent, child.name))
+            if file and file.is_directory:
+                pending.append(file.parts)
     return listing
 
 
@@ -151,23 +157,46 @@ def _examples(paths: list[str]) -> str:
     return f"{named} and {more:,} more" if more > 0 else named
 
 
+def may_be_newer(modified_ns: int, than_ms: int) -> bool:
+    """Return whether a write at `than_ms` or later could have left the mtime `modified_ns`."""
+    return modified_ns // 1_000_000 >= than_ms - MTIME_RESOLUTION_MS
+
+
 def fingerprint(home: "Home", config: "Config") -> bytes:
-    """Hash the names, sizes and times of the files in writable folders, and of agents' sources."""
+    """Return a hash that changes with the files of a backup, apart from the node's database."""
     digest = hashlib.blake2b(digest_size=16)
-    sources = [Path(spec.path) for spec in config.agents if not spec.ships_with_node]
-    for path in dict.fromkeys((*writable_folders(config), *sources)):
-        for state in _file_states(path, home.path):
-            digest.update(ascii(state).encode())
+    for path, file in _agent_files(home, config):
+        # A directory's size and mtime also change with its hidden files.
+        state = None if file.is_directory else (file.size_bytes, _change_stamp(file.modified_ns))
+        digest.update(ascii((str(path), file.parts, state)).encode())
+    node_files = [*home.security.iterdir(), *home.databases_path.glob("*.db"), home.skills_path]
+    if config.source:
+        node_files.append(Path(config.source))
+    for path in sorted(node_files):
+        with suppress(FileNotFoundError):
+            digest.update(b"%d," % _change_stamp(path.stat().st_mtime_ns))
     return digest.digest()
 
 
-def _file_states(path: Path, home: Path) -> Iterator[tuple[object, ...]]:
-    with suppress(OSError):  # a missing path differs from an empty folder by yielding nothing
-        status = path.stat()
-        yield (str(path),)
-        if not stat.S_ISDIR(status.st_mode):
-            yield status.st_size, status.st_mtime_ns
-        elif not path.samefile(home):  # the node keeps writing to its home
-            for file in list_folder(path, home).files:
-                # A directory's time also changes with its hidden files.
-                yield (file.parts,) if file.is_directory else file
+def _agent_files(home: "Home", config: "Config") -> Iterator[tuple[Path, ListedFile]]:
+    """Yield the agents' folders and sources, and the files in them, each with its root."""
+    sources = [Path(spec.path) for spec in config.agents if not spec.ships_with_node]
+    for root in dict.fromkeys((*writable_folders(config), *sources)):
+        with suppress(OSError):  # a missing path differs from an empty folder by yielding nothing
+            status = root.stat()
+            is_directory = stat.S_ISDIR(status.st_mode)
+            yield root, ListedFile((), status.st_size, status.st_mtime_ns, is_directory)
+            if is_directory and not root.samefile(home.path):  # the node keeps writing to its home
+                yield from ((root, file) for file in list_folder(root, home.path).files)
+
+
+def _change_stamp(modified_ns: int) -> int:
+    """Return the mtime, or a value that never recurs while a write could leave the mtime unchanged.
+
+    Only a file system that stores whole seconds needs this. A finer timestamp tick is over before
+    the process that makes the backup has started.
+    """
+    now_ns = time.time_ns()
+    is_coarse = modified_ns % 10**9 == 0
+    is_recent = abs(now_ns - modified_ns) <= MTIME_RESOLUTION_MS * 1_000_000
+    return now_ns if is_coarse and is_recent else modified_ns

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
 
@@ -18,7 +18,7 @@ from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit
 from akshi_mesh.process.machine_clock import wall_ms
-from identity.cbor import Record
+from identity.cbor import NULLABLE, Record
 from identity.files import make_private_directory
 from sync.storage.database import Database
 from sync.support import RELEASE
@@ -38,22 +38,20 @@ class PackOrder(Record):
 
     Attributes:
         release: The node's release. The packer refuses to run if it belongs to another one.
-        config: The path of runtime.toml, or empty if the node has none.
+        config: The path of runtime.toml, if the node has one.
         folder: An empty folder for the new part, and for the index of a full part.
-        base: For a differential backup, the ID of its full part. Otherwise `NO_BASE`.
-        base_index: The folder with that full part's block index (`difference.py`), or empty.
-        pinned_ms: The time since which the file node.db is complete and cannot change. If it is 0,
+        base: For a differential backup, the full part that it builds on.
+        pinned_ms: The time since which the file node.db is complete and cannot change. Without it,
             the packer must copy the database first.
     """
 
     release: str
     home: str
-    config: str
+    config: Annotated[str | None, NULLABLE]
     permit: CopyPermit
     folder: str
-    base: bytes
-    base_index: str
-    pinned_ms: int
+    base: Annotated[MadePart | None, NULLABLE]
+    pinned_ms: Annotated[int | None, NULLABLE]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +85,7 @@ async def make_part(
     make_private_directory(own_folder(home))
     folder = Path(mkdtemp(dir=own_folder(home), prefix="new-"))
     with ExitStack() as stack:
-        pinned_ms = 0
+        pinned_ms = None
         # A differential backup reads node.db in place, so the file must not change. A full backup
         # copies the database instead, which also checks its integrity.
         if base:
@@ -96,11 +94,10 @@ async def make_part(
         order = PackOrder(
             release=RELEASE,
             home=str(home.path),
-            config=node.config.source or "",
+            config=node.config.source,
             permit=permit,
             folder=str(folder),
-            base=base.id if base else sealed.NO_BASE,
-            base_index=str(base.path_in(home).parent) if base else "",
+            base=base,
             pinned_ms=pinned_ms,
         )
         result = await _run_packer(order)
@@ -115,14 +112,14 @@ def _sign_and_store(node: "NodeContext", folder: Path, result: PackResult) -> Ma
     return part
 
 
-def _pin(database: Database, reader: Database) -> int:
+def _pin(database: Database, reader: Database) -> int | None:
     """Keep the database's main file from changing until `reader` is closed.
 
     A checkpoint never copies what an open read transaction cannot see. So if a checkpoint copies
     the whole write-ahead log during one, the main file is that transaction's snapshot.
 
     Returns:
-        The time at which the transaction began, or 0 if the node was too busy for this.
+        The time at which the transaction began, or None if the node was too busy for this.
     """
     pinned_ms = wall_ms()
     reader.execute("BEGIN")
@@ -130,7 +127,7 @@ def _pin(database: Database, reader: Database) -> int:
     if database.checkpoint():
         return pinned_ms
     reader.execute("ROLLBACK")
-    return 0
+    return None
 
 
 async def _run_packer(order: PackOrder) -> PackResult:

@@ -8,14 +8,12 @@ would release SQLite's locks.
 import os
 import signal
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError, Refused
-from akshi_mesh.features.backups import difference, packing, sealed
+from akshi_mesh.features.backups import difference, folders, packing, sealed
 from akshi_mesh.features.backups.making import PackOrder, PackResult
 from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.progress import PART_FILE
@@ -24,7 +22,6 @@ from identity.errors import AkshiError
 from sync.support import RELEASE
 
 NICENESS: Final = 5  # yields to the node, but is not starved on a busy machine
-MTIME_RESOLUTION_MS: Final = 2_000  # some file systems round an mtime down by this much
 LEFT_OUT_MAX: Final = 8  # warnings that `status` shows
 
 
@@ -39,40 +36,42 @@ def pack(order: PackOrder) -> PackResult:
     """
     if order.release != RELEASE:  # opening the database would migrate it under the running node
         raise Refused("the program was upgraded since the node started: akshi-node restart")
-    result = _pack(order, copies_databases=False) if order.pinned_ms else None
-    result = result or _pack(order, copies_databases=True)
-    assert result is not None, "copies of databases cannot change"
+    if order.pinned_ms is not None:
+        result, read_in_place = _pack(order, copies_databases=False)
+        if not any(_may_have_changed(entry.path, order.pinned_ms) for entry in read_in_place):
+            return result
+    result, _ = _pack(order, copies_databases=True)
     return result
 
 
-def _pack(order: PackOrder, *, copies_databases: bool) -> PackResult | None:
-    """Write the part. Return None if a database that it has read in place may have changed."""
+def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[PackResult, list[BackupEntry]]:
+    """Write the part. Return the result, and the unpinned databases that were read in place."""
     home = Home(Path(order.home))
     folder = Path(order.folder)
     config = load_config(Path(order.config) if order.config else None, home=home.path)
     with packing.take_snapshot(
         home, config, copies_databases=copies_databases, scratch_in=folder
     ) as snapshot:
-        if order.base == sealed.NO_BASE:
+        if order.base is None:
+            base_id = sealed.NO_BASE
             content = difference.all_pieces(snapshot.entries, folder)
         else:
-            content = difference.changed_pieces(snapshot.entries, Path(order.base_index))
+            base_id = order.base.id
+            index = order.base.path_in(home).parent
+            content = difference.changed_pieces(snapshot.entries, index, order.base.made_ms)
         part_id = sealed.write_part(
-            folder / PART_FILE, content, order.permit, made_ms=snapshot.made_ms, base=order.base
+            folder / PART_FILE, content, order.permit, made_ms=snapshot.made_ms, base=base_id
         )
-    if _may_have_changed(snapshot.live_databases, order.pinned_ms - MTIME_RESOLUTION_MS):
-        return None
     busy = [f"the database of {agent} kept changing" for agent in snapshot.without_database]
-    return PackResult(part_id, snapshot.made_ms, (*busy, *snapshot.left_out)[:LEFT_OUT_MAX])
+    left_out = (*busy, *snapshot.left_out)[:LEFT_OUT_MAX]
+    return PackResult(part_id, snapshot.made_ms, left_out), snapshot.live_databases
 
 
-def _may_have_changed(databases: Iterable[BackupEntry], since_ms: int) -> bool:
-    """Return whether one of these files may be newer than the pinned state of node.db."""
-    for entry in databases:
-        with suppress(FileNotFoundError):  # SQLite deletes a WAL only after a checkpoint
-            if entry.path.lstat().st_mtime * 1_000 >= since_ms:
-                return True
-    return False
+def _may_have_changed(path: Path, since_ms: int) -> bool:
+    try:
+        return folders.may_be_newer(path.lstat().st_mtime_ns, since_ms)
+    except FileNotFoundError:  # SQLite deletes a WAL only after a checkpoint
+        return False
 
 
 def main() -> None:

@@ -1,4 +1,8 @@
-"""Decide when this node makes a copy, and keep each destination up to date."""
+"""Decide when this node makes a copy, and keep each destination up to date.
+
+A *copy* is an automatic backup of one or two *parts*: a full backup, and perhaps a *difference*
+from it. A destination, or *holder*, is another of the owner's devices, or a folder.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection
@@ -175,7 +179,9 @@ class CopySender:
         copy, and a full part that has held erased data for too long.
         """
         node = self._node
-        fingerprint = await trio.to_thread.run_sync(_fingerprint, node, abandon_on_cancel=True)
+        fingerprint = await trio.to_thread.run_sync(
+            folders.fingerprint, node.home, node.config, abandon_on_cancel=True
+        )
         state = _NodeState(node.database.written, fingerprint)
         erasures = node.erasure.requested_rounds
         has_erased = erasures != self._copied_erasures
@@ -283,15 +289,3 @@ class CopySender:
         """Return what is known about the holder `key`, which may be nothing yet."""
         known = (state for state in self.progress.holders if state.key == key)
         return next(known, HolderState(key))
-
-
-def _fingerprint(node: "NodeContext") -> bytes:
-    """Summarize the files that a copy contains, apart from the node's database."""
-    home = node.home
-    paths = [*home.security.iterdir(), *home.databases_path.glob("*.db"), home.skills_path]
-    paths += [Path(node.config.source)] if node.config.source else []
-    times = []
-    for path in sorted(paths):
-        with suppress(FileNotFoundError):
-            times.append(path.stat().st_mtime_ns)
-    return folders.fingerprint(home, node.config) + repr(times).encode()

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 import tomllib
 from contextlib import closing
 from pathlib import Path
@@ -204,6 +205,19 @@ def test_fingerprint_changes_only_with_saved_files(machine):
         write(path, "changed")
         assert fingerprint() not in seen
         seen.add(fingerprint())
+
+
+def test_fingerprint_changes_with_a_same_size_write_within_one_timestamp_tick(machine, monkeypatch):
+    tick_s = 1_800_000_000
+
+    def fingerprint(text, age_s):
+        write(machine.notes / "lists/todo.md", text)
+        os.utime(machine.notes / "lists/todo.md", (tick_s, tick_s))
+        monkeypatch.setattr(time, "time_ns", lambda: (tick_s + age_s) * 10**9)
+        return folders.fingerprint(machine.old, machine.config)
+
+    assert fingerprint("milk", age_s=1) != fingerprint("eggs", age_s=300)
+    assert fingerprint("eggs", age_s=300) == fingerprint("eggs", age_s=600)
 
 
 @pytest.mark.parametrize("written", ["{}", "~/notes", "../user/notes"])

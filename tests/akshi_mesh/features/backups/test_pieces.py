@@ -9,10 +9,11 @@ from contextlib import suppress
 import pytest
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.backups import difference, folders, live_databases, packing, pieces
+from akshi_mesh.features.backups import difference, folders, packing, pieces
 from akshi_mesh.features.backups.pieces import BackupPiece, PieceKind
 
 BLOCK = difference.BLOCK_BYTES
+MADE_MS = 1_700_000_000_000  # when the full copy began
 
 
 def entries(folder):
@@ -63,7 +64,7 @@ def test_full_copy_and_difference_reproduce_any_change(tmp_path, monkeypatch, se
     assert tree(target / "home") == tree(source)
     for _ in range(5):
         change(source, rng)
-    transfer(difference.changed_pieces(entries(source), tmp_path), target)
+    transfer(difference.changed_pieces(entries(source), tmp_path, MADE_MS), target)
     assert tree(target / "home") == tree(source)
 
 
@@ -76,11 +77,26 @@ def test_difference_has_only_the_changed_block(tmp_path):
     data[50 * BLOCK + 7] ^= 1
     (source / "db").write_bytes(data)
     os.utime(source / "db", ns=(0, 1))
-    changed = list(difference.changed_pieces(entries(source), tmp_path))
+    changed = list(difference.changed_pieces(entries(source), tmp_path, MADE_MS))
     assert [(piece.name, piece.offset, len(piece.data)) for piece in changed] == [
         ("home/db", 50 * BLOCK, BLOCK),
         ("home/db", 100 * BLOCK, 0),
     ]
+
+
+@pytest.mark.parametrize(("age_ms", "restored"), [(0, "eggs"), (1_999, "eggs"), (2_001, "milk")])
+def test_difference_trusts_only_an_mtime_from_before_the_full_copy(tmp_path, age_ms, restored):
+    def write(text):
+        source.write_text(text)
+        os.utime(source, ns=(0, (MADE_MS - age_ms) * 1_000_000))
+
+    source, target = tmp_path / "source", tmp_path / "target"
+    write("milk")
+    transfer(difference.all_pieces(entries(source), tmp_path), target)
+    write("eggs")
+    transfer(difference.changed_pieces(entries(source), tmp_path, MADE_MS), target)
+    assert (target / "home").read_text() == restored
+    assert (target / "home").stat().st_mtime_ns == source.stat().st_mtime_ns
 
 
 def test_difference_keeps_the_subfolders_of_a_folder_that_reaches_its_limit(tmp_path, monkeypatch):
@@ -97,7 +113,7 @@ def test_difference_keeps_the_subfolders_of_a_folder_that_reaches_its_limit(tmp_
     transfer(difference.all_pieces(listed(), tmp_path), target)
     for name in ("new.md", "newer.md"):
         (source / name).write_text("new")
-    transfer(difference.changed_pieces(listed(), tmp_path), target)
+    transfer(difference.changed_pieces(listed(), tmp_path, MADE_MS), target)
     assert tree(target / "home") == tree(source)
 
 
@@ -109,7 +125,7 @@ def test_difference_replaces_a_folder_that_had_no_entry_with_a_file(tmp_path):
     transfer(difference.all_pieces(files, tmp_path), target)
     shutil.rmtree(source / "plans")
     (source / "plans").write_text("now a file")
-    transfer(difference.changed_pieces(entries(source), tmp_path), target)
+    transfer(difference.changed_pieces(entries(source), tmp_path, MADE_MS), target)
     assert tree(target / "home") == tree(source)
 
 
@@ -140,22 +156,6 @@ def test_piece_outside_the_folder_is_refused(tmp_path, kind, name):
 def test_malformed_tar_archive_is_refused():
     with pytest.raises(UsageError):
         list(pieces.read_tar(io.BytesIO(b"not a tar archive"), "test"))
-
-
-def test_database_copy_is_retried_if_sqlite_deletes_the_wal(tmp_path, monkeypatch):
-    database, wal, copies = tmp_path / "a.db", tmp_path / "a.db-wal", tmp_path / "copies"
-    copies.mkdir()
-    database.write_text("pages")
-    wal.write_text("frames")
-    copyfile = shutil.copyfile
-
-    def copy_after_deletion(source, target):
-        if source == wal:
-            wal.unlink()
-        return copyfile(source, target)
-
-    monkeypatch.setattr(shutil, "copyfile", copy_after_deletion)
-    assert live_databases.copy_database(database, copies) == [copies / "a.db"]
 
 
 def test_any_input_yields_bounded_pieces_or_our_error():

@@ -1,6 +1,7 @@
 """When a node makes a copy, and what it says about failures. The node runs in this process."""
 
 import os
+import time
 from contextlib import asynccontextmanager, closing
 from unittest.mock import Mock
 
@@ -8,6 +9,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.backups import (
+    folders,
     health,
     making,
     operations,
@@ -108,7 +110,7 @@ async def test_change_is_copied_as_a_difference_and_an_idle_node_makes_none(tmp_
         assert (copies()[0].path / "difference").stat().st_size < 30_000
         skip(30 * DAY_MS)
         await trio.sleep(20 * POLL_S)
-        assert [order.pinned_ms > 0 for order in made] == [True]
+        assert [order.pinned_ms is not None for order in made] == [True]
         assert node.status()["warnings"] == []
 
 
@@ -139,6 +141,26 @@ async def test_change_outside_the_nodes_database_is_copied(tmp_path):
         assert (tmp_path / "out/agents/diary.db").read_bytes() == b"new"
 
 
+async def test_difference_has_a_same_size_write_within_one_timestamp_tick(tmp_path, monkeypatch):
+    tick_s = time.time() + 3_600  # this tick does not end before the full copy, however slow it is
+
+    async def write_and_copy(text):
+        (node.home.skills_path / "note").write_text(text)
+        os.utime(node.home.skills_path / "note", (tick_s, tick_s))
+        write(node, "INSERT INTO diary VALUES ('new')")
+        await node.call(operations.copy)
+
+    async with copying(tmp_path) as (node, copies):
+        node.home.skills_path.mkdir(exist_ok=True)
+        with monkeypatch.context() as only_full:
+            only_full.setattr(sender, "FULL_AGE_MS_MAX", 0)
+            await write_and_copy("milk")
+        await write_and_copy("eggs")
+        assert (copies()[0].path / "difference").exists()
+        diary_of(copies()[0], tmp_path / "out")
+        assert (tmp_path / "out/pinned-skills/note").read_text() == "eggs"
+
+
 @pytest.mark.parametrize(("age_s", "attempts"), [(60, [False]), (0, [False, True])])
 def test_agents_database_is_read_in_place_only_if_it_is_older_than_the_nodes(
     tmp_path, monkeypatch, age_s, attempts
@@ -155,8 +177,8 @@ def test_agents_database_is_read_in_place_only_if_it_is_older_than_the_nodes(
     (home.databases_path / "diary.db").touch()
     os.utime(home.databases_path / "diary.db", (0, pinned_s - age_s))
     permit = CopyPermit.sign(RECOVERY, DEVICE.public_key, "server")
-    where = (str(home.path), "", permit, str(tmp_path))
-    packer.pack(making.PackOrder(RELEASE, *where, sealed.NO_BASE, "", pinned_s * 1_000))
+    where = (str(home.path), None, permit, str(tmp_path))
+    packer.pack(making.PackOrder(RELEASE, *where, None, pinned_s * 1_000))
     assert seen == attempts
 
 
@@ -167,7 +189,7 @@ async def test_erasure_leads_to_a_full_copy_within_a_day(tmp_path, made, skip):
         await node.erasure.finish()
         skip(DAY_MS - 3_600_000)
         await settled(node, before_ms)
-        assert made[0].base == sealed.NO_BASE
+        assert made[0].base is None
         assert [path.name for path in copies()[0].files()] == ["full"]
 
 
@@ -254,7 +276,7 @@ async def test_transient_failure_leaves_no_warning_on_an_idle_node(tmp_path, mon
         await copier.make_if_changed()
         await copier.send(FOLDER_KEY)
         with monkeypatch.context() as failing:
-            failing.setattr(sender, "_fingerprint", Mock(side_effect=OSError("I/O error")))
+            failing.setattr(folders, "fingerprint", Mock(side_effect=OSError("I/O error")))
             await copier.make_if_changed()
         assert copier.progress.error
         await copier.make_if_changed()
