@@ -14,17 +14,18 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import IO, TYPE_CHECKING, Final
 
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
-from akshi_mesh.features.backups.live_databases import copy_database, copy_entries
+from akshi_mesh.features.backups.folder_grants import relative_grants
+from akshi_mesh.features.backups.live_databases import copy_database
 from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.config.edit import ConfigEdit
     from akshi_mesh.config.model import Config
     from sandbox.agent_spec import AgentSpec
 
@@ -54,6 +55,7 @@ class HomeSnapshot:
 
     Attributes:
         scratch: A temporary folder, for the copies of files that may change.
+        copies_databases: Whether databases are copied to `scratch`, instead of being read in place.
         without_database: The agents whose databases kept changing, and are missing.
         left_out: Warnings about files that the owner would expect in the backup.
         notes: Reminders of the kinds of files that are never backed up.
@@ -63,6 +65,7 @@ class HomeSnapshot:
 
     scratch: Path
     made_ms: int
+    copies_databases: bool = True
     entries: list[BackupEntry] = field(default_factory=list)
     without_database: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
@@ -92,6 +95,18 @@ class HomeSnapshot:
         """Add the file or folder at `path` as `name`, if it exists."""
         self.entries += entries_of(path, name, self.leave_out)
 
+    def add_database(self, database: BackupEntry, wal: BackupEntry) -> bool:
+        """Add an untrusted database and its WAL. Return False if they could not be copied."""
+        if not self.copies_databases:
+            self.entries += [database, wal]
+            self.live_databases += [database, wal]
+            return True
+        if not copy_database(database, wal, self.scratch):
+            return False
+        for entry in (database, wal):
+            self.add(self.scratch / entry.name, entry.name)
+        return True
+
 
 @contextmanager
 def take_snapshot(
@@ -107,9 +122,9 @@ def take_snapshot(
         if time.time() - old.stat().st_mtime > STALE_S:
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
-        snapshot = HomeSnapshot(Path(folder), wall_ms())
-        _add_databases(home, snapshot, copies_databases=copies_databases)
-        spellings = _add_config(home, config, snapshot) if config.source else {}
+        snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases)
+        _add_databases(home, snapshot)
+        spellings = _add_config(home, config, snapshot)
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
         _add_security(home, snapshot)
@@ -123,7 +138,7 @@ def take_snapshot(
             snapshot.add(path, path.name)
         if any(home.workspaces_path.glob("[!.]*/*")):
             snapshot.notes.append("workspaces are not backed up; save any patches that you need")
-        _add_accounts(home, snapshot, copies_databases=copies_databases)
+        _add_deltachat_accounts(home, snapshot)
         saved = _add_folders(home, config, snapshot)
         without_database = tuple(snapshot.without_database)
         contents = BackupContents(
@@ -176,7 +191,7 @@ def _is_skipped_below(folder: Path, path: Path) -> bool:
     return any(map(folders.is_skipped, path.relative_to(folder).parts))
 
 
-def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
+def _add_deltachat_accounts(home: Home, snapshot: HomeSnapshot) -> None:
     """Add the directory of each Delta Chat process, which is untrusted and may be running."""
     for folder in sorted(home.channels_path.glob("*/accounts")):
         name = str(folder.parent.relative_to(home.path))
@@ -195,17 +210,15 @@ def _add_accounts(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool)
         path = paths[databases[0]]  # each process has one account
         database = BackupEntry(f"{name}/{path}", folder.parent, path.parts)
         wal = BackupEntry(f"{name}/{path}-wal", folder.parent, path.with_name("dc.db-wal").parts)
-        if not copies_databases:
-            snapshot.entries += [database, wal]
-            snapshot.live_databases += [database, wal]
-        elif copies := copy_entries(database, wal, snapshot.scratch):
-            for copy in copies:
-                snapshot.add(copy, str(copy.relative_to(snapshot.scratch)))
-        else:
+        try:
+            is_added = snapshot.add_database(database, wal)
+        except PermissionError:  # the process controls the permissions of its files
+            is_added = False
+        if not is_added:
             snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
 
 
-def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
+def _add_databases(home: Home, snapshot: HomeSnapshot) -> None:
     """Add the databases of the node and its agents, and the code of unfinished tasks."""
     # Copy the node's database before the agents' databases. A task that finishes in between is
     # then paused after a restore. In the opposite order, it would count as finished although its
@@ -214,31 +227,24 @@ def _add_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool
     if home.database_path.exists():
         with closing(Database.read_only(str(home.database_path))) as database:
             code = _code_of_tasks(home, database)
-            if copies_databases:
+            if snapshot.copies_databases:
                 database.back_up(copy)
         for path in code:
             snapshot.add(path, f"{home.code_path.name}/{path.name}")
-    _add_agent_databases(home, snapshot, copies_databases=copies_databases)
+    _add_agent_databases(home, snapshot)
     if copy.exists():
         _catch_up(home, copy)
-    snapshot.add(copy if copies_databases else home.database_path, copy.name)
+    snapshot.add(copy if snapshot.copies_databases else home.database_path, copy.name)
 
 
-def _add_agent_databases(home: Home, snapshot: HomeSnapshot, *, copies_databases: bool) -> None:
-    agent_copies = snapshot.scratch / "agents"  # separate, since an agent may be named "node"
-    agent_copies.mkdir()
+def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
     # A `.kept` marker records that an agent has a database. List the markers first, because one
     # that is created later would have no database in the backup.
     markers = sorted(home.databases_path.glob("*.kept"))
-    for path in sorted(home.databases_path.glob("*.db")):
-        if not copies_databases:
-            for file in (path, Path(f"{path}-wal")):
-                snapshot.add(file, f"agents/{file.name}")
-                snapshot.live_databases.append(BackupEntry(f"agents/{file.name}", file))
-        elif copies := copy_database(path, agent_copies):
-            for copy in copies:
-                snapshot.add(copy, f"agents/{copy.name}")
-        else:
+    for path in sorted(home.databases_path.glob("[!.]*.db")):
+        database = BackupEntry(f"agents/{path.name}", path)
+        wal = BackupEntry(f"{database.name}-wal", Path(f"{path}-wal"))
+        if not snapshot.add_database(database, wal):
             snapshot.without_database.append(path.stem)
     for marker in markers:
         # A marker without its database would be reported as data loss.
@@ -285,11 +291,10 @@ def _packages(home: Home, config: "Config") -> list[Path]:
 
 
 def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[str, str]:
-    """Add runtime.toml and the agents' files. Return the result of `relative_grants`."""
-    from akshi_mesh.config.edit import ConfigEdit
-    from akshi_mesh.features.backups.folder_grants import relative_grants
-
-    edit = ConfigEdit(Path(config.source or ""))
+    """Add runtime.toml and the agents' files. Return `BackupContents.spellings`."""
+    if not config.source:
+        return {}
+    edit = ConfigEdit(Path(config.source))
     _add_agents(home, config, snapshot, edit)
     encoder = Path(edit.get(_ENCODER_KEY, ""))
     if encoder.is_relative_to(home.encoders_path):  # the restored home may have another path
@@ -300,7 +305,7 @@ def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[st
     return relative_grants(edit)
 
 
-def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "ConfigEdit") -> None:
+def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: ConfigEdit) -> None:
     """Add each agent's code, and make `edit` point to where a restore will put it.
 
     A restore puts runtime.toml into the home. Code in the directory of runtime.toml keeps its
@@ -338,7 +343,7 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: "Con
             added.add(name)
 
 
-def _set_code_path(edit: "ConfigEdit", spec: "AgentSpec", path: str) -> None:
+def _set_code_path(edit: ConfigEdit, spec: "AgentSpec", path: str) -> None:
     edit.set((*edit.agent(spec.name), "source" if spec.source else "wasm_path"), path)
 
 

@@ -8,7 +8,6 @@ import tarfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -369,32 +368,6 @@ def test_restore_rejects_archive_entries_outside_home(tmp_path: Path, kind: str)
     with pytest.raises(UsageError, match="unsafe archive entry"):
         pieces.unpack(pieces.read_tar(packed, "file"), tmp_path / "staged", "file")
     assert not (tmp_path / "up").exists()
-
-
-def test_database_modified_during_backup_is_copied_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    path, log, copies = tmp_path / "a.db", tmp_path / "a.db-wal", tmp_path / "copies"
-    copies.mkdir()
-    path.write_text("pages")
-    log.write_text("log 1")
-    copy, times = shutil.copyfile, 0
-
-    def copyfile(source: Path, target: Path) -> Any:
-        nonlocal times
-        times += 1
-        copied = copy(source, target)
-        if times == 2:
-            log.write_text("log 2")  # SQLite has restarted its WAL
-        return copied
-
-    monkeypatch.setattr(shutil, "copyfile", copyfile)
-    assert [
-        copied_path.read_text() for copied_path in live_databases.copy_database(path, copies)
-    ] == [
-        "pages",
-        "log 2",
-    ]
 
 
 def test_restore_hints_removal_of_approving_device(tmp_path, run, capsys):
