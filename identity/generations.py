@@ -1,5 +1,7 @@
 """The signed record that says which of the machines with a device's key is in service.
 
+A device that is restored from a backup keeps its key, so the old machine may return with the same
+one. Each restore therefore begins a *generation*, which the owner's recovery key signs.
 Spec: docs/spec/generations.md.
 """
 
@@ -12,7 +14,7 @@ from identity.device_records import ID_BYTES, TIME_MS_MAX, PublicKey
 from identity.keys import SIGNATURE_BYTES, SignedFormat, SigningKey, verify
 
 EARLIER_MAX: Final = 256  # restores of one device; every HELLO carries the list
-GENERATION_BYTES_MAX: Final = EARLIER_MAX * ID_BYTES + 256
+GENERATION_BYTES_MAX: Final = EARLIER_MAX * ID_BYTES + 256  # with room for the other fields
 
 
 @dataclass(frozen=True, slots=True)

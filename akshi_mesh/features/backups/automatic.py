@@ -52,14 +52,10 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     if group.id is not None and me not in group.full_devices and not folder:
         why = "your other devices hold no copies of a host-only device"
         raise UsageError(why, hint=f"{TURN_ON} --to FOLDER")
-    output.note(CONTENTS_WARNING)
     holders = [group.names[key] for key in group.members if key != me]
-    holders += [folder] if folder else []
-    if not yes:
-        if not sys.stdin.isatty():
-            raise UsageError("to agree without a terminal, add --yes")
-        where = ", ".join(holders) or "the devices that you add"
-        click.confirm(f"Keep sealed copies of this node on {where}?", abort=True, err=True)
+    if folder:
+        holders.append(folder)
+    _ask_consent(holders, yes=yes)
     known_key = group.id or (previous.permit.recovery if previous else None)
     if known_key:
         new_code = None
@@ -75,7 +71,20 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     if new_code:
         output.note(f"recovery code: {new_code}")
         output.note("write it on paper now: it is shown only once, and nothing else opens a copy")
-    if not home.is_held():
+    _make_first_copy(session, holders)
+
+
+def _ask_consent(holders: list[str], *, yes: bool) -> None:
+    output.note(CONTENTS_WARNING)
+    if not yes:
+        if not sys.stdin.isatty():
+            raise UsageError("to agree without a terminal, add --yes")
+        where = ", ".join(holders) or "the devices that you add"
+        click.confirm(f"Keep sealed copies of this node on {where}?", abort=True, err=True)
+
+
+def _make_first_copy(session: Session, holders: list[str]) -> None:
+    if not session.home.is_held():
         session.answer(CopyResult(is_on=True), text="copies begin when the node starts")
         output.hint("akshi-node run --detach")
         return

@@ -32,21 +32,25 @@ class ChosenCopy:
     def device(self) -> bytes:
         return self.parts[0].device
 
+    @property
+    def is_in_device_folder(self) -> bool:
+        """Whether the copy's parent folder is named after the device that signed it."""
+        return self.path.parent == store.folder_of(self.path.parent.parent, self.device)
+
     def print_age(self) -> None:
         """Show when the copy was made, and any newer copy on this machine."""
         output.note(f"the copy was made at {output.when(self.parts[-1].made_ms)}")
-        held = (store.folder_of(store.held_folder(home), self.device) for home in self.local_homes)
-        copies = [copy for folder in {self.path.parent, *held} for copy in store.copies_in(folder)]
+        copies = store.copies_in(self.path.parent)
+        for home in self.local_homes:
+            copies += store.held_copies(home, self.device)
         own_ms = store.received_ms_of(self.path) or self.parts[-1].made_ms
         newest = max(copies, key=lambda copy: copy.received_ms, default=None)
         if newest and newest.received_ms > own_ms:
             output.note(f"a newer copy arrived at {output.when(newest.received_ms)}: {newest.path}")
 
 
-def choose_copy(
-    session: Session, path: Path | None, device_name: str | None, *, ask_owner: bool
-) -> ChosenCopy:
-    """Find and verify the copy at `path`, or else this node's copy of the device `device_name`.
+def copy_of_device(session: Session, name: str, *, ask_owner: bool) -> ChosenCopy:
+    """Find and verify this node's copy of the device `name`.
 
     The device's newest copy is used, and a current member takes precedence over removed devices of
     the same name. With `ask_owner`, the owner chooses among the copies of all of them instead.
@@ -54,25 +58,29 @@ def choose_copy(
     Raises:
         UsageError: There is no such copy, it is invalid, or the choice is ambiguous.
     """
-    if path is None:
-        session.require_home()
-        devices = held_devices(
-            session.home, home_hooks().stored_group(session.home), device_name or ""
-        )
-        root = store.held_folder(session.home)
-        folders = [store.folder_of(root, key) for key in (devices if ask_owner else devices[:1])]
-        copies = [copy for folder in folders for copy in store.copies_in(folder)]
+    session.require_home()
+    devices = held_devices(session.home, home_hooks().stored_group(session.home), name)
+    if not ask_owner:
+        devices = devices[:1]
+    copies = [copy for device in devices for copy in store.held_copies(session.home, device)]
+    chosen = _verify(session, _select(copies, ask_owner=ask_owner))
+    if not chosen.is_in_device_folder:
+        why = f"it was signed by {Did(chosen.device)}, not by {name}"
+        raise sealed.InvalidCopy(chosen.path, why)
+    return chosen
+
+
+def copy_at(session: Session, path: Path, *, ask_owner: bool) -> ChosenCopy:
+    """Like `copy_of_device`, for a folder that is a copy or contains copies."""
+    if copies := _copies_under(path):
         path = _select(copies, ask_owner=ask_owner)
-    elif copies := _copies_under(path):
-        path = _select(copies, ask_owner=ask_owner)
+    return _verify(session, path)
+
+
+def _verify(session: Session, path: Path) -> ChosenCopy:
     path = path.resolve()
     with output.progress("verifying the copy"):
         parts = sealed.verify_copy(path)
-    # A copy that was found by name must be in the folder of the device that signed it.
-    if device_name is not None and store.folder_of(path.parents[1], parts[0].device) != path.parent:
-        raise sealed.InvalidCopy(
-            path, f"it was signed by {Did(parts[0].device)}, not by {device_name}"
-        )
     # Consult this node, the default node, and any node whose home holds the copy.
     homes = [session.home, Home.find(None, os.environ)]
     holders = (Home(parent, session.home.runtime_dir) for parent in path.parents)

@@ -2,16 +2,13 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import click
 
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-
-if TYPE_CHECKING:
-    from akshi_mesh.features.backups.choosing import ChosenCopy
 
 
 def register_root(app: click.Group) -> None:
@@ -134,26 +131,22 @@ def restore(
     _refuse_combination(modes)
     if data_only:
         session.require_home()
-    source: ChosenCopy | Path
-    if file is not None and not file.is_dir():
-        source = file
+    source: choosing.ChosenCopy | Path
+    if from_ is not None:
+        source = choosing.copy_of_device(session, from_, ask_owner=data_only)
     else:
-        source = choosing.choose_copy(session, file, from_, ask_owner=data_only)
+        assert file is not None, "exactly one source was given"
+        source = choosing.copy_at(session, file, ask_owner=data_only) if file.is_dir() else file
     if check:
         inspecting.check(session, source)
     elif data_only:
-        _add_data(session, source, yes=yes)
+        from akshi_mesh.features.backups.data_only import add_data
+
+        with inspecting.opened(session, source) as opened:
+            add_data(session, opened, yes=yes)
     elif isinstance(source, Path):
         manual.restore_node(session, source, in_place=in_place, keeps_chats=keep_chats)
     else:
         restoring.restore_device(
             session, source, is_second_home=from_ is not None, yes=yes, keeps_chats=keep_chats
         )
-
-
-def _add_data(session: Session, source: "ChosenCopy | Path", *, yes: bool) -> None:
-    from akshi_mesh.features.backups.data_only import add_data
-    from akshi_mesh.features.backups.inspecting import opened
-
-    with opened(session, source) as backup:
-        add_data(session, backup.home, backup.contents, backup.did.public_key, backup.name, yes=yes)

@@ -7,7 +7,7 @@ import re
 from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from pathlib import Path, PurePosixPath
-from typing import Final, Self
+from typing import Final, Self, TypeGuard
 
 from akshi_mesh.errors import UsageError
 from identity.device_records import TIME_MS_MAX
@@ -83,40 +83,44 @@ class BackupContents:
             with path.open("rb") as file:
                 fields = json.loads(file.read(FILE_BYTES_MAX))
             path.unlink()
-        except (OSError, ValueError, RecursionError):
-            fields = None
+            return cls._parse(fields, folder)
+        except (OSError, ValueError, RecursionError) as failure:
+            why = f"invalid backup: its {FILE_NAME} is missing or malformed"
+            raise UsageError(why) from failure
+
+    @classmethod
+    def _parse(cls, fields: object, unpacked: Path) -> Self:
         match fields:
-            case {"home": str(home), "made_ms": int(made_ms)} if 0 <= made_ms <= TIME_MS_MAX:
-                agents = fields.get("without_database", [])
-                saved = _parse_folders(fields.get("folders", []), folder)
-                spellings = fields.get("spellings", {})
-                is_valid = isinstance(agents, list) and _is_path(home) and _are_paths(spellings)
-                if is_valid and saved is not None:
+            case {"home": str(home), "made_ms": int(made_ms), **optional}:
+                agents = optional.get("without_database", [])
+                saved = _parse_folders(optional.get("folders", []), unpacked)
+                spellings = optional.get("spellings", {})
+                is_valid = _is_path(home) and 0 <= made_ms <= TIME_MS_MAX
+                if is_valid and isinstance(agents, list) and _are_paths(spellings):
                     return cls(home, made_ms, tuple(map(str, agents)), saved, spellings)
-        raise UsageError(f"invalid backup: its {FILE_NAME} is missing or malformed")
+        raise ValueError("a field is missing or invalid")
 
 
-def _parse_folders(listed: object, unpacked: Path) -> tuple[SavedFolder, ...] | None:
-    """Return the folders in `listed`, or None if any is invalid, missing, repeated or nested."""
+def _parse_folders(listed: object, unpacked: Path) -> tuple[SavedFolder, ...]:
     if not isinstance(listed, list) or len(listed) > FOLDERS_MAX:
-        return None
+        raise ValueError(f"expected a list of up to {FOLDERS_MAX} folders")
     folders: list[SavedFolder] = []
     for fields in listed:
         match fields:
             case {"path": str(path), "stored": str(stored)}:
                 folders.append(SavedFolder(path, stored))
             case _:
-                return None
+                raise ValueError("a folder is malformed")
     if not all(folder.is_valid and (unpacked / folder.stored).is_dir() for folder in folders):
-        return None
+        raise ValueError("a folder is invalid or missing")
     paths = sorted(PurePosixPath(folder.path).parts for folder in folders)
     is_nested = any(second[: len(first)] == first for first, second in pairwise(paths))
     if is_nested or len({folder.stored for folder in folders}) < len(folders):
-        return None
+        raise ValueError("a folder is repeated or nested")
     return tuple(folders)
 
 
-def _are_paths(spellings: object) -> bool:
+def _are_paths(spellings: object) -> TypeGuard[dict[str, str]]:
     return isinstance(spellings, dict) and all(
         isinstance(path, str) and _is_path(spelling) and _is_path(path)
         for spelling, path in spellings.items()

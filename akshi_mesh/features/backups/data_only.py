@@ -5,16 +5,13 @@ the items that the preview accepted are offered again, and stored. The copy may 
 feature that stores an item validates it.
 """
 
-import os
-import shlex
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import click
@@ -22,11 +19,11 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
-from akshi_mesh.config.labels import folders_of
 from akshi_mesh.context.hooks import CopiedNote, home_hooks
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups.contents import BackupContents
 from akshi_mesh.features.backups.copied_items import CopiedItems, read_items
+from akshi_mesh.features.backups.copied_notes import NotesRejected, choose_folder, files_in
+from akshi_mesh.features.backups.inspecting import OpenedBackup
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.presentation.exact import exact
@@ -34,9 +31,7 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT
 from sandbox.errors import MalformedInput
-from sandbox.rules.names import NAME_PATTERN
 
-FILES_MAX: Final = 50_000  # per folder; an assistant searches only 20,000 names
 _FOREIGN: Final = "a lost device, or a sender that is not one of your devices, stored them"
 _MALFORMED: Final = "they are malformed"
 _MEMORY_FULL: Final = (
@@ -81,10 +76,8 @@ class _Tally:
     malformed: int = 0
 
 
-def add_data(
-    session: Session, copy: Home, contents: BackupContents, device: bytes, name: str, *, yes: bool
-) -> None:
-    """Show what the unpacked `copy` of `device` would add, and add it once the owner agrees.
+def add_data(session: Session, backup: OpenedBackup, *, yes: bool) -> None:
+    """Show what `backup` would add to this node, and add it once the owner agrees.
 
     Raises:
         NoNode: This node is not running.
@@ -94,10 +87,10 @@ def add_data(
     with closing(session.node()) as node:
         node.call(schedules.list_, limit=1)  # fails early if the node is stopped
         agents = session.last_config().agents
-        copied = read_items(copy)
+        copied = read_items(backup.home)
         preview = _Tally(is_preview=True)
-        _preview_items(preview, node, device, copied, agents)
-        _preview_notes(preview, session.home, copy, contents, agents)
+        _preview_items(preview, node, backup.did.public_key, copied, agents)
+        _preview_notes(preview, session.home, backup, agents)
         show = output.note if session.as_json else output.print_wrapped
         for item in preview.new:
             show(f"{item.kind} {item.description}")
@@ -106,7 +99,7 @@ def add_data(
             if not sys.stdin.isatty():
                 why = "nothing was added, because there is no terminal to confirm it"
                 raise Refused(why, hint="check the list above, and repeat the command with --yes")
-            question = f"Add {_format_counts(preview)} from the copy of {exact(name)}?"
+            question = f"Add {_format_counts(preview)} from the copy of {exact(backup.name)}?"
             click.confirm(question, abort=True, err=True)
         done = _Tally(is_preview=False, present=preview.present)
         for item in preview.new:
@@ -118,9 +111,10 @@ def _preview_items(
     tally: _Tally, node: Client, device: bytes, copied: CopiedItems, agents: Sequence[AgentSpec]
 ) -> None:
     targets = {spec.name: spec for spec in agents}
+    assistants = [spec for spec in agents if spec.builtin == ASSISTANT]
     # If exactly one assistant on each side has no namesake on the other, the two are paired.
     sources = copied.assistants - targets.keys()
-    spare = [spec for spec in _assistants(agents) if spec.name not in copied.assistants]
+    spare = [spec for spec in assistants if spec.name not in copied.assistants]
     if len(sources) == len(spare) == 1:
         targets[sources.pop()] = spare[0]
     for agent, item in copied.items:
@@ -181,77 +175,23 @@ def _details(item: memory.CopiedFact | schedules.CopiedSchedule) -> str:
     return f"{item.rule} {item.timezone}".strip()
 
 
-def _assistants(agents: Sequence[AgentSpec]) -> list[AgentSpec]:
-    return [spec for spec in agents if spec.builtin == ASSISTANT]
-
-
 def _preview_notes(
-    tally: _Tally, home: Home, copy: Home, contents: BackupContents, agents: Sequence[AgentSpec]
+    tally: _Tally, home: Home, backup: OpenedBackup, agents: Sequence[AgentSpec]
 ) -> None:
-    """Preview each saved folder's files, for the assistant's writable folder of the same name.
-
-    If the copy has one folder and this node's assistants have one, the names need not match.
-    """
-    assistants = _assistants(agents)
-    roots = {os.path.realpath(root) for spec in assistants for root in spec.filesystem_writable}
-    for folder in contents.folders:
-        source = copy.path / folder.stored
-        files = list(_files_in(source, copy))
-        name = Path(folder.path).name
-        candidates = [root for root in roots if Path(root).name == name]
-        if not candidates and len(contents.folders) == 1:
-            candidates = list(roots)
-        why: str | None
-        if len(files) > FILES_MAX:
-            why = f"the folder {exact(name)} has more than {FILES_MAX:,} files"
-        elif len(candidates) != 1:
-            why = _why_no_folder(name, assistants, has_several=bool(candidates))
-        else:
-            why = _why_labels_would_be_lost(candidates[0], agents)
+    saved = backup.contents.folders
+    for folder in saved:
+        source = backup.home.path / folder.stored
+        files = list(files_in(source, backup.home))
+        if not files:
+            continue
+        try:
+            root = choose_folder(folder, len(files), agents, is_only_folder=len(saved) == 1)
+        except NotesRejected as rejection:
+            tally.left_out[_Kind.NOTE, str(rejection)] += len(files)
+            continue
         for path in files:
-            if why is not None:
-                tally.left_out[_Kind.NOTE, why] += 1
-                continue
             relative = str(path.relative_to(source))
-            _offer_note(CopiedNote(path, candidates[0], relative, str(home.path), agents), tally)
-
-
-def _files_in(source: Path, copy: Home) -> Iterator[Path]:
-    """Yield the files of a saved folder that are not hidden, without following a link."""
-    if not source.resolve().is_relative_to(copy.path.resolve()):
-        return
-    for folder, subfolders, names in os.walk(source):
-        subfolders[:] = sorted(name for name in subfolders if not name.startswith("."))
-        yield from (Path(folder, name) for name in sorted(names) if not name.startswith("."))
-
-
-def _why_no_folder(name: str, assistants: Sequence[AgentSpec], *, has_several: bool) -> str:
-    agent = assistants[0].name if assistants else ASSISTANT
-    # The name is untrusted, and becomes part of a suggested command.
-    if not NAME_PATTERN.fullmatch(name.replace(" ", "_")):
-        name = "notes"
-    capability = shlex.quote(f"filesystem:~/{name}")
-    why = "several folders could take them" if has_several else "no folder here can take them"
-    first = "" if assistants else "akshi-node agents add assistant; "
-    return (
-        f"{why}; exactly one writable folder must be named {name}: "
-        f"{first}akshi-node agents allow {agent} {capability} --write"
-    )
-
-
-def _why_labels_would_be_lost(root: str, agents: Sequence[AgentSpec]) -> str | None:
-    """Return why files in `root` would not count as untrusted and private, or None if they do."""
-    for spec in agents:
-        exempt = (*spec.labels.trusted, *spec.labels.public) if spec.labels else ()
-        for source, path in folders_of(spec).items():
-            folder = Path(os.path.realpath(path))
-            overlaps = folder.is_relative_to(root) or Path(root).is_relative_to(folder)
-            if overlaps and source in exempt:
-                return (
-                    f"{spec.name} lists {source} as trusted or public, so they would lose their "
-                    "label; remove it from [agents.labels] in runtime.toml"
-                )
-    return None
+            _offer_note(CopiedNote(path, root, relative, str(home.path), agents), tally)
 
 
 def _offer_note(note: CopiedNote, tally: _Tally) -> None:

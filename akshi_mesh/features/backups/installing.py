@@ -9,7 +9,7 @@ import os
 import secrets
 import shlex
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import product
@@ -50,7 +50,7 @@ class RestoreOptions:
     keeps_chats: bool = False
     in_place: bool = False
     device: str = "node"
-    confirm: Callable[[Sequence[str]], None] | None = None
+    confirm: placing.ConfirmPlan | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,13 +165,7 @@ def _restore_folders(
         folders = [RestoredFolder(path, path) for path in paths]
         notes = [] if options.confirm else [placement.describe() for placement in plan]
     else:
-        plan = placing.plan_in_home(contents.folders, staged.path, home.path)
-        confirm([placement.describe() for placement in plan])
-        for placement in plan:
-            make_private_directory(staged.path / placing.IN_HOME)
-            placing.copy_files(
-                placement.source, staged.path / placement.destination.relative_to(home.path)
-            )
+        plan = placing.place_in_home(contents.folders, staged.path, home.path, confirm)
         folders = [
             RestoredFolder(str(placement.destination), _granted_path(placement.folder, contents))
             for placement in plan

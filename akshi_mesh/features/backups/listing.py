@@ -104,8 +104,8 @@ def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
     Raises:
         UsageError: There is no such device.
     """
-    root = store.held_folder(home)
-    held = [key for key in store.devices_in(root) if store.copies_in(store.folder_of(root, key))]
+    devices = store.devices_in(store.held_folder(home))
+    held = [key for key in devices if store.held_copies(home, key)]
     found = [key for key in held if who in (group.name_of(key), str(Did(key)))]
     if not found:
         names = ", ".join(sorted(map(group.name_of, held)))
@@ -139,7 +139,7 @@ def delete_copies(session: Session, who: str, *, yes: bool) -> None:
 def note_held_copy(session: Session, did: str) -> None:
     """Before a device is removed, point out a copy here that could restore it instead."""
     device = Did.parse(did).public_key
-    if copies := store.copies_in(store.folder_of(store.held_folder(session.home), device)):
+    if copies := store.held_copies(session.home, device):
         name = shlex.quote(home_hooks().stored_group(session.home).name_of(device))
         output.note(
             f"this device holds a copy of {name} from {output.when(copies[0].received_ms)}; to "

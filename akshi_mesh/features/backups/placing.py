@@ -8,6 +8,7 @@ import filecmp
 import os
 import shutil
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -25,6 +26,8 @@ FALLBACK: Final = "akshi-restored"  # in the user's home directory
 _PARTIAL: Final = ".akshi-restoring"  # in a destination, while its files are being copied
 _NAME_BYTES_MAX: Final = 240  # leaves room for a number, within NAME_MAX
 _CANNOT_CREATE: Final = "which cannot be created"
+
+ConfirmPlan = Callable[[Sequence[str]], None]  # gets a line for each folder, and raises to abort
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +68,10 @@ def why_unsafe(path: Path, home: Path) -> str | None:
     return "which overlaps the node's home" if _overlaps(path, [home.resolve()]) else None
 
 
-def plan_in_home(folders: Iterable[SavedFolder], staged: Path, home: Path) -> list[FolderPlacement]:
-    """Give each folder its own name in `IN_HOME`."""
+def place_in_home(
+    folders: Iterable[SavedFolder], staged: Path, home: Path, confirm: ConfirmPlan
+) -> list[FolderPlacement]:
+    """Copy each folder into `staged/IN_HOME`, which the caller then moves to `home`."""
     plan: list[FolderPlacement] = []
     for folder in folders:
         taken = {placement.destination.name for placement in plan}
@@ -77,15 +82,15 @@ def plan_in_home(folders: Iterable[SavedFolder], staged: Path, home: Path) -> li
         )
         why = "which is left as it is"
         plan.append(FolderPlacement(folder, staged / folder.stored, home / IN_HOME / name, why))
+    confirm([placement.describe() for placement in plan])
+    for placement in plan:
+        make_private_directory(staged / IN_HOME)
+        copy_files(placement.source, staged / IN_HOME / placement.destination.name)
     return plan
 
 
 def place(
-    folders: Sequence[SavedFolder],
-    staged: Path,
-    home: Path,
-    device: str,
-    confirm: Callable[[Sequence[str]], None],
+    folders: Sequence[SavedFolder], staged: Path, home: Path, device: str, confirm: ConfirmPlan
 ) -> list[FolderPlacement]:
     """Copy each folder to its old path if that is safe, or else into `FALLBACK`.
 
@@ -149,14 +154,12 @@ def _why_relocated(path: Path, home: Path, fallback: Path, *, has_failed: bool) 
 
 def why_occupied(path: Path) -> str | None:
     """Return a `relocation_reason`, unless `path` is writable and either absent or empty."""
-    try:
+    with suppress(OSError):
         nearest = next(parent for parent in (path, *path.parents) if os.path.lexists(parent))
         if nearest == path and any(child.name != _PARTIAL for child in path.iterdir()):
             return "which is not empty"
         if nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK):
             return None
-    except OSError:
-        return _CANNOT_CREATE
     return _CANNOT_CREATE
 
 

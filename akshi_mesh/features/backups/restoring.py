@@ -22,7 +22,7 @@ from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
-from akshi_mesh.features.backups import installing, sealed, store
+from akshi_mesh.features.backups import installing, sealed
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
@@ -88,6 +88,7 @@ def restore_device(
         name = open_copy(copy, recovery, staged)
         if not keeps_chats and not yes:
             keeps_chats = _still_has_phone(session, staged)
+        # A new generation record makes the old machine stop if it ever comes back.
         known = (known_generations(local, copy.device) for local in copy.local_homes)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))
         neighbors = _listening_nodes(session, copy.local_homes)
@@ -104,6 +105,10 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
+    _offer_start(restored, yes=yes)
+
+
+def _offer_start(restored: Session, *, yes: bool) -> None:
     if yes or not click.confirm("Start it now?", default=True, err=True):
         output.hint("akshi-node run --detach")
     elif start_node(restored, listen=None, is_quiet=True):
@@ -119,9 +124,7 @@ def _second_home(first: Home, device: bytes) -> Home:
 
 def _data_only_hint(copy: ChosenCopy) -> str:
     # Name the device's folder if there is one, so that the owner can choose an earlier copy.
-    parent = copy.path.parent
-    is_device_folder = parent == store.folder_of(parent.parent, copy.device)
-    path = shlex.quote(str(parent if is_device_folder else copy.path))
+    path = shlex.quote(str(copy.path.parent if copy.is_in_device_folder else copy.path))
     return f"recover its facts, reminders and notes: akshi-node restore {path} --data-only"
 
 

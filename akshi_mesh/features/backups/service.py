@@ -34,7 +34,7 @@ class BackupsService:
         self.generations = exchange.attach(node)
         self._node = node
         self._sender: CopySender | None = None
-        self._settings_error = ""  # why the settings could not be read, or empty
+        self._settings_error: str | None = None
         self._switching = trio.Lock()
         self._nursery: trio.Nursery | None = None
 
@@ -55,7 +55,7 @@ class BackupsService:
         assert self._nursery is not None, "the service is running"
         home = self._node.home
         async with self._switching:
-            self._settings_error = ""
+            self._settings_error = None
             try:
                 settings = CopySettings.load(home)
             except (IdentityError, OSError) as failure:
@@ -81,25 +81,30 @@ class BackupsService:
         Raises:
             Damaged: The settings are unreadable, or the copy could not be made.
         """
-        await self._reload_settings()
-        if self._settings_error:
-            raise Damaged(self._settings_error, hint=health.TURN_ON)
-        sender = self._sender
-        if sender is None:
-            return CopyResult(is_on=False)
+        while True:
+            await self._reload_settings()
+            if self._settings_error:
+                raise Damaged(self._settings_error, hint=health.TURN_ON)
+            if self._sender is None:
+                return CopyResult(is_on=False)
+            if result := await self._try_copy(self._sender):
+                return result
+
+    async def _try_copy(self, sender: CopySender) -> CopyResult | None:
+        """Make and send a copy. Return None if another task has made its result obsolete."""
         await sender.make_if_changed()
-        if sender is not self._sender:  # the settings have changed, and its result was discarded
-            return await self.copy_now()
+        if sender is not self._sender:  # the settings have changed, which has stopped `sender`
+            return None
         if sender.progress.error:
             raise Damaged(f"could not make a copy: {sender.progress.error}")
         if not sender.progress.parts:  # a concurrent transfer has found them corrupt
-            return await self.copy_now()
+            return None
         newest = sender.progress.parts[-1]
         async with trio.open_nursery() as nursery:
             for key in sender.destinations:
                 nursery.start_soon(sender.send, key)
-        if sender is not self._sender:  # a stopped sender does not record its deliveries either
-            return await self.copy_now()
+        if sender is not self._sender:  # a stopped sender does not record its deliveries
+            return None
         deliveries = []
         for state in map(sender.state_of, sender.destinations):
             has_copy = state.made_ms >= newest.made_ms and not state.error

@@ -56,7 +56,7 @@ def held_folder(home: Home) -> Path:
 def devices_in(root: Path) -> list[bytes]:
     """Return the keys of the devices that have a folder in `root`."""
     keys = []
-    for folder in sorted(root.glob("z*/")):
+    for folder in sorted(root.glob("z*/")):  # "z" is the multibase prefix of a did:key
         with suppress(IdentityError):
             keys.append(Did.parse(_PREFIX + folder.name).public_key)
     return keys
@@ -72,6 +72,11 @@ def copies_in(folder: Path) -> list[StoredCopy]:
     times = {path: received_ms_of(path) for path in folder.glob("*Z/")}
     copies = (StoredCopy(path, at_ms) for path, at_ms in times.items() if at_ms is not None)
     return sorted(copies, key=lambda copy: -copy.received_ms)
+
+
+def held_copies(home: Home, device: bytes) -> list[StoredCopy]:
+    """Return the copies of `device` that `home` holds, newest first."""
+    return copies_in(folder_of(held_folder(home), device))
 
 
 def received_ms_of(path: Path) -> int | None:

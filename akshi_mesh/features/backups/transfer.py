@@ -37,6 +37,7 @@ MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
 _OFFSET: Final = struct.Struct(">Q")
 _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
+_MALFORMED: Final = "the list of parts is malformed"
 
 ResultT = TypeVar("ResultT")
 
@@ -174,16 +175,19 @@ class CopyHolder:
 
 def parse_offers(parts: object) -> list[PartOffer]:
     """Parse the `parts` of a stream's request. Raises StreamRefused."""
-    offers = {}
     if isinstance(parts, list) and 0 < len(parts) <= len(sealed.PART_NAMES):
-        for part in parts:
-            match part:
-                case [str(part_id), int(size)]:
-                    if _PART_ID.fullmatch(part_id) and 0 < size < _PART_BYTES_LIMIT:
-                        offers[part_id] = PartOffer(bytes.fromhex(part_id), size)
-        if len(offers) == len(parts):
-            return list(offers.values())
-    raise StreamRefused("the list of parts is malformed")
+        offers = [_parse_offer(part) for part in parts]
+        if len({offer.id for offer in offers}) == len(offers):
+            return offers
+    raise StreamRefused(_MALFORMED)
+
+
+def _parse_offer(part: object) -> PartOffer:
+    match part:
+        case [str(part_id), int(size_bytes)]:
+            if _PART_ID.fullmatch(part_id) and 0 < size_bytes < _PART_BYTES_LIMIT:
+                return PartOffer(bytes.fromhex(part_id), size_bytes)
+    raise StreamRefused(_MALFORMED)
 
 
 async def _receive_exactly(stream: LinkStream, size: int) -> bytes:

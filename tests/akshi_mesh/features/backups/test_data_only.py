@@ -17,6 +17,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import BackupContents, SavedFolder
 from akshi_mesh.features.backups.data_only import add_data
+from akshi_mesh.features.backups.inspecting import OpenedBackup
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.memory.port import SENDER_FACTS_MAX
 from akshi_mesh.features.schedule import operations as schedules
@@ -88,7 +89,7 @@ def restore(mesh, *, copy=None, yes=True, as_json=True, stdin=None):
     out, err = io.StringIO(), io.StringIO()
     session = Session(Home(mesh.heir.home), None, as_json)
     contents = BackupContents("/old", 0, folders=() if copy else (mesh.folder,))
-    device = Did.parse(mesh.stolen.did).public_key
+    backup = OpenedBackup(copy or mesh.copy, contents, Did.parse(mesh.stolen.did), "stolen")
     refusal = None
     with (
         contextlib.redirect_stdout(out),
@@ -96,7 +97,7 @@ def restore(mesh, *, copy=None, yes=True, as_json=True, stdin=None):
         patch.object(sys, "stdin", stdin or io.StringIO()),
     ):
         try:
-            add_data(session, copy or mesh.copy, contents, device, "stolen", yes=yes)
+            add_data(session, backup, yes=yes)
         except (Refused, click.Abort) as refused:
             refusal = refused
     counts = json.loads(out.getvalue()) if as_json and not refusal else None
