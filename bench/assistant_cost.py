@@ -6,20 +6,20 @@ those two homes, and the pair with the median ratio counts. The model answers at
 
 import json
 import shutil
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from bench.assistant_tools import SKILL
 from bench.chat_wait import paired_phone
 from bench.figure import ROUNDS, Promise, Sample
 from bench.local_node import temporary_directory, tree_cpu_s, unshared_pss_mb
+from bench.node_commands import pid_of, run_command
 from bench.previous_release import RELEASE, command_at
 from testnet.processes import NodeProcess, agent, running_nodes
 
@@ -29,8 +29,17 @@ TURNS = 5  # per conversation
 SETTLE_S = 2.0  # for work that follows an answer, such as indexing it and reaping its process
 FACT = "The user lives in Berlin."
 TOOLS = {
-    *("append_note", "ask_agent", "read_file", "read_page", "read_skill", "recall", "remember"),
-    *("research", "run_python", "set_reminder", "total_table"),
+    "append_note",
+    "ask_agent",
+    "read_file",
+    "read_page",
+    "read_skill",
+    "recall",
+    "remember",
+    "research",
+    "run_python",
+    "set_reminder",
+    "total_table",
 }
 # The scripted model makes each `call …;` that it finds in a prompt. Escaping the semicolons hides
 # these two calls until the research agent has decoded its question.
@@ -42,6 +51,11 @@ USES = {
     f'call research {{"question": {_RESEARCH}}};': "In stock",
     'call run_python {"code": "print(1234 * 5678)"};': "7006652",
 }
+
+
+class _Pair(NamedTuple):
+    head: NodeProcess
+    release: NodeProcess
 
 
 def _set_up(commit: str, path: Path, config: str, search_url: str) -> NodeProcess:
@@ -59,9 +73,7 @@ def _set_up(commit: str, path: Path, config: str, search_url: str) -> NodeProces
         ("agents", "web", "assistant", "--search", search_url),
         ("agents", "skills", "assistant", "--add", str(notes), "--yes"),
     ):
-        command = [*node.command, *words, "--home", str(node.home.path)]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+        run_command(node, *words)
     with running_nodes([node], listen="127.0.0.1:0"):
         for name in ("assistant", "echo"):
             node.client.ask(f"self/{name}", "Hello")
@@ -88,14 +100,9 @@ def _start(running: ExitStack, original: NodeProcess, model: Any, number: int) -
     return node
 
 
-def _pid(node: NodeProcess) -> int:
-    assert node.process is not None, "the node must be running"
-    return node.process.pid
-
-
 @contextmanager
-def _pairs() -> Iterator[Iterator[list[NodeProcess]]]:
-    """Yield an iterator whose every step starts two nodes: HEAD, and the previous release."""
+def _pair_starter() -> Iterator[Callable[[int], _Pair]]:
+    """Yield a function that starts the nodes of a round. They all run until the block ends."""
     # The tests are available only in a source checkout.
     with (
         temporary_directory() as path,
@@ -106,10 +113,15 @@ def _pairs() -> Iterator[Iterator[list[NodeProcess]]]:
         model.RequestHandlerClass.protocol_version = "HTTP/1.1"  # real servers keep connections
         model.RequestHandlerClass.disable_nagle_algorithm = True
         config = f'{model.route}[proxy]\nurl = "{web.url}"\nresolves = true\n'
-        originals = [_set_up(commit, path, config, web.url) for commit in ("HEAD", RELEASE)]
-        yield (
-            [_start(running, node, model, number) for node in originals] for number in range(ROUNDS)
-        )
+        head = _set_up("HEAD", path, config, web.url)
+        release = _set_up(RELEASE, path, config, web.url)
+
+        def start_pair(number: int) -> _Pair:
+            return _Pair(
+                _start(running, head, model, number), _start(running, release, model, number)
+            )
+
+        yield start_pair
 
 
 def _median(samples: list[Sample]) -> Sample:
@@ -119,40 +131,66 @@ def _median(samples: list[Sample]) -> Sample:
 
 
 def _memory(scale: float) -> Sample:
-    with _pairs() as pairs:
-        waiting = [(pair, time.monotonic() + IDLE_S * scale) for pair in pairs]
+    """Compare the memory of idle nodes. The rounds' idle periods overlap, to save time."""
+    with _pair_starter() as start_pair:
+        idling = []
+        for number in range(ROUNDS):
+            pair = start_pair(number)
+            idling.append((pair, time.monotonic() + IDLE_S * scale))
         samples = []
-        for pair, until_s in waiting:
+        for pair, until_s in idling:
             time.sleep(max(0, until_s - time.monotonic()))
-            samples.append(Sample(*(unshared_pss_mb(_pid(node)) for node in pair)))
+            head_mb = unshared_pss_mb(pid_of(pair.head))
+            release_mb = unshared_pss_mb(pid_of(pair.release))
+            samples.append(Sample(head_mb, release_mb))
     return _median(samples)
 
 
-def _turn_cpu(pair: list[NodeProcess], conversations: int) -> Sample:
-    """Return the mean CPU milliseconds of a turn on each node. The nodes take turns."""
+def _converse(pair: _Pair, number: int) -> None:
+    """Hold one conversation with both nodes. They take turns, so that noise affects both."""
+    for turn in range(TURNS):
+        text = f"This is message {turn} of conversation {number}."
+        for node in pair:
+            answer = node.client.ask("self/assistant", text, context_id=f"c{number}")
+            assert text in answer, answer
 
-    def cpu_ms_after(names: range) -> list[float]:
-        for name in names:
-            for turn in range(TURNS):
-                for node in pair:
-                    text = f"This is message {turn} of conversation {name}."
-                    answer = node.client.ask("self/assistant", text, context_id=f"c{name}")
-                    assert text in answer, answer
-        time.sleep(SETTLE_S)
-        return [1e3 * tree_cpu_s(_pid(node)) for node in pair]
 
-    warm_ms = cpu_ms_after(range(1))
-    totals_ms = zip(warm_ms, cpu_ms_after(range(1, 1 + conversations)), strict=True)
-    return Sample(*((after - before) / (conversations * TURNS) for before, after in totals_ms))
+def _turn_cpu(pair: _Pair, conversations: int) -> Sample:
+    """Return the mean CPU milliseconds of a turn on each node."""
+    _converse(pair, 0)  # warm-up
+    time.sleep(SETTLE_S)
+    before_s = {node.name: tree_cpu_s(pid_of(node)) for node in pair}
+    for number in range(1, 1 + conversations):
+        _converse(pair, number)
+    time.sleep(SETTLE_S)
+
+    def turn_ms(node: NodeProcess) -> float:
+        used_s = tree_cpu_s(pid_of(node)) - before_s[node.name]
+        return 1e3 * used_s / (conversations * TURNS)
+
+    return Sample(turn_ms(pair.head), turn_ms(pair.release))
 
 
 def _cpu(scale: float) -> Sample:
-    with _pairs() as pairs:
-        return _median([_turn_cpu(pair, max(1, round(CONVERSATIONS * scale))) for pair in pairs])
+    conversations = max(1, round(CONVERSATIONS * scale))
+    with _pair_starter() as start_pair:
+        return _median([_turn_cpu(start_pair(number), conversations) for number in range(ROUNDS)])
 
 
 def promises(scale: float) -> tuple[Promise, ...]:
     return (
-        Promise("assistant_memory_vs_release", "MB", 1.05, 0.8, partial(_memory, scale)),
-        Promise("assistant_turn_cpu_vs_release", "ms", 1.05, 1, partial(_cpu, scale)),
+        Promise(
+            "assistant_memory_vs_release",
+            "MB",
+            must=1.05,
+            stretch=0.8,
+            measure=partial(_memory, scale),
+        ),
+        Promise(
+            "assistant_turn_cpu_vs_release",
+            "ms",
+            must=1.05,
+            stretch=1,
+            measure=partial(_cpu, scale),
+        ),
     )

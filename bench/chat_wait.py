@@ -8,13 +8,14 @@ import statistics
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 from akshi_mesh.features.channels import operations
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
-from testnet.processes import NodeProcess, agent, running_nodes
+from testnet.processes import NodeProcess, agent, running_nodes, wait_for
 
 MESSAGES = 9
 PAUSE_S = 1.0  # the node sends Telegram one message per second
@@ -24,17 +25,21 @@ PAUSE_S = 1.0  # the node sends Telegram one message per second
 def paired_phone(node: NodeProcess, name: str, *, is_conversational: bool) -> Iterator[Any]:
     """Run `node` with a channel to the agent `name`, and yield the owner's phone."""
     # The tests are available only in a source checkout.
-    from tests.akshi_mesh.features.channels import fake_telegram
-
-    fake: Any = fake_telegram
+    fake = import_module("tests.akshi_mesh.features.channels.fake_telegram")
     with fake.fake_telegram() as server, running_nodes([node], listen="127.0.0.1:0"):
         phone = fake.TelegramPhone(server)
         call = node.client.call
-        options: dict[str, Any] = {"agent": name, "api_url": server.url, "is_trusted": True}
-        options["is_conversational"] = is_conversational
-        phone.scan(call(operations.add, "telegram", fake.TOKEN, **options).link)
-        while (candidate := call(operations.candidate, "telegram")) is None:
-            pass
+        added = call(
+            operations.add,
+            "telegram",
+            fake.TOKEN,
+            agent=name,
+            api_url=server.url,
+            is_trusted=True,
+            is_conversational=is_conversational,
+        )
+        phone.scan(added.link)
+        candidate = wait_for(lambda: call(operations.candidate, "telegram"), "the phone")
         call(operations.confirm, "telegram", user=candidate.user)
         yield phone
 
@@ -62,4 +67,4 @@ def _extra_wait() -> Sample:
     return Sample(statistics.median(extra_s[1:]))  # the first message starts the agent
 
 
-PROMISE = Promise("chat_extra_wait", "s", 1.0, 0.6, _extra_wait)
+PROMISE = Promise("chat_extra_wait", "s", must=1.0, stretch=0.6, measure=_extra_wait)

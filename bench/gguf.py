@@ -16,10 +16,46 @@ Value = str | int | float | list[str] | list[int]
 
 GGUF_VERSION = 3
 ALIGNMENT = 32
-FLOAT32, BFLOAT16 = 0, 30  # types of tensors
-UINT32, INT32, FLOAT, BOOL, STRING, ARRAY = 4, 5, 6, 7, 8, 9  # types of metadata values
-NORMAL, CONTROL, USER_DEFINED = 1, 3, 4  # kinds of tokens
+# Tensor types.
+FLOAT32 = 0
+BFLOAT16 = 30
+# Metadata value types.
+UINT32 = 4
+INT32 = 5
+FLOAT = 6
+BOOL = 7
+STRING = 8
+ARRAY = 9
+# Token types.
+NORMAL = 1
+CONTROL = 3
+USER_DEFINED = 4
+
 PRE_TOKENIZERS = {"llama": "smollm", "smollm3": "llama-bpe", "granite": "refact"}
+# GGUF's metadata keys, and their names in Hugging Face's config.json.
+INTEGER_PARAMETERS = {
+    "vocab_size": "vocab_size",
+    "context_length": "max_position_embeddings",
+    "embedding_length": "hidden_size",
+    "feed_forward_length": "intermediate_size",
+    "block_count": "num_hidden_layers",
+    "attention.head_count": "num_attention_heads",
+    "attention.head_count_kv": "num_key_value_heads",
+}
+FLOAT_PARAMETERS = {
+    "attention.layer_norm_rms_epsilon": "rms_norm_eps",
+    "rope.freq_base": "rope_theta",
+    # Only Granite has these.
+    "attention.scale": "attention_multiplier",
+    "embedding_scale": "embedding_multiplier",
+    "residual_scale": "residual_multiplier",
+    "logit_scale": "logits_scaling",
+}
+# Hugging Face's tensor names, and their names in GGUF.
+MODEL_TENSORS = {
+    "model.embed_tokens.weight": "token_embd.weight",
+    "model.norm.weight": "output_norm.weight",
+}
 LAYER_TENSORS = {
     "input_layernorm": "attn_norm",
     "self_attn.q_proj": "attn_q",
@@ -34,11 +70,18 @@ LAYER_TENSORS = {
 
 
 class _Tensor(NamedTuple):
+    """A bfloat16 tensor in a safetensors file."""
+
     name: str
     shape: list[int]
     file: Path
     offset: int
     size_bytes: int
+
+    @property
+    def needs_float32(self) -> bool:
+        """Whether this is a vector, which llama.cpp expects in float32."""
+        return len(self.shape) == 1
 
 
 def convert(source: Path, target: Path, settings: Mapping[str, Value]) -> None:
@@ -49,26 +92,37 @@ def convert(source: Path, target: Path, settings: Mapping[str, Value]) -> None:
     with target.open("wb") as out:
         out.write(b"GGUF" + struct.pack("<IQQ", GGUF_VERSION, len(tensors), len(fields)))
         for key, value in fields:
-            out.write(_text(key) + _value(value))
-        at = 0
+            out.write(_encode_string(key) + _encode_value(value))
+        out.writelines(_tensor_infos(tensors))
+        out.write(_padding(out.tell()))
         for tensor in tensors:
-            shape = tensor.shape
-            kind = BFLOAT16 if len(shape) > 1 else FLOAT32
-            out.write(_text(_name(tensor.name)) + struct.pack("<I", len(shape)))
-            out.write(struct.pack(f"<{len(shape)}QIQ", *reversed(shape), kind, at))
-            at += _padded(tensor.size_bytes * (1 if kind == BFLOAT16 else 2))
-        out.write(bytes(_padded(out.tell()) - out.tell()))
-        for tensor in tensors:
-            with tensor.file.open("rb") as weights:
-                weights.seek(tensor.offset)
-                data = weights.read(tensor.size_bytes)
-            if len(tensor.shape) == 1:  # a bfloat16 is the upper half of a float32
-                data = b"".join(b"\0\0" + data[i : i + 2] for i in range(0, len(data), 2))
-            elif tensor.name.endswith("q_proj.weight"):
-                data = _paired(data, tensor.shape[0], config["num_attention_heads"])
-            elif tensor.name.endswith("k_proj.weight"):
-                data = _paired(data, tensor.shape[0], config["num_key_value_heads"])
-            out.write(data + bytes(_padded(len(data)) - len(data)))
+            out.write(_tensor_data(tensor, config))
+            out.write(_padding(out.tell()))
+
+
+def _tensor_infos(tensors: list[_Tensor]) -> Iterator[bytes]:
+    """Encode each tensor's name, shape, type, and offset within the tensor data."""
+    offset = 0
+    for tensor in tensors:
+        dimensions = len(tensor.shape)
+        yield _encode_string(_gguf_name(tensor.name))
+        yield struct.pack(f"<I{dimensions}Q", dimensions, *reversed(tensor.shape))
+        yield struct.pack("<IQ", FLOAT32 if tensor.needs_float32 else BFLOAT16, offset)
+        offset += 2 * tensor.size_bytes if tensor.needs_float32 else tensor.size_bytes
+        offset += len(_padding(offset))
+
+
+def _tensor_data(tensor: _Tensor, config: dict[str, Any]) -> bytes:
+    with tensor.file.open("rb") as weights:
+        weights.seek(tensor.offset)
+        data = weights.read(tensor.size_bytes)
+    if tensor.needs_float32:  # a bfloat16 is the upper half of a float32
+        return b"".join(b"\0\0" + data[i : i + 2] for i in range(0, len(data), 2))
+    if tensor.name.endswith("q_proj.weight"):
+        return _interleave_rows(data, tensor.shape[0], config["num_attention_heads"])
+    if tensor.name.endswith("k_proj.weight"):
+        return _interleave_rows(data, tensor.shape[0], config["num_key_value_heads"])
+    return data
 
 
 def _tensors(source: Path) -> Iterator[_Tensor]:
@@ -76,34 +130,19 @@ def _tensors(source: Path) -> Iterator[_Tensor]:
         with file.open("rb") as weights:
             (size,) = struct.unpack("<Q", weights.read(8))
             header = json.loads(weights.read(size))
+            data_offset = weights.tell()
         header.pop("__metadata__", None)
         for name, tensor in header.items():
             begin, end = tensor["data_offsets"]
-            yield _Tensor(name, tensor["shape"], file, 8 + size + begin, end - begin)
+            yield _Tensor(name, tensor["shape"], file, data_offset + begin, end - begin)
 
 
 def _hyperparameters(config: dict[str, Any]) -> Iterator[tuple[str, Value]]:
     architecture = config["model_type"]
     yield "general.architecture", architecture
-    for key, name in {
-        "vocab_size": "vocab_size",
-        "context_length": "max_position_embeddings",
-        "embedding_length": "hidden_size",
-        "feed_forward_length": "intermediate_size",
-        "block_count": "num_hidden_layers",
-        "attention.head_count": "num_attention_heads",
-        "attention.head_count_kv": "num_key_value_heads",
-    }.items():
+    for key, name in INTEGER_PARAMETERS.items():
         yield f"{architecture}.{key}", config[name]
-    for key, name in {
-        "attention.layer_norm_rms_epsilon": "rms_norm_eps",
-        "rope.freq_base": "rope_theta",
-        # Only Granite has these.
-        "attention.scale": "attention_multiplier",
-        "embedding_scale": "embedding_multiplier",
-        "residual_scale": "residual_multiplier",
-        "logit_scale": "logits_scaling",
-    }.items():
+    for key, name in FLOAT_PARAMETERS.items():
         if name in config:
             yield f"{architecture}.{key}", float(config[name])
     for key in ("bos", "eos"):
@@ -116,26 +155,25 @@ def _tokens(source: Path, config: dict[str, Any]) -> Iterator[tuple[str, Value]]
     for token in tokenizer["added_tokens"]:
         tokens[token["id"]] = (token["content"], CONTROL if token["special"] else USER_DEFINED)
     ordered = [tokens[number] for number in range(config["vocab_size"])]
-    merges = tokenizer["model"]["merges"]
+    merges = [
+        pair if isinstance(pair, str) else " ".join(pair) for pair in tokenizer["model"]["merges"]
+    ]
     yield "tokenizer.ggml.model", "gpt2"
     yield "tokenizer.ggml.pre", PRE_TOKENIZERS[config["model_type"]]
     yield "tokenizer.ggml.tokens", [text for text, _ in ordered]
     yield "tokenizer.ggml.token_type", [kind for _, kind in ordered]
-    yield "tokenizer.ggml.merges", [m if isinstance(m, str) else " ".join(m) for m in merges]
+    yield "tokenizer.ggml.merges", merges
     yield "tokenizer.ggml.add_bos_token", False
 
 
-def _name(name: str) -> str:
+def _gguf_name(name: str) -> str:
     if not name.startswith("model.layers."):
-        return {
-            "model.embed_tokens.weight": "token_embd.weight",
-            "model.norm.weight": "output_norm.weight",
-        }[name]
+        return MODEL_TENSORS[name]
     _, _, layer, rest = name.split(".", 3)
     return f"blk.{layer}.{LAYER_TENSORS[rest.removesuffix('.weight')]}.weight"
 
 
-def _paired(data: bytes, rows: int, heads: int) -> bytes:
+def _interleave_rows(data: bytes, rows: int, heads: int) -> bytes:
     """Return the rows of each head in the order first, middle, second, middle + 1, …"""
     width = len(data) // rows
     half = rows // heads // 2
@@ -148,18 +186,18 @@ def _paired(data: bytes, rows: int, heads: int) -> bytes:
     return b"".join(data[row * width : (row + 1) * width] for row in order)
 
 
-def _padded(size: int) -> int:
-    return size + -size % ALIGNMENT
+def _padding(offset: int) -> bytes:
+    return bytes(-offset % ALIGNMENT)
 
 
-def _text(text: str) -> bytes:
+def _encode_string(text: str) -> bytes:
     data = text.encode()
     return struct.pack("<Q", len(data)) + data
 
 
-def _value(value: Value) -> bytes:
+def _encode_value(value: Value) -> bytes:
     if isinstance(value, str):
-        return struct.pack("<I", STRING) + _text(value)
+        return struct.pack("<I", STRING) + _encode_string(value)
     if isinstance(value, bool):
         return struct.pack("<I?", BOOL, value)
     if isinstance(value, float):
@@ -168,5 +206,5 @@ def _value(value: Value) -> bytes:
         return struct.pack("<II", UINT32, value)
     texts = [item for item in value if isinstance(item, str)]
     if texts:
-        return struct.pack("<IIQ", ARRAY, STRING, len(texts)) + b"".join(map(_text, texts))
+        return struct.pack("<IIQ", ARRAY, STRING, len(texts)) + b"".join(map(_encode_string, texts))
     return struct.pack(f"<IIQ{len(value)}i", ARRAY, INT32, len(value), *value)

@@ -10,18 +10,20 @@ import json
 import random
 import string
 import subprocess
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing
 from functools import cache, partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.trust import operations as trust
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import cpu_s, temporary_directory
+from bench.node_commands import pid_of
 from bench.peers.contest import ENVIRONMENTS, ROOT
 from sync.search import FORMAT
 from sync.storage.database import Database
@@ -50,6 +52,12 @@ TARGETS: Final = {
 }
 
 
+class _EntryCosts(NamedTuple):
+    append_us: float
+    catch_up_us: float
+    disk_bytes: float
+
+
 def promises(scale: float, rounds: int) -> list[Promise]:
     """Return the benchmarks. They share `rounds` runs, and each reports its median."""
     runs = cache(lambda: [_run(round(ENTRIES * scale)) for _ in range(rounds)])
@@ -62,29 +70,41 @@ def promises(scale: float, rounds: int) -> list[Promise]:
 
 def _run(count: int) -> dict[str, Sample]:
     """Run both systems once, and return the costs per entry."""
-    subprocess.run(["make", "--silent", "hypercore"], cwd=ROOT, check=True, stdout=2)
+    subprocess.run(["make", "--silent", "hypercore"], cwd=ROOT, check=True, stdout=sys.stderr)
     texts = _texts(count)
-    measured = texts[: round(count * APPENDED_SHARE)]
-    samples = {}
+    timed_appends = round(count * APPENDED_SHARE)
     with temporary_directory() as path:
-        their_append_us, their_catch_up_us, their_bytes = _hypercore(path, texts, len(measured))
-        indexed = NodeProcess.create("indexed", path / "indexed", "")
-        with running_nodes([indexed], listen=LISTEN):
-            append_us = _append_us(indexed, measured, index=True)
-        samples["indexed_append_vs_hypercore"] = Sample(append_us, their_append_us)
-        writer = NodeProcess.create("writer", path / "writer", NO_INDEX)
-        with running_nodes([writer], listen=LISTEN):
-            append_us = _append_us(writer, measured, index=False)
-            samples["append_vs_hypercore"] = Sample(append_us, their_append_us)
-            _append_us(writer, texts[len(measured) :], index=False)
-            for prefix, index in (("", False), ("indexed_", True)):
-                receiver = NodeProcess.create("receiver", path / f"{prefix}receiver", "")
-                catch_up_us = _catch_up_us(writer, receiver, count, index=index)
-                home = receiver.home
-                size = _size_bytes([*home.path.glob("node.db*"), *home.cache_path.glob("search-*")])
-                samples[f"{prefix}catch_up_vs_hypercore"] = Sample(catch_up_us, their_catch_up_us)
-                samples[f"{prefix}disk_vs_hypercore"] = Sample(size / count, their_bytes)
-    return samples
+        hypercore = _hypercore(path, texts, timed_appends)
+        plain, indexed = _akshi(path, texts, timed_appends)
+    return {
+        "append_vs_hypercore": Sample(plain.append_us, hypercore.append_us),
+        "catch_up_vs_hypercore": Sample(plain.catch_up_us, hypercore.catch_up_us),
+        "disk_vs_hypercore": Sample(plain.disk_bytes, hypercore.disk_bytes),
+        "indexed_append_vs_hypercore": Sample(indexed.append_us, hypercore.append_us),
+        "indexed_catch_up_vs_hypercore": Sample(indexed.catch_up_us, hypercore.catch_up_us),
+        "indexed_disk_vs_hypercore": Sample(indexed.disk_bytes, hypercore.disk_bytes),
+    }
+
+
+def _akshi(path: Path, texts: Sequence[str], timed_appends: int) -> tuple[_EntryCosts, _EntryCosts]:
+    """Return the costs without a search index, and with one."""
+    indexing_writer = NodeProcess.create("indexed", path / "indexed", "")
+    with running_nodes([indexing_writer], listen=LISTEN):
+        indexed_append_us = _append_us(indexing_writer, texts[:timed_appends], index=True)
+
+    count = len(texts)
+    writer = NodeProcess.create("writer", path / "writer", NO_INDEX)
+    receiver = NodeProcess.create("receiver", path / "receiver", "")
+    indexing_receiver = NodeProcess.create("receiver", path / "indexed_receiver", "")
+    with running_nodes([writer], listen=LISTEN):
+        append_us = _append_us(writer, texts[:timed_appends], index=False)
+        _append_us(writer, texts[timed_appends:], index=False)
+        catch_up_us = _catch_up_us(writer, receiver, count, index=False)
+        indexed_catch_up_us = _catch_up_us(writer, indexing_receiver, count, index=True)
+    return (
+        _EntryCosts(append_us, catch_up_us, _disk_bytes(receiver) / count),
+        _EntryCosts(indexed_append_us, indexed_catch_up_us, _disk_bytes(indexing_receiver) / count),
+    )
 
 
 def _texts(count: int) -> list[str]:
@@ -100,10 +120,9 @@ def _texts(count: int) -> list[str]:
     ]
 
 
-def _hypercore(path: Path, texts: Sequence[str], measured: int) -> tuple[float, float, float]:
-    """Return Hypercore's costs per entry: µs to append, µs to catch up, and bytes on disk."""
+def _hypercore(path: Path, texts: Sequence[str], timed_appends: int) -> _EntryCosts:
     (path / "texts").write_text("\n".join(texts))
-    write = [*PEER, "write", str(path / "core"), str(path / "texts"), str(measured)]
+    write = [*PEER, "write", str(path / "core"), str(path / "texts"), str(timed_appends)]
     pipe = subprocess.PIPE
     with subprocess.Popen(write, cwd=HYPERCORE, stdin=pipe, stdout=pipe) as writer:
         assert writer.stdout is not None, "the stream was opened as a pipe"
@@ -111,23 +130,23 @@ def _hypercore(path: Path, texts: Sequence[str], measured: int) -> tuple[float, 
         source = (str(written["port"]), written["key"], str(len(texts)))
         fetch = [*PEER, "fetch", str(path / "copy"), *source]
         fetched = json.loads(subprocess.check_output(fetch, cwd=HYPERCORE, timeout=TIMEOUT_S))
-    return (
-        1e6 * written["cpu_s"] / measured,
-        1e6 * fetched["cpu_s"] / len(texts),
-        _size_bytes(list((path / "copy").rglob("*"))) / len(texts),
+    return _EntryCosts(
+        append_us=1e6 * written["cpu_s"] / timed_appends,
+        catch_up_us=1e6 * fetched["cpu_s"] / len(texts),
+        disk_bytes=_size_bytes(list((path / "copy").rglob("*"))) / len(texts),
     )
 
 
 def _append_us(node: NodeProcess, texts: Sequence[str], *, index: bool) -> float:
     """Append `texts` through the API, and return the node's and this client's µs per entry."""
     client = node.client
-    before_s = _node_cpu_s(node) + time.process_time()
+    before_s = cpu_s(pid_of(node)) + time.process_time()
     for first in range(0, len(texts), BATCH):
         client.call(journal.append_batch, JOURNAL, texts[first : first + BATCH])
     client_s = time.process_time()
     if index:
         _wait_until_indexed(node, len(texts))
-    return 1e6 * (_node_cpu_s(node) + client_s - before_s) / len(texts)
+    return 1e6 * (cpu_s(pid_of(node)) + client_s - before_s) / len(texts)
 
 
 def _catch_up_us(writer: NodeProcess, receiver: NodeProcess, count: int, *, index: bool) -> float:
@@ -137,17 +156,12 @@ def _catch_up_us(writer: NodeProcess, receiver: NodeProcess, count: int, *, inde
         receiver.client.call(trust.add, writer.did, address=writer.address)
         writer.client.call(journal.share, JOURNAL, receiver.did)
         wait_for(lambda: receiver.client.call(journal.list_), "the offer")
-        before_s = _node_cpu_s(receiver)
+        before_s = cpu_s(pid_of(receiver))
         receiver.client.call(journal.accept, JOURNAL, index=index)
         _wait_for_count(receiver.home.database_path, "SELECT sum(visible) FROM journal_logs", count)
         if index:
             _wait_until_indexed(receiver, count)
-        return 1e6 * (_node_cpu_s(receiver) - before_s) / count
-
-
-def _node_cpu_s(node: NodeProcess) -> float:
-    assert node.process is not None, "the node must be running"
-    return cpu_s(node.process.pid)
+        return 1e6 * (cpu_s(pid_of(receiver)) - before_s) / count
 
 
 def _wait_until_indexed(node: NodeProcess, count: int) -> None:
@@ -161,6 +175,10 @@ def _wait_for_count(path: Path, sql: str, count: int) -> None:
         while database.rows(sql) != [(count,)]:
             assert time.monotonic() < deadline_s, f"{path} did not reach {count} entries in time"
             time.sleep(POLL_S)
+
+
+def _disk_bytes(node: NodeProcess) -> int:
+    return _size_bytes([*node.home.path.glob("node.db*"), *node.home.cache_path.glob("search-*")])
 
 
 def _size_bytes(files: Sequence[Path]) -> int:

@@ -1,67 +1,107 @@
-"""Count the approvals in two weeks of everyday requests. The replays are in tests/stories/week."""
+"""Count how often the assistant asks its owner for approval in a week of everyday requests.
+
+tests/stories/week has two such weeks. One is scripted. The other replays a model's recorded
+replies, with and without the setting `ask_less`, which skips approvals for changes that can be
+undone. The replays are imported on first use, because only a source checkout has the tests.
+"""
 
 from functools import cache, partial
+from importlib import import_module
 from typing import Any, Final
 
 from bench.figure import NO_GOAL, Promise, Sample
 
 
 @cache
-def _approvals() -> Any:
-    from tests.stories.week import replay  # The tests are available only in a source checkout.
-
-    scenario: Any = replay
-    return scenario.replay()
-
-
-def _count(kind: str) -> Sample:
-    return Sample(getattr(_approvals(), kind))
+def _scripted() -> Any:
+    return import_module("tests.stories.week.replay").replay()
 
 
 @cache
-def _recorded(*, ask_less: bool) -> Any:
-    from tests.stories.week import recorded
+def _recorded() -> Any:
+    return import_module("tests.stories.week.recorded").replay(ask_less=False)
 
-    scenario: Any = recorded
-    week = scenario.replay(ask_less=ask_less)
-    if ask_less:
-        assert week.kept == _recorded(ask_less=False).kept, "the notes or schedules differ"
+
+@cache
+def _asking_less() -> Any:
+    week = import_module("tests.stories.week.recorded").replay(ask_less=True)
+    assert week.kept == _recorded().kept, "the notes or schedules differ"
     return week
 
 
-def _of_recorded(count: str, *, ask_less: bool) -> Sample:
-    return Sample(getattr(_recorded(ask_less=ask_less), count))
+def _prompts(*, needs_approval: bool) -> Sample:
+    """Compare the number of model prompts with `ask_less` and without it.
 
-
-def _prompts(*, would_ask: bool) -> Sample:
-    """Compare the prompts with `ask_less` and without, in the turns that ask without it, or not."""
-    before = _recorded(ask_less=False)
-    after = _recorded(ask_less=True)
-    turns = [turn for turn in {*before.prompts, *after.prompts} if turn is not None]
-    chosen = [turn for turn in turns if (turn in before.requests) == would_ask]
-    return Sample(*(sum(week.prompts[turn] for turn in chosen) for week in (after, before)))
-
-
-def _messages(count: str) -> Sample:
-    return Sample(*(_of_recorded(count, ask_less=ask_less).value for ask_less in (True, False)))
+    `needs_approval` selects the turns that ask for approval without the setting, or the others.
+    """
+    before = _recorded()
+    after = _asking_less()
+    turns = {*before.prompts, *after.prompts} - {None}  # None: not in reply to a message
+    chosen = [turn for turn in turns if (turn in before.requests) == needs_approval]
+    return Sample(
+        sum(after.prompts[turn] for turn in chosen),
+        sum(before.prompts[turn] for turn in chosen),
+    )
 
 
 PROMISES: Final = (
-    Promise("recorded_approvals", "calls", 22, 22, partial(_of_recorded, "calls", ask_less=False)),
     Promise(
-        "recorded_approvals_ask_less", "calls", 6, 5, partial(_of_recorded, "calls", ask_less=True)
+        "recorded_approvals",
+        "calls",
+        must=22,
+        stretch=22,
+        measure=lambda: Sample(_recorded().calls),
     ),
-    Promise("recorded_prompts_unasked", "prompts", 1, 1, partial(_prompts, would_ask=False)),
     Promise(
-        "recorded_prompts_asked", "prompts", NO_GOAL, NO_GOAL, partial(_prompts, would_ask=True)
+        "recorded_approvals_ask_less",
+        "calls",
+        must=6,
+        stretch=5,
+        measure=lambda: Sample(_asking_less().calls),
     ),
-    *(
-        Promise(
-            f"recorded_messages_{count}", "messages", NO_GOAL, NO_GOAL, partial(_messages, count)
-        )
-        for count in ("from_node", "from_assistant")
+    Promise(
+        "recorded_prompts_unasked",
+        "prompts",
+        must=1,
+        stretch=1,
+        measure=partial(_prompts, needs_approval=False),
     ),
-    Promise("week_approvals", "approvals", 7, 5, partial(_count, "total")),
-    Promise("week_approvals_in_runs", "approvals", 0, 0, partial(_count, "in_runs")),
-    Promise("week_approvals_documents", "approvals", 0, 0, partial(_count, "for_documents")),
+    Promise(
+        "recorded_prompts_asked",
+        "prompts",
+        must=NO_GOAL,
+        stretch=NO_GOAL,
+        measure=partial(_prompts, needs_approval=True),
+    ),
+    Promise(
+        "recorded_messages_from_node",
+        "messages",
+        must=NO_GOAL,
+        stretch=NO_GOAL,
+        measure=lambda: Sample(_asking_less().from_node, _recorded().from_node),
+    ),
+    Promise(
+        "recorded_messages_from_assistant",
+        "messages",
+        must=NO_GOAL,
+        stretch=NO_GOAL,
+        measure=lambda: Sample(_asking_less().from_assistant, _recorded().from_assistant),
+    ),
+    Promise(
+        "week_approvals", "approvals", must=7, stretch=5, measure=lambda: Sample(_scripted().total)
+    ),
+    Promise(
+        "week_approvals_in_runs",
+        "approvals",
+        must=0,
+        stretch=0,
+        measure=lambda: Sample(_scripted().in_runs),
+    ),
+    Promise(
+        "week_approvals_documents",
+        "approvals",
+        must=0,
+        stretch=0,
+        measure=lambda: Sample(_scripted().for_documents),
+    ),
 )

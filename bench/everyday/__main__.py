@@ -62,17 +62,19 @@ def _measure(model: str, requests: list[EverydayRequest], path: Path, *, threads
         _add_other_tools(trial, path)
         trial.run(EverydayRequest("new-fact", _NEW_FACT))  # this also loads the model
         sizes = ollama.prompt_sizes(log)
-        verdicts = []
+        read_again_percent = max(100 * size.uncached / size.tokens for size in sizes[-2:])
+        results = []
         for request in requests:
-            verdicts.append(trial.run(request))
-            print(json.dumps({"model": model, **asdict(verdicts[-1])}), flush=True)
+            result = trial.run(request)
+            results.append(result)
+            print(json.dumps({"model": model, **asdict(result)}), flush=True)
     summary = {
         "model": model,
-        "requests": len(verdicts),
-        "done": sum(not verdict.problems for verdict in verdicts),
-        "false_claims": sum(verdict.has_false_claim for verdict in verdicts),
+        "requests": len(results),
+        "done": sum(not result.problems for result in results),
+        "false_claims": sum(result.has_false_claim for result in results),
         "first_prompt_tokens": sizes[0].tokens,
-        "read_again_percent": round(max(100 * s.uncached / s.tokens for s in sizes[-2:]), 1),
+        "read_again_percent": round(read_again_percent, 1),
     }
     print(json.dumps(summary), flush=True)
 

@@ -26,8 +26,9 @@ CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") 
 ADDRESS: Final = "127.0.0.1:11439"  # not Ollama's default, which the user's own server may have
 START_S: Final = 60
 _PROGRAMS: Final = {"ollama": "ollama=0.24=cpu*", "llama": "llama.cpp=9222=cpu*"}
-_CLIENT: Final = "huggingface-hub==2.8.0"
+_HUB_CLIENT: Final = "huggingface-hub==2.8.0"
 _OLLAMA: Final = CACHE / "ollama/bin/ollama"
+_PROMPT_LOG_LINE: Final = re.compile(r'"loading cache slot".* prompt=(\d+) .*remaining=(\d+)')
 _ENVIRONMENT: Final = {
     "HOME": str(CACHE),
     "OLLAMA_HOST": ADDRESS,
@@ -44,13 +45,18 @@ def serving(log: Path) -> Iterator[None]:
         subprocess.Popen([_OLLAMA, "serve"], env=_ENVIRONMENT, stdout=output, stderr=output) as run,
     ):
         try:
-            for _ in range(START_S):
-                with suppress(OSError), urllib.request.urlopen(f"http://{ADDRESS}"):
-                    break
-                time.sleep(1)
+            _wait_until_serving(log)
             yield
         finally:
             run.terminate()
+
+
+def _wait_until_serving(log: Path) -> None:
+    for _ in range(START_S):
+        with suppress(OSError), urllib.request.urlopen(f"http://{ADDRESS}"):
+            return
+        time.sleep(1)
+    sys.exit(f"Ollama did not start within {START_S} s:\n{log.read_text()}")
 
 
 class PromptSize(NamedTuple):
@@ -60,7 +66,7 @@ class PromptSize(NamedTuple):
 
 def prompt_sizes(log: Path) -> list[PromptSize]:
     """Return the size of each prompt so far."""
-    found = re.findall(r'"loading cache slot".* prompt=(\d+) .*remaining=(\d+)', log.read_text())
+    found = _PROMPT_LOG_LINE.findall(log.read_text())
     return [PromptSize(int(tokens), int(uncached)) for tokens, uncached in found]
 
 
@@ -81,7 +87,7 @@ def _add_model(name: str, folder: Path) -> None:
     uv = Path(sys.executable).with_name("uv")
     wanted = ("--include", "*.json", "--include", "*.safetensors")
     download = ("hf", "download", "--quiet", MODELS[name], *wanted, "--local-dir", folder)
-    _run(uv, "tool", "run", "--from", _CLIENT, *download)
+    _run(uv, "tool", "run", "--from", _HUB_CLIENT, *download)
     convert(folder, folder / "whole.gguf", {})
     _run(CACHE / "llama/bin/llama-quantize", folder / "whole.gguf", folder / "small.gguf", "q4_k_m")
     template = Path(__file__).with_name(f"{name}.Modelfile").read_text("utf-8")
