@@ -31,9 +31,9 @@ class Marks(NamedTuple):
     is_direction: bool  # the marks are a known pair of directions
 
 
-def direction_column(table: Table) -> int | None:
+def direction_column(table: Table, entries: list[Entry]) -> int | None:
     """Return the column that most likely says whether each amount came in or went out, or None."""
-    columns = (marks.column for marks in mark_columns(table, table.entries) if marks.is_direction)
+    columns = (marks.column for marks in mark_columns(table, entries) if marks.is_direction)
     return next(columns, None)
 
 

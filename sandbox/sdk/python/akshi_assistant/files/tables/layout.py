@@ -1,12 +1,27 @@
 """Find the tables in a sheet, their headers and their columns."""
 
 from itertools import pairwise
+from typing import NamedTuple
 
 from akshi_assistant.files.cells import amount_readings, date_readings, is_value
 from akshi_assistant.files.names import folded
-from akshi_assistant.files.tables.sheets import Row
 
 TOP_ROWS = 50  # enough to see the layout of a table
+
+
+class Row(NamedTuple):
+    """A row of a file.
+
+    Attributes:
+        cells: The text of each cell, up to the last non-empty cell.
+        types: The types of the cells, as in docs/spec/reader.md.
+        field_count: The number of fields in the whole line of delimited text, including empty
+            ones. It is None in a workbook.
+    """
+
+    cells: list[str]
+    types: list[str]
+    field_count: int | None = None
 
 
 def tables_in(sheets: dict[str, list[Row]]) -> dict[str, list[Row]]:

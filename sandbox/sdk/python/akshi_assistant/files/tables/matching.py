@@ -124,7 +124,7 @@ def within(table: Table, entries: list[Entry], text: str) -> list[Entry]:
             "period must be YYYY, YYYY-MM, YYYY-MM-DD, Q1 YYYY, or two of these joined by 'to'"
         )
     first, last = period
-    days = {entry: day for entry in entries if (day := table.day(entry)) is not None}
+    days = {entry: day for entry in entries if (day := table.date_of(entry)) is not None}
     if first.startswith(NO_YEAR):
         # The period names only months, which is enough if they occur in just one year.
         matched = [entry for entry in days if first <= f"{NO_YEAR}-{days[entry].month:02}" <= last]

@@ -83,7 +83,7 @@ def report(table: Table, question: Question) -> list[str]:
 
 def _by_verdict(table: Table) -> dict[Verdict, list[Entry]]:
     """Group the entries that are or may be summaries by their verdict, in the table's order."""
-    verdicts = summaries.verdicts(table, directions.direction_column(table))
+    verdicts = summaries.verdicts(table, directions.direction_column(table, table.entries))
     groups: dict[Verdict, list[Entry]] = {verdict: [] for verdict in Verdict}
     for entry in table.entries:
         if entry in verdicts:
@@ -107,7 +107,7 @@ class _Selection:
         matched, similar = matching.with_text(table, aligned, question.match)
         self.elsewhere, merged = matching.near_misses(table, aligned, matched, question.match)
         if question.period.strip():
-            unreadable += [entry for entry in matched if table.day(entry) is None]
+            unreadable += [entry for entry in matched if table.date_of(entry) is None]
             matched = matching.within(table, matched, question.period)
         self.matched = matched
         column = table.amount_column
@@ -171,7 +171,7 @@ class _Sums:
         named = column_in(self._table.header, group_by)
         words = [] if named is None else re.findall(r"[a-z]+", self._table.header[named].lower())
         if unit in _DATE_PREFIX_CHARS and unit not in words:
-            return lambda entry: _period_name(self._table.day(entry), unit)
+            return lambda entry: _period_name(self._table.date_of(entry), unit)
         column = self._table.column(group_by, "group_by")
         return lambda entry: entry.cells[column][:_NAME_CHARS] or _EMPTY
 

@@ -1,11 +1,15 @@
 """Read the rows of a file through the node's document reader."""
 
-from typing import NamedTuple
-
 import akshi
+from akshi_assistant.files.tables.layout import Row
 from akshi_assistant.files.tables.quotes import problem
 from akshi_assistant.tools.base import NotCalled
 from akshi_values import Json, Note
+
+# isort: split
+# These names are unused here, but existing agents may import them.
+from akshi_assistant.files.tables.layout import TOP_ROWS, column_in, header_in  # noqa: F401
+from akshi_assistant.files.tables.quotes import shown  # noqa: F401
 
 # A larger table is refused. These fit into the 64 MiB that a Python agent has by default.
 ROWS_MAX = 20_000
@@ -19,21 +23,6 @@ _TOLERATED_REMEDIES = (
     "save it as xlsx",  # formats, comments or very many repetitions of a cell were skipped
     "open it in a spreadsheet",  # formulas have no stored results
 )
-
-
-class Row(NamedTuple):
-    """A row of a file.
-
-    Attributes:
-        cells: The text of each cell, up to the last non-empty cell.
-        types: The types of the cells, as in docs/spec/reader.md.
-        field_count: The number of fields in the whole line of delimited text, including empty
-            ones. It is None in a workbook.
-    """
-
-    cells: list[str]
-    types: list[str]
-    field_count: int | None = None
 
 
 def read(file: str | Json) -> tuple[dict[str, list[Row]], list[str]]:

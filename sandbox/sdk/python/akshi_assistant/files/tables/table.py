@@ -11,9 +11,8 @@ from decimal import Decimal
 from typing import TypeVar
 
 from akshi_assistant.files import cells
-from akshi_assistant.files.tables.layout import TOP_ROWS, column_in
+from akshi_assistant.files.tables.layout import TOP_ROWS, Row, column_in
 from akshi_assistant.files.tables.quotes import problem, shown
-from akshi_assistant.files.tables.sheets import Row
 from akshi_assistant.tools.base import NotCalled
 
 _ValueT = TypeVar("_ValueT", Decimal, date)
@@ -83,7 +82,11 @@ class Table:
             if entry in self._ambiguous:
                 raise _ambiguity(entry.cells[self.amount_column], self._ambiguous[entry])
 
-    def day(self, entry: Entry) -> date | None:
+    def day(self, entry: Entry) -> str:
+        """Return `date_of(entry)` in ISO form, or "". Existing agents may call this."""
+        return str(self.date_of(entry) or "")
+
+    def date_of(self, entry: Entry) -> date | None:
         """Return the entry's date, or None if it has none.
 
         Raises NotCalled if the table has no column of dates, or the entry's date is ambiguous.

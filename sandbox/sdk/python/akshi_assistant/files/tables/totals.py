@@ -51,7 +51,7 @@ def total(file: str | Json, question: Question) -> str:
     raise quotes.problem("column must name exactly one of these columns", _first_rows(tables))
 
 
-def _first_rows(tables: dict[str, list[sheets.Row]]) -> str:
+def _first_rows(tables: dict[str, list[layout.Row]]) -> str:
     """Quote the start of each table: from its header, or from the top if it has none."""
     samples = []
     for rows in list(tables.values())[:_SAMPLE_TABLES]:
