@@ -35,7 +35,7 @@ from sync.tasks.device_context import DeviceContext
 DUE_MS_MAX: Final = 200_000_000_000_000  # in the year 8307; `datetime` ends with 9999
 _IS_DUPLICATE: Final = (
     "agent = ? AND kind = ? AND text = ? AND rule = ? AND timezone = ?"
-    " AND (rule != 'once' OR due_ms = ?)"
+    " AND (rule != 'once' OR due_ms IS coalesce(?, due_ms))"  # a paused one has no due time
 )
 
 
@@ -95,10 +95,9 @@ def parse_copied(
     except (Malformed, ValueError, LookupError, ArithmeticError) as malformed:
         raise MalformedInput("its rule or its rights are malformed") from malformed
     needs_approval = copied.kind != "remind"
-    if isinstance(rule, Once):
-        due_ms: int | None = rule.at_ms
-    else:
-        due_ms = None if needs_approval else copied.due_ms  # the approval computes a new one
+    due_ms = copied.due_ms
+    if needs_approval:  # the approval computes a repeating task's next time
+        due_ms = rule.at_ms if isinstance(rule, Once) else None
     # A run reads these URLs without approval, so keep only those in the text that is approved.
     claimed_urls = (copied.typed_urls or "").split()
     urls = [url for url in claimed_urls if is_typed(url.strip("(),."), copied.text)]

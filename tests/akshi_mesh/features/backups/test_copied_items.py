@@ -127,3 +127,7 @@ def test_any_schedule_is_refused_or_can_be_stored_and_computed():
             assert bool(stored.held) == (stored.kind == "run")
             accepted += 1
     assert accepted > 20
+
+
+def test_paused_one_time_reminder_gets_its_due_time_when_it_resumes():
+    assert parse(kind="remind", rule="once", due_ms=None).due_ms is None
