@@ -256,6 +256,7 @@ def _erasing(database: "Database") -> None:
     `turn_changes` quotes notes and schedules, which release 0.7 would not erase.
     Watchers gain `has_baseline`, which stays NULL for those that exist.
     `unshown_confirmations` lists changes to post, which release 0.7 would never do either.
+    Nor would it erase the recordings that the `…-erased` rows of `agent_records` name.
     """
     for table in ("stored_schedules", "delivered_reminders"):
         _add_columns(database, table, "has_baseline INTEGER")
