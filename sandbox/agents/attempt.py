@@ -70,8 +70,8 @@ from sandbox.gate import (
     is_hashed,
     read_request,
 )
-from sandbox.hostcall import Call, is_long
 from sandbox.hostcall import Answer as AnswerFrame
+from sandbox.hostcall import Call, is_long
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
