@@ -355,9 +355,10 @@ class Oracle:
                 self.check(code == "conflict" and work.sender.losses > 0, message)
             case TaskState.FAILED if code == "unknown":
                 # One copy of a forked site may not know the other copy's tasks. Also, a short-lived
-                # task that the peer lost in a restore can expire before it is resent.
+                # task can expire before it is resent, after a restore has made the peer lose the
+                # task or the sender lose its result.
                 sent_to_fork = self._world.is_forked(view.peer) and label[0] == "w"
-                had_lost = self._world.site_of(view.peer).restores > 0
+                had_lost = self._world.site_of(view.peer).restores > 0 or work.sender.restores > 0
                 self.check(sent_to_fork or (had_lost and work.order.lives_ms is not None), message)
             case _:
                 self.check(False, message)
