@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import cache, cached_property, partial
@@ -219,10 +219,17 @@ class Rig:
 
 
 def worst_wait(measure: Callable[[float], Sample], rounds: int) -> Sample:
-    """Take the median of `rounds` samples at each of `DBOS_WAITS_S`, and return the worst."""
+    """Take `rounds` samples at each of `DBOS_WAITS_S`, and return their `worst_median`."""
+    return worst_median(
+        {wait_s: [measure(wait_s) for _ in range(rounds)] for wait_s in DBOS_WAITS_S}
+    )
+
+
+def worst_median(samples_by_wait: Mapping[int, Sequence[Sample]]) -> Sample:
+    """Print the median sample at each wait, and return the median with the highest ratio."""
     medians = []
-    for wait_s in DBOS_WAITS_S:
-        median = Promise(VS_DBOS, "s", NO_GOAL, NO_GOAL, partial(measure, wait_s)).median(rounds)
+    for wait_s, samples in samples_by_wait.items():
+        median = sorted(samples, key=lambda sample: sample.ratio)[len(samples) // 2]
         print(f"wait {wait_s} s: {median.value:.2f} s, ratio {median.ratio:.3f}", file=sys.stderr)
         medians.append(median)
     return max(medians, key=lambda sample: sample.ratio)

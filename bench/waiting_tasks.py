@@ -12,12 +12,13 @@ from functools import partial
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
 from bench.previous_release import RELEASE, command_at
-from bench.real_work import DBOS_WAITS_S, VS_DBOS, Rig, worst_wait
+from bench.real_work import DBOS_WAITS_S, VS_DBOS, Rig, worst_median
 
 TASKS = 1_000
 
 
-def _shares(scale: float, rounds: int) -> Sample:
+def _measure(scale: float, rounds: int) -> Sample:
+    """Return this release's worst ratio to DBOS, with the previous release's as the baseline."""
     commits = ["HEAD", RELEASE]
     samples = {commit: {wait_s: list[Sample]() for wait_s in DBOS_WAITS_S} for commit in commits}
     with temporary_directory() as path, ExitStack() as running:
@@ -34,13 +35,19 @@ def _shares(scale: float, rounds: int) -> Sample:
             samples[second][wait_s].append(Sample(second_s, dbos_s))
             commits.reverse()
 
-    def worst_share(commit: str) -> float:
+    worst = {}
+    for commit, samples_by_wait in samples.items():
         print(f"{commit}:", file=sys.stderr)
-        return worst_wait(lambda wait_s: samples[commit][int(wait_s)].pop(), rounds).ratio
-
-    return Sample(worst_share("HEAD"), worst_share(RELEASE))
+        worst[commit] = worst_median(samples_by_wait)
+    return Sample(value=worst["HEAD"].ratio, yardstick=worst[RELEASE].ratio)
 
 
 def promise(scale: float, rounds: int) -> Promise:
-    # The goal is half of DBOS's time, and the previous release takes about 0.72 of it.
-    return Promise("tasks_1000_vs_release", "of DBOS", 1.05, 0.7, partial(_shares, scale, rounds))
+    """Return the benchmark, whose targets are relative to the previous release."""
+    return Promise(
+        "tasks_1000_vs_release",
+        unit="of DBOS",
+        must=1.05,  # no slower, apart from measurement noise
+        stretch=0.7,  # this would be about half of DBOS's time
+        measure=partial(_measure, scale, rounds),
+    )
