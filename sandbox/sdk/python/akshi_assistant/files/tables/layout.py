@@ -115,7 +115,7 @@ def header_in(rows: list[Row], column: str | None = None) -> int | None:
         spans_next_row = at + 1 < len(top) and len(row) > 1 and len(row) >= len(top[at + 1])
         if (is_wide or spans_next_row) and not any(map(is_value, row)):
             headers.append(at)
-    named = [at for at in headers if column is None or column_in(top[at], column) is not None]
+    named = [at for at in headers if not column or column_in(top[at], column) is not None]
     return max(named, key=lambda at: filled[at], default=None)
 
 

@@ -181,7 +181,7 @@ def _period_name(day: date | None, unit: str) -> str:
 
 
 def _describe_dates(table: Table, entries: list[Entry]) -> list[str]:
-    days = [day for day in map(table.day, entries) if day is not None]
+    days = [day for day in map(table.date_of, entries) if day is not None]
     if not days or table.date_column is None:
         return []
     return [f"Their {table.header[table.date_column]} is {min(days)} to {max(days)}."]
