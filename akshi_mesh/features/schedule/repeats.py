@@ -13,6 +13,7 @@ MalformedInput continues a sentence that starts with the user's text.
 import re
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, tzinfo
+from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -45,22 +46,33 @@ from sync.clock import DAY_MS
 # "Every day at 7" means 7:00. An earlier hour, as in "at 3", is refused as ambiguous.
 MORNING_HOURS: Final = range(6, 13)
 _FORMS: Final = "every DAY at HH:MM, every N hours, or cron and five fields"
-# These reduce the ways to say "every" to that one word.
+_UNLESS_MONTH_FOLLOWS: Final = r"(?!.{0,40} month)"  # the limit keeps the search linear
+# These reduce the ways to say "every" to that one word. They apply in order, because the later ones
+# look for the "every" that the earlier ones write.
 _REWRITES: Final = (
-    (re.compile(r"\beach\b|\bonce (1|per)\b"), "every"),
+    # "each day", "once per day" and "once a day", which `normalized` has turned into "once 1 day"
+    (re.compile(r"\b(each|once per|once 1)\b"), "every"),
+    # "every night at midnight" -> "every day at 0:00"
     (re.compile(r"(?<=every )(day|night) (at )?midnight"), "day at 0:00"),
+    # "daily at 7" -> "every day at 7"
     (re.compile(r"\b(daily|everyday)\b"), "every day"),
+    # "weekly" -> "every week"
     (re.compile(r"\b(hour|week|month|year)ly\b"), r"every \1"),
+    # "annually on 1 may" -> "every year on 1 may"
     (re.compile(r"\bannually\b"), "every year"),
+    # "on mondays" -> "every mondays"
     (
         re.compile(r"^(on )?((mon|tues|wednes|thurs|fri|satur|sun|week)days|weekends)\b"),
         r"every \2",
     ),
+    # "every other week" -> "every 2 week"
     (re.compile(r"\bevery other\b"), "every 2"),
+    # "every 3rd day" -> "every 3 day". In "every 3rd day of the month", 3 is not a count.
     (
-        re.compile(r"\bevery ([2-9]|\d\d)(?:nd|rd|th) (day|week|month)\b(?!.{0,40} month)"),
+        re.compile(rf"\bevery ([2-9]|\d\d)(?:nd|rd|th) (day|week|month)\b{_UNLESS_MONTH_FOLLOWS}"),
         r"every \1 \2",
     ),
+    # "every every day" (from `--every daily`) -> "every day"
     (re.compile(r"\bevery (every ){1,2}"), "every "),
 )
 # Matches what follows "every", such as "2 weeks". In "every 14 March", 14 is not a count.
@@ -76,17 +88,39 @@ _START: Final = re.compile(r" (?:starting|beginning|from(?= \d{4}-))(?: from)? "
 _WITHOUT_UNIT: Final = re.compile(r"every( \d+)?")
 _NTH_WEEKDAY: Final = re.compile(r"(?:last|([1-4])(?:st|nd|rd|th)) (\w+)")  # "2nd friday"
 _DAY_NUMBER: Final = re.compile(r"(?:day )?(\d\d?)(?:st|nd|rd|th)?(?: day)?")  # "15th", "day 15"
+_LEAP_DAY: Final = re.compile(r"29(th)? feb\w*|feb\w* 29(th)?")
 _NO_END: Final = (
     "has an end, but a repeating schedule cannot end automatically; leave out the end, and add "
     "one reminder on the last day that says to cancel it"
 )
 _MONTH_ENDS: Final = {"end": "L", "last day": "L", "last weekday": "LW", "last workday": "LW"}
-_UNITS: Final = {"d": "days", "w": "weeks"}
+_SPELLED_OUT: Final = {"d": "days", "w": "weeks"}
 _DAY_GROUPS: Final = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7)}
 
 
 class UnsupportedEnd(UnclearTime):
     """A repeating time has an end, such as "until Friday". See `conversational.py` for those."""
+
+
+class _Unit(Enum):
+    """The period in which the days repeat. The values are the user's words."""
+
+    DAY = "day"
+    WEEK = "week"
+    MONTH = "month"
+    YEAR = "year"
+
+    def recurrence(self, count: int, first: datetime) -> Recurrence:
+        """Return a rule that is due at `first`, and then every `count` of these periods."""
+        match self:
+            case _Unit.DAY:
+                return Recurrence(count, "d", first)
+            case _Unit.WEEK:
+                return Recurrence(count, "w", first)
+            case _Unit.MONTH:
+                return Recurrence(count, "mo", first)
+            case _Unit.YEAR:
+                return Recurrence(12 * count, "mo", first)
 
 
 class _Start(NamedTuple):
@@ -102,7 +136,7 @@ class _Days(NamedTuple):
     """The days on which a schedule is due, in the terms of both Cron and Recurrence."""
 
     cron_fields: str | None  # day, month and weekday; None if cron cannot express the days
-    unit: str  # the period: "d", "w", "mo" or "y"
+    unit: _Unit
     first: date | None  # None if a Recurrence cannot express the days
 
 
@@ -178,10 +212,7 @@ def _calendar_rule(
             return cron
     if days.first is None:
         raise MalformedInput("cannot have a later start or a gap; write a single day for that")
-    first = datetime.combine(days.first, earliest.time())
-    if days.unit == "y":
-        return Recurrence(12 * count, "mo", first)
-    return Recurrence(count, days.unit, first)
+    return days.unit.recurrence(count, datetime.combine(days.first, earliest.time()))
 
 
 def normalized_repeat(when: str) -> str:
@@ -212,7 +243,7 @@ def _interval_from(first: datetime, interval: Interval) -> Recurrence:
 
 def _split_time_of_day(text: str, old: time | None) -> tuple[str, time | None]:
     """Split `every 2w at 7` into `every 2 weeks` and 7:00, or 19:00 if that is near `old`."""
-    text = re.sub(r"^every (\d+) ?([dw])\b", lambda m: f"every {m[1]} {_UNITS[m[2]]}", text)
+    text = re.sub(r"^every (\d+) ?([dw])\b", lambda m: f"every {m[1]} {_SPELLED_OUT[m[2]]}", text)
     if old is not None:
         return split_clock(text, partial(is_near, old))
     return split_clock(text, lambda hour: hour in MORNING_HOURS)
@@ -225,51 +256,64 @@ def _parse_period(text: str, earliest: date, *, has_start: bool) -> tuple[int, _
     period = _PERIOD.match(after)
     if not every or period is None:
         raise ValueError(text)
-    # The days may come first ("1st every month"), and the unit last ("every 15th month", from
-    # "every 15th of the month").
-    unit = period["unit"] or ("month" if text.endswith(" month") else "")
-    days = f"{before} {after[period.end() :]}".replace("every ", "").removesuffix(" month").strip()
-    if not days and unit not in ("", "day") and not has_start:
+    unit = _Unit(period["unit"]) if period["unit"] else None
+    if unit is None and text.endswith(" month"):  # "every 15th [of the] month"
+        unit = _Unit.MONTH
+
+    # The words on both sides of the period name the days: "1st every month", "every month 1st".
+    days = f"{before} {after[period.end() :]}"
+    # In "every 15th [of] every month", this leaves "15th every month", of which "15th" is the day.
+    days = days.replace("every ", "").removesuffix(" month").strip()
+    if not days and unit not in (None, _Unit.DAY) and not has_start:
         raise MalformedInput("is ambiguous; write on which day")
     count = int(period["count"] or 1)
-    if count > 1 and unit == "day" and _weekdays(days):
+    if count > 1 and unit == _Unit.DAY and _weekdays(days):
         raise MalformedInput("is ambiguous; with a weekday, write the count in weeks")
     return count, _parse_days(days, unit, earliest)
 
 
-def _parse_days(text: str, unit: str, earliest: date) -> _Days:
+def _parse_days(text: str, unit: _Unit | None, earliest: date) -> _Days:
     """Parse the days within a week, month or year, such as `mon-wed`, `15th` or `14 march`.
 
-    If `unit` is empty, the text implies it. If `text` is empty, `earliest` supplies the day.
+    If `unit` is None, the text implies it. If `text` is empty, `earliest` supplies the day.
     """
-    if not text and unit in ("", "day"):
-        return _Days("* * *", "d", earliest)
+    if not text and unit in (None, _Unit.DAY):
+        return _Days("* * *", _Unit.DAY, earliest)
 
     weekdays = _weekdays(text) if text else [earliest.weekday()]
-    if unit in ("", "day", "week") and weekdays:
+    if unit in (None, _Unit.DAY, _Unit.WEEK) and weekdays:
         names = ",".join(WEEKDAYS[day][:3].lower() for day in weekdays)
         first = earliest + timedelta(days=(weekdays[0] - earliest.weekday()) % 7)
-        return _Days(f"* * {names}", "w", first if len(weekdays) == 1 else None)
+        return _Days(f"* * {names}", _Unit.WEEK, first if len(weekdays) == 1 else None)
 
-    if unit == "month" and text in _MONTH_ENDS:
-        return _Days(f"{_MONTH_ENDS[text]} * *", "mo", None)
+    if unit == _Unit.MONTH and text in _MONTH_ENDS:
+        return _Days(f"{_MONTH_ENDS[text]} * *", _Unit.MONTH, None)
     nth = _NTH_WEEKDAY.fullmatch(text)
-    if unit == "month" and nth and (weekday := index_of(nth[2], WEEKDAYS)) is not None:
+    if unit == _Unit.MONTH and nth and (weekday := index_of(nth[2], WEEKDAYS)) is not None:
         position = f"#{nth[1]}" if nth[1] else "L"
-        return _Days(f"* * {weekday + 1}{position}", "mo", None)
+        return _Days(f"* * {weekday + 1}{position}", _Unit.MONTH, None)
     ordinal = _DAY_NUMBER.fullmatch(text)
-    if unit in ("", "month") and (ordinal or not text):
+    if unit in (None, _Unit.MONTH) and (ordinal or not text):
         first = days_named(f"{ordinal[1]}th" if ordinal else "", earliest)[0]
         # Cron would skip the months that are too short, whereas a Recurrence uses their last day.
         is_in_every_month = first.day <= SHORTEST_MONTH_DAYS
-        return _Days(f"{first.day} * *" if is_in_every_month else None, "mo", first)
+        return _Days(f"{first.day} * *" if is_in_every_month else None, _Unit.MONTH, first)
 
     words = text.split()
     is_date = len(words) == 2 and any(index_of(word, MONTHS) is not None for word in words)
-    if unit in ("", "year") and (is_date or not text):
-        first = days_named(text, earliest)[0]
-        return _Days(f"{first.day} {first.month} *", "y", first)
+    if unit in (None, _Unit.YEAR) and (is_date or not text):
+        is_leap_day = _LEAP_DAY.fullmatch(text) is not None
+        first = _next_leap_day(earliest) if is_leap_day else days_named(text, earliest)[0]
+        return _Days(f"{first.day} {first.month} *", _Unit.YEAR, first)
     raise ValueError(text)
+
+
+def _next_leap_day(earliest: date) -> date:
+    """Return the first 29 February on or after `earliest`."""
+    day = earliest
+    while (day.month, day.day) != (2, 29):
+        day += timedelta(days=1)
+    return day
 
 
 def _weekdays(text: str) -> list[int]:
@@ -279,7 +323,7 @@ def _weekdays(text: str) -> list[int]:
     """
     days: set[int] = set()
     for word in re.sub(r" (to|through|-) ", "-", text).replace(" and ", " ").split():
-        first, dash, last = word.removesuffix("s").partition("-")
+        first, dash, last = (part.removesuffix("s") for part in word.partition("-"))
         start = index_of(first, WEEKDAYS)
         end = index_of(last, WEEKDAYS) if dash else start
         if first in _DAY_GROUPS and not dash:
