@@ -33,10 +33,7 @@ from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.tasks.device_context import DeviceContext
 
 DUE_MS_MAX: Final = 200_000_000_000_000  # in the year 8307; `datetime` ends with 9999
-_IS_DUPLICATE: Final = (
-    "agent = ? AND kind = ? AND text = ? AND rule = ? AND timezone = ?"
-    " AND (rule != 'once' OR due_ms IS coalesce(?, due_ms))"  # a paused one has no due time
-)
+_IS_ALIKE: Final = "agent = ? AND kind = ? AND text = ? AND rule = ? AND timezone = ?"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,16 +58,36 @@ class ScheduleAdder:
             schedule = parse_copied(copied, agent, creator, conversation)
         except MalformedInput:
             return "invalid"
-        fields = (agent, copied.kind, copied.text, copied.rule, copied.timezone, schedule.due_ms)
-        for table in ("stored_schedules", "delivered_reminders"):
-            if any(select(self.node.database, _IS_DUPLICATE, *fields, limit=1, table=table)):
-                return "present"
+        if self._is_present(schedule):
+            return "present"
         if self.stored.count() >= STORED_MAX:
             return "full"
         if not is_preview:
             self.stored.keep(replace(schedule, plan=DuePlan(self.stored.clock.now_ms())))
             self.stored.resume_paused()
         return "new"
+
+    def _is_present(self, schedule: StoredSchedule) -> bool:
+        """Return whether this node has the same schedule, or has recently delivered it."""
+        condition = _IS_ALIKE
+        params: list[object] = [
+            schedule.agent,
+            schedule.kind,
+            schedule.text,
+            str(schedule.rule),
+            schedule.timezone,
+        ]
+        if isinstance(schedule.rule, Once):
+            if schedule.due_ms is None:  # it was paused when it fell due, at an unknown past time
+                condition += " AND (due_ms IS NULL OR due_ms <= ?)"
+                params.append(self.stored.clock.now_ms())
+            else:
+                condition += " AND due_ms = ?"
+                params.append(schedule.due_ms)
+        return any(
+            any(select(self.node.database, condition, *params, limit=1, table=table))
+            for table in ("stored_schedules", "delivered_reminders")
+        )
 
     def _conversation(self, device: bytes, context_id: str) -> DeviceContext:
         """Keep a conversation of a device that the owner still has, and replace any other."""
@@ -96,8 +113,8 @@ def parse_copied(
         raise MalformedInput("its rule or its rights are malformed") from malformed
     needs_approval = copied.kind != "remind"
     due_ms = copied.due_ms
-    if needs_approval:  # the approval computes a repeating task's next time
-        due_ms = rule.at_ms if isinstance(rule, Once) else None
+    if needs_approval and not isinstance(rule, Once):
+        due_ms = None  # the approval computes a repeating task's next time
     # A run reads these URLs without approval, so keep only those in the text that is approved.
     claimed_urls = (copied.typed_urls or "").split()
     urls = [url for url in claimed_urls if is_typed(url.strip("(),."), copied.text)]
@@ -123,7 +140,7 @@ def parse_copied(
 
 def _parse_rule(copied: CopiedSchedule) -> Rule:
     if copied.rule == "once":
-        return Once(copied.due_ms or 0)
+        return Once(copied.due_ms or 0)  # only `due_ms` is stored, not the rule's own time
     # `parse_repeating` trusts its input, so check that a node could have stored this rule.
     rule = parse_repeating(copied.rule[: 2 * CRON_CHARACTERS_MAX])
     if isinstance(rule, EndingRule) and rule.until.tzinfo is not None:

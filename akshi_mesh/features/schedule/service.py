@@ -291,6 +291,8 @@ class ScheduleService(StoppedSchedules):
         if stored is None or stored.held != COPIED:
             why = f"no schedule named {name[:80]!r} waits for approval"
             raise NotFound(why, hint="akshi-node schedule list")
+        if isinstance(stored.rule, Once) and stored.due_ms is None:  # it was overdue in the copy
+            stored = replace(stored, rule=Once(self.stored.clock.now_ms()))
         return self.listing.of_stored(replace(self.stored.move(stored), held=""))
 
     def start_now(self, name: str) -> ScheduleInfo:
