@@ -36,7 +36,8 @@ class TaskEraser:
         erase_workspace: deletes a conversation's files, or returns False if they are in use.
         devices: returns the keys of the owner's other devices.
         erase_delegated: deletes the conversations that a conversation had with other agents.
-        on_history_erased: called with an agent's name after a history that it could search is gone.
+        on_history_erased: called with an agent's name when a history that it could search is
+            deleted, possibly inside the deleting transaction.
     """
 
     database: Database
@@ -98,7 +99,7 @@ class TaskEraser:
         with self.database.transaction():
             self.store.conversations.delete(copy)
             self.store.conversations.delete(key)
-        self._note_history_erased(context.device, agent)
+            self._note_history_erased(context.device, agent)
         return True
 
     async def erase_dropped(self) -> None:

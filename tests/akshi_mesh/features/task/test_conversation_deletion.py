@@ -3,7 +3,7 @@
 import random
 from contextlib import suppress
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -275,3 +275,15 @@ def test_recording_is_deleted_with_its_task():
     ann.clock.ahead_ms += 30 * DAY_MS
     pass_time(700, ann, bob)
     assert count(bob, "tasks_received") == count(bob, "task_traces") == 0
+
+
+async def test_conversation_stays_if_erasure_of_its_copies_cannot_be_requested():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id, _ = done(ann, bob)
+    eraser = eraser_of(bob)
+    eraser.devices = lambda: [ann.me]
+    eraser.on_history_erased = [Mock(side_effect=OSError("the disk is full"))]
+    with pytest.raises(OSError, match="full"):
+        await eraser.erase_received(ann.me, "echo", "trip", [task_id])
+    assert count(bob, "conversation_messages") == 2
