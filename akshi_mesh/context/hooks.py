@@ -322,7 +322,7 @@ class NodeHooks:
         # The ID and text of each fact that an agent recalls in a chat on the owner's device.
         self.recalled_facts: Hook[[str, bytes], Sequence[tuple[int, str, bool]]] = Hook()
         # Reverses an agent's latest change to a folder; see `NoteService.undo`.
-        self.undo_note: Hook[[str], Awaitable[tuple[str, str] | None]] = Hook()
+        self.undo_note: Hook[[str], Awaitable[tuple[str, str | None] | None]] = Hook()
         self.older_note_change: Hook[[str], str] = Hook()  # see `NoteService.older_change`
         # The changes of each turn of an agent with `ask_less`, and the two halves of undoing them.
         self.undoable_turns: Hook[[], UndoableTurns] = Hook()

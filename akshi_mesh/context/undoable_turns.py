@@ -24,6 +24,10 @@ from sandbox.rules.labels import LabelRules
 from sandbox.rules.undoable import ShownSize
 
 
+class UndoConflict(Exception):
+    """A note or schedule has changed in a way that prevents an undo. The message says how."""
+
+
 @dataclass(frozen=True, slots=True)
 class UndoableTurns:
     """Applies a turn's size limit, and records and confirms its changes.

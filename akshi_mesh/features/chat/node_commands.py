@@ -34,6 +34,7 @@ from sync.tasks.device_context import DeviceContext
 
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
+CONFLICTS_CHARS_MAX: Final = 2_000  # names dozens of notes that /undo skipped, in one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
 YEAR_SHOWN_MS: Final = 180 * 86_400_000  # a date this far from today is ambiguous without its year
 _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
@@ -358,17 +359,19 @@ class NodeCommands:
 
     async def _undo_turn(self, task_id: bytes) -> CommandReply:
         changes = self.node.hooks.undoable_turns().log.of_task(self.spec.name, task_id)
-        quotes = [change.confirmation.quote for change in changes if change.state != "undone"]
-        if not quotes:
-            return CommandReply("That turn has no change left to undo.")
+        nothing_left = CommandReply("That turn has no change left to undo.")
+        if all(change.state == "undone" for change in changes):
+            return nothing_left
         self._audit(f"asked to undo the changes of task {task_id.hex()}")
         try:
-            await undo_turn(self.node, self.spec.name, task_id)
+            quotes = await undo_turn(self.node, self.spec.name, task_id)
         except PortRefused as refused:
             raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
         except UndoImpossible as impossible:
-            why = self._one_line(str(impossible))
+            why = self._one_line(str(impossible), CONFLICTS_CHARS_MAX)
             return CommandReply(f"{why} The next /undo concerns an earlier turn.")
+        if not quotes:
+            return nothing_left
         listed = _first_screen([self._quoted(quote) for quote in quotes])
         return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
 
@@ -383,9 +386,9 @@ class NodeCommands:
             shown += ["", *actions]
         return CommandReply("\n".join(shown))
 
-    def _one_line(self, text: str) -> str:
+    def _one_line(self, text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
         """Put stored text on one line, so that it cannot imitate the lines around it."""
-        return truncate(" ".join(self.node.cleaned(text).split()), TEXT_CHARS_MAX)
+        return truncate(" ".join(self.node.cleaned(text).split()), chars_max)
 
     def _quoted(self, text: str) -> str:
         return f"“{self._one_line(text)}”"

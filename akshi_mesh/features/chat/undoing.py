@@ -1,6 +1,9 @@
-"""Undo all changes of one turn, or none. Spec: docs/spec/labels.md, "Changes that can be undone".
+"""Undo the changes of one turn. Spec: docs/spec/labels.md, "Changes that can be undone".
 
     check the notes ──▶ one transaction: revert the schedules, mark the turn ──▶ revert the notes
+
+A conflict in the first two steps leaves everything as it was. If another program changes a note
+after the check, that note stays as it is, and the rest of the turn is still reverted.
 
 The log records each change as "made", "undoing" once its turn is marked, "undone" or "refused".
 Files cannot join that transaction, so the node finishes a marked turn when it next starts.
@@ -11,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from akshi_mesh.context.undoable_turns import UndoConflict
 from sandbox.errors import MalformedInput, PortRefused
 from sync.errors import StorageUnavailable
 
@@ -22,8 +26,8 @@ class UndoImpossible(Exception):
     """A change can no longer be reverted. The message tells the owner why, and what was undone."""
 
 
-async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> None:
-    """Revert a task's changes.
+async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> list[str]:
+    """Revert a task's changes, and return a one-line description of each.
 
     Raises:
         UndoImpossible: A note or schedule no longer allows it.
@@ -37,21 +41,29 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> None:
             turns.advance(task_id, "refused", "made")  # an earlier attempt may have been refused
             for change in reversed(turns.of_task(agent, task_id)):
                 if change.state == "made" and change.schedule is not None:
-                    node.hooks.undo_schedule(change.schedule)
+                    try:
+                        node.hooks.undo_schedule(change.schedule)
+                    except MalformedInput as changed:
+                        raise UndoConflict(changed.why) from changed
             turns.advance(task_id, "made", "undoing")
 
     try:
         await node.hooks.undo_notes_of(task_id, begin)
-    except MalformedInput as impossible:
+    except UndoConflict as conflict:
         is_begun = task_id in turns.interrupted()
         outcome = "Only some changes were undone" if is_begun else "Nothing was undone"
         with node.ports.memory.transaction(durable=True):
             # The changes are "undoing" if `begin` has committed, and otherwise still "made".
+            # A partial undo is recorded as "undone" because it is final: "undoing" would keep /undo
+            # on this turn, and "refused" would let a retry revert its schedules a second time.
             turns.advance(task_id, "undoing", "undone")
             turns.advance(task_id, "made", "refused")
-        raise UndoImpossible(f"{outcome}: {impossible.why}.") from impossible
+        raise UndoImpossible(f"{outcome}: {conflict}.") from conflict
     with node.ports.memory.transaction(durable=True):
+        # Only now is the log free of interrupted writes that turned out not to have happened.
+        changes = turns.of_task(agent, task_id)
         turns.advance(task_id, "undoing", "undone")
+    return [change.confirmation.quote for change in changes if change.state == "undoing"]
 
 
 async def finish_interrupted(
@@ -66,5 +78,5 @@ async def finish_interrupted(
     task_status.started()
     with suppress(StorageUnavailable):
         for task_id in node.hooks.undoable_turns().log.interrupted():
-            with suppress(MalformedInput, PortRefused):
+            with suppress(UndoConflict, PortRefused):
                 await node.hooks.undo_notes_of(task_id, lambda: None)

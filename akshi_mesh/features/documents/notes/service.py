@@ -7,14 +7,15 @@ To *confirm* a change is to report it to the owner. `planning.py` works out each
 import errno
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
 import trio
 
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.context.undoable_turns import UndoableTurns
+from akshi_mesh.context.undoable_turns import UndoableTurns, UndoConflict
 from akshi_mesh.features.documents.notes.attachments import Attachment, attachments_named
 from akshi_mesh.features.documents.notes.changes import (
     CHANGES_MAX,
@@ -46,7 +47,7 @@ _CHANGED: Final = "the folder changed meanwhile; make the same call again"
 
 class UndoOutcome(NamedTuple):
     quote: str  # describes the change
-    why_skipped: str  # empty if the change was undone
+    why_skipped: str | None = None  # None if the change was undone
 
 
 @dataclass(eq=False, repr=False)
@@ -97,8 +98,8 @@ class NoteService:
             for _ in range(TRIES_MAX):
                 self._check_change_count(task)
                 current, draft = await self._draft(task, request)
-                if not _is_same_change(request, current, judged=change):
-                    raise MalformedInput(_CHANGED)
+                if not _is_still_covered(request, current, judged=change):
+                    raise ActFailed(FaultCode.INVALID, _CHANGED)
                 cause = WriteCause(
                     agent=task.agent,
                     task_id=task.id,
@@ -107,20 +108,24 @@ class NoteService:
                     exempt_lines=change.exemption.lines if change.exemption else 0,
                     quote=quote_of(current),
                 )
-                shown = UndoableChange(
-                    SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
-                )
                 if change.is_undoable:
                     shown = full_confirmation(request.kind, current, draft.diff)
-                if await self._writer.apply(draft, cause, partial(self._add_to_turn, task, shown)):
+                else:
+                    shown = UndoableChange(
+                        SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
+                    )
+                record = partial(self._add_to_turn, task, shown, skips_approval=change.is_undoable)
+                if await self._writer.apply(draft, cause, record):
                     self._confirm(task, number)
                     return
                 await trio.sleep(RETRY_S)
             raise OSError(errno.EBUSY, _BUSY)
 
-    def _add_to_turn(self, task: TaskRun, shown: UndoableChange, change_id: int) -> None:
+    def _add_to_turn(
+        self, task: TaskRun, shown: UndoableChange, change_id: int, *, skips_approval: bool
+    ) -> None:
         # A change to a schedule does not take the lock, and may have used up the turn's limit.
-        if shown.whole and not self.turns.may_skip_approval(task, shown, is_schedule=False):
+        if skips_approval and not self.turns.may_skip_approval(task, shown, is_schedule=False):
             raise ActFailed(FaultCode.INVALID, _CHANGED)
         if self.turns.is_recorded(task):
             self.turns.add_note_change(task, shown, change_id)
@@ -150,32 +155,37 @@ class NoteService:
             if change is None:
                 return None
             _require_settled([change])
-            return UndoOutcome(change.quote, why_skipped=await self._revert(change))
+            try:
+                await self._revert(change)
+            except UndoConflict as conflict:
+                return UndoOutcome(change.quote, why_skipped=str(conflict))
+            return UndoOutcome(change.quote)
 
     async def undo_task(self, task_id: bytes, begin: Callable[[], None]) -> None:
         """Reverse a task's changes. `begin` is called once all of them are known to be reversible.
 
         Raises:
-            MalformedInput: A change cannot be reversed, or `begin` raised it.
+            UndoConflict: Some changes cannot be reversed. If `begin` has returned, the rest were.
             PortRefused: A file or the database is unavailable.
         """
-        refusal = None  # `exclusive` would turn it into a fault
         async with self._writer.exclusive():
             changes = self._log.to_undo(task_id)
             _require_settled(changes)
-            try:
-                await trio.to_thread.run_sync(_check_reversible, self._planner, changes)
-                begin()
-                for change in changes:
-                    if why := await self._revert(change):  # another program was faster
-                        refusal = MalformedInput(f"in {change.path}, {why}")
-            except MalformedInput as impossible:
-                refusal = impossible
-        if refusal is not None:
-            raise refusal
+            await trio.to_thread.run_sync(_check_reversible, self._planner, changes)
+            begin()
+            conflicts: dict[str, UndoConflict] = {}
+            for change in changes:
+                try:
+                    await self._revert(change)
+                except UndoConflict as conflict:  # another program wrote to it after the check
+                    conflicts[change.path] = conflict
+            if conflicts:
+                raise UndoConflict(
+                    "; ".join(f"in {path}, {why}" for path, why in conflicts.items())
+                )
 
-    async def _revert(self, change: RecordedChange) -> str:
-        """Reverse a change and close it. Return "", or why it cannot be reversed."""
+    async def _revert(self, change: RecordedChange) -> None:
+        """Reverse a change, or raise UndoConflict. Either way, later undos pass over it."""
         file = self._file_of(change)
         for _ in range(TRIES_MAX):
             try:
@@ -185,9 +195,9 @@ class NoteService:
             except MalformedInput as impossible:
                 with self.ports.memory.transaction():
                     self._log.set_state(change.id, "closed")
-                return impossible.why
+                raise UndoConflict(impossible.why) from impossible
             if await self._writer.apply(draft, UndoCause(agent=change.agent, change_id=change.id)):
-                return ""
+                return
             await trio.sleep(RETRY_S)
         raise OSError(errno.EBUSY, _BUSY)
 
@@ -202,13 +212,15 @@ class NoteService:
             self._log.erase(task_id)
             self.turns.log.erase(task_id)
 
-    def _may_skip_approval(self, task: TaskRun) -> bool:
+    def _asks_less(self, task: TaskRun) -> bool:
+        """Return whether the agent has `ask_less`, and the owner is watching this task."""
         return undoable.applies(self.turns.rules_of(task), is_attended=task.is_attended)
 
     def _check_change_count(self, task: TaskRun) -> None:
         # A task keeps only its latest confirmations, so more changes could hide an unapproved one.
-        if self._may_skip_approval(task) and self._log.count(task.id) >= CHANGES_MAX:
-            raise MalformedInput(f"a turn may make {CHANGES_MAX} changes; go on in the next one")
+        if self._asks_less(task) and self._log.count(task.id) >= CHANGES_MAX:
+            why = f"a turn may make {CHANGES_MAX} changes; go on in the next one"
+            raise ActFailed(FaultCode.INVALID, why)
 
     async def _draft(self, task: TaskRun, request: WriteRequest) -> tuple[NoteChange, Draft]:
         """Return what `request` would change now, and the draft that makes the change."""
@@ -226,14 +238,16 @@ class NoteService:
         lines_used = self._log.exempt_lines(task.id, request.kind)
         request = replace(request, exceptions=replace(request.exceptions, lines_used=lines_used))
         planner = self._planner
-        if self._may_skip_approval(task):
+        if self._asks_less(task):
             shared = {spec.name for spec in planner.agents if self.is_open_to_others(spec.name)}
             planner = replace(planner, may_skip_approval=True, open_to_others=shared)
         change, draft = await trio.to_thread.run_sync(planner.plan_note, request)
         if change.is_undoable:
             shown = full_confirmation(request.kind, change, draft.diff)
-            fits = self.turns.may_skip_approval(task, shown, is_schedule=False)
-            change = replace(change, is_undoable=fits)
+            if not self.turns.may_skip_approval(task, shown, is_schedule=False):
+                # `is_undoable` also promises that the owner sees the whole change, and the turn's
+                # message has no room left for it.
+                change = replace(change, is_undoable=False)
         return change, draft
 
     async def _attachment(self, task: TaskRun, name: str) -> Attachment:
@@ -288,30 +302,43 @@ def attach(node: NodeContext) -> None:
     node.task_erased.append(notes.erase)
 
 
-def _is_same_change(request: WriteRequest, current: NoteChange, *, judged: NoteChange) -> bool:
-    """Return whether the change that `request` would make now is the one that the gate judged."""
+def _is_still_covered(request: WriteRequest, current: NoteChange, *, judged: NoteChange) -> bool:
+    """Return whether the decision to allow `judged` covers what `request` would change now.
+
+    The note may have changed since that decision, for example while the owner was being asked.
+    """
+    may_differ = set()
+    # A write may gain a reason to skip approval, but must keep any that the decision relied on.
+    if judged.exemption is None:
+        may_differ.add("exemption")
+    if not judged.is_undoable:
+        may_differ.add("is_undoable")
     if request.kind == "append":
         # Another append may have changed the list's numbering, but not the text to add.
-        current = replace(current, new=judged.new)
-        if judged.is_new or request.heading is None:  # or it may have created the note
-            current = replace(current, is_new=judged.is_new)
+        may_differ.add("new")
+        # It may also have created the note, and with it the requested heading.
+        if judged.is_new or request.heading is None:
+            may_differ.add("is_new")
         if judged.is_new and request.heading:
-            current = replace(current, heading=judged.heading)
-    if judged.exemption is None:  # the gate did not rely on one
-        current = replace(current, exemption=None)
-    return replace(current, is_undoable=current.is_undoable and judged.is_undoable) == judged
+            may_differ.add("heading")
+    must_match = {field.name for field in fields(NoteChange)} - may_differ
+    return all(getattr(current, name) == getattr(judged, name) for name in must_match)
 
 
 def _require_settled(changes: Sequence[RecordedChange]) -> None:
     """Refuse to undo a change that may not have been made. Skipping it would undo the wrong one."""
     for change in changes:
         if change.state == "pending":
-            why = f"the write to {change.path} was interrupted, and its folder is unavailable"
+            folder = PurePosixPath(change.root, change.path).parent
+            why = (
+                f"the write to {change.path} was interrupted, and its folder is unavailable; "
+                f"restore {folder}, or create it if it is gone for good"
+            )
             raise PortRefused(FaultCode.UNAVAILABLE, why)
 
 
 def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> None:
-    """Reverse `changes` in memory, one file at a time. This blocks. Raises MalformedInput."""
+    """Reverse `changes` in memory, one file at a time. This blocks. Raises UndoConflict."""
     for root, path in dict.fromkeys((change.root, change.path) for change in changes):
         try:
             data = planner.file(root, path).read()
@@ -319,4 +346,4 @@ def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> No
                 if (change.root, change.path) == (root, path):
                     data = undone(data, change.swap, change.reversals)
         except MalformedInput as impossible:
-            raise MalformedInput(f"in {path}, {impossible.why}") from impossible
+            raise UndoConflict(f"in {path}, {impossible.why}") from impossible

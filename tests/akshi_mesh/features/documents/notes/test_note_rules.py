@@ -257,7 +257,7 @@ async def test_own_attachment_is_kept_beside_a_file_of_its_name_and_undone(desk)
     assert await desk.turn("keep it", BOTH, parts=[BILL]).keep("/notes/Bill") == "done"
     assert desk.files() == LIST | {"bill.pdf": b"old", "bill (2).pdf": b"%PDF"}
     assert not (desk.folder / "bill (2).pdf").stat().st_mode & 0o111
-    assert await desk.undo() == ("bill (2).pdf", "")
+    assert await desk.undo() == ("bill (2).pdf", None)
     assert desk.files() == LIST | {"bill.pdf": b"old"}
 
 

@@ -235,8 +235,8 @@ async def test_undo_keeps_later_edits_and_skips_a_passage_that_changed(desk):
     await desk.turn().append("shopping", "jam")
     note.write_text("# List\n- tea\n- milk\n- plum jam\n")
     assert await desk.undo() == ("Shopping.md: - jam", "that passage has changed since")
-    assert await desk.undo() == ("Shopping.md: - milk", "")
-    assert await desk.undo() == ("Shopping.md: - eggs → (removed)", "")
+    assert await desk.undo() == ("Shopping.md: - milk", None)
+    assert await desk.undo() == ("Shopping.md: - eggs → (removed)", None)
     assert note.read_text() == "# List\n- eggs\n- tea\n- plum jam\n"
 
 

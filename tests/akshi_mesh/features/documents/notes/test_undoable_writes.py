@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 import trio
 
+from akshi_mesh.context.undoable_turns import UndoConflict
 from akshi_mesh.features.documents.notes import planning, service
 from akshi_mesh.features.documents.notes.folder import FolderFile
 from akshi_mesh.storage import turn_changes
 from identity.trust import Capability
-from sandbox.errors import MalformedInput
 from sandbox.mcp_server_spec import McpServerSpec
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.labels import CLEAN, LabelRules
@@ -71,7 +71,7 @@ async def test_undo_changes_nothing_if_one_change_cannot_be_reverted(desk):
     await turn.append("new", "a")
     (desk.folder / "list.md").write_text("Something else")
     files = desk.files()
-    with pytest.raises(MalformedInput, match=r"in list\.md"):
+    with pytest.raises(UndoConflict, match=r"in list\.md"):
         await desk.notes.undo_task(turn.id, crash)
     assert desk.files() == files
 
