@@ -148,7 +148,7 @@ def _parse_rule(copied: CopiedSchedule) -> Rule:
     times = rule.rule if isinstance(rule, EndingRule) else rule
     if str(rule) != copied.rule or (isinstance(times, Cron) and Cron.parse(times.text) != times):
         raise MalformedInput("its rule is not canonical")
-    rule.after(copied.due_ms or 0)  # fails for an unknown unit, or an interval of 0
+    rule.after(copied.due_ms or 0)  # fails now rather than in the scheduler
     return rule
 
 

@@ -263,7 +263,10 @@ def parse_repeating(text: str) -> EndlessRule | EndingRule:
 
 def _parse_endless(text: str) -> EndlessRule:
     if found := re.fullmatch(r"every (\d+)([a-z]+) from (.+)", text):
-        return Recurrence(int(found[1]), found[2], datetime.fromisoformat(found[3]))
+        count, unit, start = found.groups()
+        if int(count) == 0 or unit not in _UNIT_MINUTES:
+            raise MalformedInput(f"invalid interval {count}{unit}")
+        return Recurrence(int(count), unit, datetime.fromisoformat(start))
     word, _, rest = text.partition(" ")
     return Cron(rest) if word == "cron" else Interval.parse(rest)
 

@@ -12,6 +12,7 @@ from akshi_mesh.features.memory.operations import CopiedFact
 from akshi_mesh.features.schedule import rows
 from akshi_mesh.features.schedule.adding import parse_copied
 from akshi_mesh.features.schedule.operations import CopiedSchedule
+from akshi_mesh.features.schedule.times import parse_repeating
 from akshi_mesh.process.home import Home
 from identity.errors import NewerFormat
 from sandbox.errors import MalformedInput
@@ -131,3 +132,9 @@ def test_any_schedule_is_refused_or_can_be_stored_and_computed():
 
 def test_paused_one_time_reminder_gets_its_due_time_when_it_resumes():
     assert parse(kind="remind", rule="once", due_ms=None).due_ms is None
+
+
+@pytest.mark.parametrize("interval", ["0h", "2x"])
+def test_invalid_interval_is_refused_even_if_its_start_is_out_of_range(interval):
+    with pytest.raises(MalformedInput):
+        parse_repeating(f"every {interval} from 0001-01-01T00:00")
