@@ -29,19 +29,19 @@ _UNDECODABLE: Final = frozenset({200, 400, 415, 422, 500})
 class _AudioFormat(NamedTuple):
     extension: str
     media_type: str
-    signature: bytes  # a regular expression for the first bytes of a file
+    signature: re.Pattern[bytes]  # matches the first bytes of a file
 
 
 # Servers choose a decoder by the file name, but a messenger's names are unreliable: Telegram calls
 # Ogg files `.oga`, which not every server accepts. So the name is derived from the first bytes.
 _FORMATS: Final = (
-    _AudioFormat("ogg", "audio/ogg", rb"OggS"),
-    _AudioFormat("m4a", "audio/mp4", rb".{4}ftyp"),
-    _AudioFormat("wav", "audio/wav", rb"RIFF.{4}WAVE"),
-    _AudioFormat("flac", "audio/flac", rb"fLaC"),
-    _AudioFormat("webm", "audio/webm", rb"\x1a\x45\xdf\xa3"),
-    _AudioFormat("aac", "audio/aac", rb"\xff[\xf0\xf1\xf8\xf9]"),  # mp3's pattern matches it too
-    _AudioFormat("mp3", "audio/mpeg", rb"ID3|\xff[\xe2-\xff]"),
+    _AudioFormat("ogg", "audio/ogg", re.compile(rb"OggS")),
+    _AudioFormat("m4a", "audio/mp4", re.compile(rb".{4}ftyp", re.DOTALL)),
+    _AudioFormat("wav", "audio/wav", re.compile(rb"RIFF.{4}WAVE", re.DOTALL)),
+    _AudioFormat("flac", "audio/flac", re.compile(rb"fLaC")),
+    _AudioFormat("webm", "audio/webm", re.compile(rb"\x1a\x45\xdf\xa3")),
+    _AudioFormat("aac", "audio/aac", re.compile(rb"\xff[\xf0\xf1\xf8\xf9]")),  # must precede mp3
+    _AudioFormat("mp3", "audio/mpeg", re.compile(rb"ID3|\xff[\xe2-\xff]")),
 )
 # Delta Chat records AAC, which its older Android versions store without a container.
 _FORMAT_HINTS: Final = {
@@ -121,7 +121,7 @@ async def request_transcript(
 
 def _format_of(audio: bytes) -> _AudioFormat:
     for audio_format in _FORMATS:
-        if re.match(audio_format.signature, audio, re.DOTALL):
+        if audio_format.signature.match(audio):
             return audio_format
     hint = "send it as Ogg, MP3, M4A, WAV, FLAC or WebM"
     raise TranscriptionFailed("the recording is not in a known audio format", hint=hint)
