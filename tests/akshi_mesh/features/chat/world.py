@@ -91,9 +91,8 @@ def wait_listed(ann: Node) -> None:
 class Terminal:
     """A command running on its own terminal, with an emulated screen."""
 
-    def __init__(
-        self, *arguments: str, command: Sequence[str] = COMMAND, **options: object
-    ) -> None:
+    def __init__(self, *arguments: str, command: Sequence[str] = (), **options: object) -> None:
+        command = command or COMMAND  # not a default argument, because the macOS tests patch it
         self.screen = pyte.Screen(100, 120)
         self._stream = pyte.ByteStream(self.screen)
         self._read = 0  # rows that `see` has passed
