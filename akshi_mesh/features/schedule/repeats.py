@@ -46,7 +46,6 @@ from sync.clock import DAY_MS
 # "Every day at 7" means 7:00. An earlier hour, as in "at 3", is refused as ambiguous.
 MORNING_HOURS: Final = range(6, 13)
 _FORMS: Final = "every DAY at HH:MM, every N hours, or cron and five fields"
-_UNLESS_MONTH_FOLLOWS: Final = r"(?!.{0,40} month)"  # the limit keeps the search linear
 # These reduce the ways to say "every" to that one word. They apply in order, because the later ones
 # look for the "every" that the earlier ones write.
 _REWRITES: Final = (
@@ -67,9 +66,10 @@ _REWRITES: Final = (
     ),
     # "every other week" -> "every 2 week"
     (re.compile(r"\bevery other\b"), "every 2"),
-    # "every 3rd day" -> "every 3 day". In "every 3rd day of the month", 3 is not a count.
+    # "every 3rd day" -> "every 3 day", unless "month" follows: in "every 3rd day of the month",
+    # 3 is not a count. The lookahead is limited to keep the search linear.
     (
-        re.compile(rf"\bevery ([2-9]|\d\d)(?:nd|rd|th) (day|week|month)\b{_UNLESS_MONTH_FOLLOWS}"),
+        re.compile(r"\bevery ([2-9]|\d\d)(?:nd|rd|th) (day|week|month)\b(?!.{0,40} month)"),
         r"every \1 \2",
     ),
     # "every every day" (from `--every daily`) -> "every day"
