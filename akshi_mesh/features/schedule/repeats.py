@@ -17,7 +17,7 @@ from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
-from akshi_mesh.features.schedule.day_words import days_named, index_of
+from akshi_mesh.features.schedule.day_words import days_named, index_of, months_after
 from akshi_mesh.features.schedule.moments import (
     Once,
     is_near,
@@ -178,7 +178,8 @@ def parse_repeat(
             raise ValueError(text)
         start = _parse_start(" ".join(start_texts), now_ms, zone)
         if interval is not None and interval.ms % DAY_MS:  # whole days follow the calendar instead
-            return _interval_from(datetime.combine(start.day, start.clock or MORNING), interval)
+            first = datetime.combine(start.day, start.clock or old or MORNING)
+            return _interval_from(first, interval)
         return _calendar_rule(text, start, now_ms, zone, old)
 
 
@@ -200,7 +201,8 @@ def _calendar_rule(
     if clock and start.clock and clock != start.clock:
         raise MalformedInput("has two times of day; write one")
     earliest = datetime.combine(start.day, clock or start.clock or old or MORNING)
-    if earliest <= local_time(now_ms, zone).replace(tzinfo=None) and not start.is_day_given:
+    now = local_time(now_ms, zone).replace(tzinfo=None)
+    if earliest <= now and not start.is_day_given:
         earliest += timedelta(days=1)
     count, days = _parse_period(day_text, earliest.date(), has_start=start.is_given)
 
@@ -211,8 +213,18 @@ def _calendar_rule(
         if local_time(first_ms, zone).date() >= start.day:
             return cron
     if days.first is None:
-        raise MalformedInput("cannot have a later start or a gap; write a single day for that")
-    return days.unit.recurrence(count, datetime.combine(days.first, earliest.time()))
+        raise MalformedInput(
+            "cannot start later, or skip weeks or months; for that, write one weekday or one date"
+        )
+    first = datetime.combine(days.first, earliest.time())
+    if days.unit == _Unit.MONTH and count == 1:
+        # A Recurrence takes its day from its start. So for "the 31st" to be due on 30 April, it
+        # must start on 31 March, which is harmless if that has passed.
+        skips_short_month = months_after(days.first, -1) >= earliest.date()
+        backdated = datetime.combine(months_after(days.first, -2), earliest.time())
+        if skips_short_month and backdated <= now:
+            first = backdated
+    return days.unit.recurrence(count, first)
 
 
 def normalized_repeat(when: str) -> str:

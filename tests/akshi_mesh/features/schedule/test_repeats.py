@@ -2,7 +2,7 @@
 
 import random
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -78,9 +78,9 @@ def test_repeating_time_is_resolved_stored_and_described(text, expected):
         ("every day at 3", "write 3:00 or 15:00"),
         ("every month", "which day"),
         ("every week at 9:00", "which day"),
-        ("every other weekday", "single day"),
+        ("every other weekday", "one weekday or one date"),
         ("every 14 days on Monday", "count in weeks"),
-        ("every weekday starting March 1", "single day"),
+        ("every weekday starting March 1", "one weekday or one date"),
         ("every other Tuesday starting 2026-01-06", "in the past; it is now Friday"),
         ("every day at 8:00 starting tomorrow 9:00", "two times"),
         ("every 8 hours for 5 days, starting today at 14:00", "cannot end automatically"),
@@ -201,3 +201,26 @@ def test_schedule_add_stores_a_rule_with_a_start():
         node.passes(seconds)
         node.poll()
         assert len(texts(node)) == count
+
+
+@pytest.mark.parametrize(
+    ("now", "when", "days"),
+    [
+        ("2027-04-10T10:00", "every month on the 31st", ["04-30", "05-31"]),
+        ("2027-02-01T10:00", "every month on the 30th", ["02-28", "03-30"]),
+        ("2027-03-31T10:00", "every month on the 31st", ["04-30", "05-31"]),
+        ("2027-04-30T10:00", "every month on the 31st", ["05-31", "06-30"]),
+        ("2027-04-10T10:00", "every month on the 31st starting 1 May", ["05-31", "06-30"]),
+    ],
+)
+def test_monthly_rule_is_first_due_in_a_month_that_lacks_its_day(now, when, days):
+    at_ms = round(datetime.fromisoformat(now).replace(tzinfo=BERLIN).timestamp() * 1_000)
+    rule = parse_rule(when, at_ms, BERLIN)
+    for day in days:
+        at_ms = rule.after(at_ms, BERLIN)
+        assert f"{datetime.fromtimestamp(at_ms / 1_000, BERLIN):%m-%d}" == day
+
+
+def test_moving_to_an_interval_with_a_start_day_keeps_the_time_of_day():
+    rule = parse_rule("every 6 hours starting tomorrow", NOW_MS, BERLIN, time(7, 30))
+    assert str(rule) == "every 6h from 2027-01-16T07:30"
