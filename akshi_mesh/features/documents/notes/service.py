@@ -126,7 +126,8 @@ class NoteService:
     ) -> None:
         # A change to a schedule does not take the lock, and may have used up the turn's limit.
         if skips_approval and not self.turns.may_skip_approval(task, shown, is_schedule=False):
-            raise ActFailed(FaultCode.INVALID, _CHANGED)
+            why = "this turn has reached its limit of unapproved changes; make the same call again"
+            raise ActFailed(FaultCode.INVALID, why)
         if self.turns.is_recorded(task):
             self.turns.add_note_change(task, shown, change_id)
 
@@ -140,11 +141,13 @@ class NoteService:
                 pass
 
     async def resume(self, task: TaskRun, number: int) -> bool:
+        """Finish a call that a crash interrupted. Return False if it had not changed its file."""
         async with self._writer.exclusive():
             change = self._confirm(task, number)
             if change is None:
                 return False
-            with suppress(OSError, MalformedInput):  # only a hidden copy would remain
+            # Delete the write's hidden temporary file. A failure only leaves that file behind.
+            with suppress(OSError, MalformedInput):
                 await trio.to_thread.run_sync(self._file_of(change).clear)
             return True
 
