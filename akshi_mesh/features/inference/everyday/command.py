@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import output
 from akshi_mesh.cli.node_process import ended_by_signals
 from akshi_mesh.cli.session import Session
@@ -66,9 +67,7 @@ def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
                 results.append(_run_request(session, trial, request, cap))
                 show_new_notices(client, shown)
         finally:
-            cost = _spent(client, cap.currency) if cap else None
-            if cost:
-                output.note(f"the test cost {cost}")
+            cost = report_cost(client, cap) if cap else None
     print_verdict(session, route.name, results, cost)
 
 
@@ -98,6 +97,17 @@ def _round_up_to_cents(micro: int, currency: str) -> Money:
 def _spent(client: Client, currency: str) -> Money:
     days = client.call(spend.days)
     return Money(sum(amount.micro for day in days for amount in day.spent), currency)
+
+
+def report_cost(client: Client, cap: Money) -> Money | None:
+    """Print and return what the test has cost, or None if the temporary node cannot say."""
+    try:
+        cost = _spent(client, cap.currency)
+    except ControlError:  # it must not replace the error that ended the test
+        output.note(f"the test cost at most {cap}")
+        return None
+    output.note(f"the test cost {cost}")
+    return cost
 
 
 def show_new_notices(client: Client, shown: set[str]) -> None:

@@ -2,12 +2,19 @@
 
 import tempfile
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed
-from akshi_mesh.features.inference.everyday.command import describe, print_verdict, show_new_notices
+from akshi_mesh.features.inference.everyday.command import (
+    describe,
+    print_verdict,
+    report_cost,
+    show_new_notices,
+)
 from akshi_mesh.features.inference.everyday.requests import EverydayRequest
 from akshi_mesh.features.inference.everyday.trial import TrialResult
 from akshi_mesh.features.task import operations as tasks
@@ -111,3 +118,9 @@ def test_line_says_what_is_wrong_without_patterns():
     request = EverydayRequest("milk", ["Add milk"])
     assert describe(request, WRONG) == "failed   90.0 s  Add milk (a mistake in the notes)"
     assert "claimed" in describe(request, FALSE)
+
+
+def test_cost_of_a_dead_node_is_reported_without_hiding_the_error(capsys):
+    client = Mock(call=Mock(side_effect=Unavailable("the node is gone")))
+    assert report_cost(client, Money(500_000, "USD")) is None
+    assert "at most 0.50USD" in capsys.readouterr().err
