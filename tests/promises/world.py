@@ -23,6 +23,7 @@ from akshi_mesh.cli import node_process
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.task import follow
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.program.main import main
 from testnet.processes import NodeProcess
@@ -47,6 +48,7 @@ ALL_CAPABILITIES = (
 JSON_LOGS = '[telemetry]\nlog_format = "json"\n'
 LOG_LINES = 20_000  # tests search the log, so keep more lines than a terminal would
 WAIT_S = 120.0  # a generous timeout, so that a busy machine does not fail tests
+ANSWER_S = 300.0  # agents have a low CPU priority, so other tests can slow them down tenfold
 CAPS = ("a2a", "filesystem", "journal")  # the capabilities that these tests' agents use for peers
 POLL_S = 0.02
 STOP_LIMITS = {"STOP_ANSWER_S": END_S, "STOP_END_S": END_S, "GIVE_UP_S": 2 * END_S}
@@ -68,15 +70,23 @@ class Typed:
         return [json.loads(line) for line in self.out.splitlines()]
 
 
+@contextlib.contextmanager
+def _long_timeouts(arguments: Sequence[str]) -> Iterator[None]:
+    """Extend how long `stop` waits for the node, and the default wait for a task's answer."""
+    with contextlib.ExitStack() as patches:
+        patches.enter_context(patch.multiple(node_commands, **STOP_LIMITS))
+        if not any(argument.startswith("--timeout") for argument in arguments):
+            patches.enter_context(patch.object(follow, "span_s", lambda _: ANSWER_S))
+        yield
+
+
 def typed(home: Path, *arguments: str, stdin: bytes = b"", hangs: bool = False) -> Typed:
-    """Run `akshi-node ARGUMENTS --home HOME`. `stop` uses a long timeout, unless the node
-    `hangs`.
-    """
+    """Run `akshi-node ARGUMENTS --home HOME`, with long timeouts unless the node `hangs`."""
     out, err = io.StringIO(), io.StringIO()
     end = arguments.index("--") if "--" in arguments else len(arguments)  # the end of the options
     with (
         _terminal,
-        contextlib.nullcontext() if hangs else patch.multiple(node_commands, **STOP_LIMITS),
+        contextlib.nullcontext() if hangs else _long_timeouts(arguments),
         patch.object(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin))),
         contextlib.redirect_stdout(out),
         contextlib.redirect_stderr(err),

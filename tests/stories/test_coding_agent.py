@@ -11,7 +11,6 @@ from playwright.sync_api import expect
 
 from akshi_mesh.client import parts_of
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.task import follow
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
@@ -434,11 +433,11 @@ def test_labels_treat_workspace_as_private_and_new_session_gets_history(both):
 
 
 def test_send_with_save_waits_past_default_timeout_while_agent_works(both, monkeypatch):
-    monkeypatch.setattr(follow, "span_s", lambda _: 1.5)
+    monkeypatch.setattr("tests.promises.world.ANSWER_S", 1.5)
     Talk(both.laptop, "fix").sh("true")
     send = ("task", "send", "server/coder", "sh sleep 2.5", "--conversation", "fix")
     assert "is still running" in both.laptop.must(*send, "--save", str(both.at / "late")).err
-    assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "30s").code == 4
+    assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "1s").code == 4
 
 
 def test_chat_shows_patch_and_dashboard_removes_workspace(both, chromium):  # noqa: F811
