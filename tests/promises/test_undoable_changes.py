@@ -11,6 +11,7 @@ from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
+from sync.tasks.states import TaskState
 from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
 from tests.akshi_mesh.features.channels.world import pair
 from tests.obedient_model import call, obedient_model
@@ -84,9 +85,10 @@ def start(home, text, *, is_attended=True, **options):
 def finish(home, task_id):
     """Wait for a task, and cancel it if it asks. Return the approval requests."""
     asked = []
-    while not ask(home, tasks.wait, task_id, wait_s=0.2)["final"]:
+    while not (task := ask(home, tasks.wait, task_id, wait_s=0.2))["final"]:
         if asked := asked or ask(home, approvals.list_):
             ask(home, tasks.cancel, task_id)
+    assert asked or task["state"] == TaskState.COMPLETED, task
     return asked
 
 
@@ -204,7 +206,8 @@ def test_scheduled_run_still_asks(home, before):
     home.node.must("schedule", "add", "assistant", READ, "--at", "in 1d", "--name", "run")
     home.node.must("schedule", "run", "assistant/run")
     world.wait_until(lambda: ask(home, approvals.list_), "the request")
-    home.node.must("approvals", "deny", ask(home, approvals.list_)[0]["id"])
+    # A denial would make the node refuse the next test's request for a few seconds.
+    assert finish(home, ask(home, approvals.list_)[0]["task_id"])
     home.node.must("schedule", "remove", "assistant/run")
     assert state(home) == before
 
