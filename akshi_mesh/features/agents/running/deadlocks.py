@@ -26,7 +26,7 @@ class DeadlockCheck:
     def __init__(
         self, slots: Callable[[str], int], blocks_others: Callable[[bytes], bool] = lambda _: True
     ) -> None:
-        self.blocks_others = blocks_others
+        self._blocks_others = blocks_others
         self._slots = slots
         # Keyed by a unique token, because one task can have several waits in progress.
         self._waiting: dict[object, _Wait] = {}
@@ -35,22 +35,22 @@ class DeadlockCheck:
     def waiting(self, task_id: bytes, agent: str, targets: Collection[str]) -> Iterator[None]:
         """Record that a task of `agent` waits for the agents `targets` during the block."""
         token = object()
-        if self.blocks_others(task_id):
+        if self._blocks_others(task_id):
             self._waiting[token] = _Wait(task_id, agent, frozenset(targets))
         try:
             yield
         finally:
             self._waiting.pop(token, None)
 
-    def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
+    def would_deadlock(self, task_id: bytes, agent: str, targets: Collection[str]) -> bool:
         """Return whether it would deadlock for a task of `agent` to wait for a subtask to finish.
 
         `targets` names the agents that run the subtasks. The wait ends when any one subtask
         finishes, so it only deadlocks if all of these agents are blocked on `agent`. Beyond them,
         the check is conservative: one path back to `agent` counts, even if a wait has others.
         """
-        slots_taken = self._waiting_tasks(agent) + 1  # including the task that is about to wait
-        if slots_taken < self._slots(agent):
+        slots_taken = len(self._waiting_tasks(agent) | {task_id})
+        if not self._blocks_others(task_id) or slots_taken < self._slots(agent):
             return False
         return bool(targets) and all(self._reaches(target, agent) for target in targets)
 
@@ -62,12 +62,12 @@ class DeadlockCheck:
             name = to_visit.pop()
             if name == agent:
                 return True
-            if name not in seen and self._waiting_tasks(name) >= self._slots(name):
+            if name not in seen and len(self._waiting_tasks(name)) >= self._slots(name):
                 seen.add(name)
                 for wait in self._waiting.values():
                     if wait.agent == name:
                         to_visit += wait.targets
         return False
 
-    def _waiting_tasks(self, agent: str) -> int:
-        return len({wait.task_id for wait in self._waiting.values() if wait.agent == agent})
+    def _waiting_tasks(self, agent: str) -> set[bytes]:
+        return {wait.task_id for wait in self._waiting.values() if wait.agent == agent}

@@ -121,7 +121,7 @@ class TaskAdapter:
         pending = [bytes.fromhex(text) for text in ids]
         agent = self._received(task_id).agent
         targets = self._blocking_agents(pending)
-        if self.waits.blocks_others(task_id) and self.waits.would_deadlock(agent, targets):
+        if self.waits.would_deadlock(task_id, agent, targets):
             why = f"deadlock: {', '.join(sorted(targets))} waits for {agent} itself"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         with self.waits.waiting(task_id, agent, targets), trio.move_on_after(timeout_s):

@@ -151,22 +151,29 @@ def test_store_remembers_all_calls_of_a_task() -> None:
 
 def test_circular_wait_is_found() -> None:
     waits = DeadlockCheck(lambda _: 1)
-    assert not waits.would_deadlock("a", ["b"])
+    assert not waits.would_deadlock(b"9", "a", ["b"])
     with waits.waiting(b"1", "a", ["b"]):
-        assert waits.would_deadlock("b", ["a"])
-        assert not waits.would_deadlock("b", ["c"])
+        assert waits.would_deadlock(b"9", "b", ["a"])
+        assert not waits.would_deadlock(b"9", "b", ["c"])
         with waits.waiting(b"2", "b", ["c"]):
-            assert waits.would_deadlock("c", ["a"])
-            assert not waits.would_deadlock("c", ["a", "d"]), "d may end first"
-    assert not waits.would_deadlock("b", ["a"])
+            assert waits.would_deadlock(b"9", "c", ["a"])
+            assert not waits.would_deadlock(b"9", "c", ["a", "d"]), "d may end first"
+    assert not waits.would_deadlock(b"9", "b", ["a"])
 
 
 def test_circular_wait_with_a_free_worker_is_allowed() -> None:
     waits = DeadlockCheck(lambda agent: 2 if agent == "a" else 1)
     with waits.waiting(b"1", "a", ["b"]):
-        assert not waits.would_deadlock("b", ["a"])
+        assert not waits.would_deadlock(b"9", "b", ["a"])
         with waits.waiting(b"2", "a", ["b"]):
-            assert waits.would_deadlock("b", ["a"])
+            assert waits.would_deadlock(b"9", "b", ["a"])
+
+
+def test_task_with_two_waits_takes_one_slot() -> None:
+    waits = DeadlockCheck(lambda agent: 2 if agent == "a" else 1)
+    with waits.waiting(b"1", "a", ["c"]), waits.waiting(b"2", "b", ["a"]):
+        assert not waits.would_deadlock(b"1", "a", ["b"])
+        assert waits.would_deadlock(b"3", "a", ["b"])
 
 
 async def test_journal_read_runs_off_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
