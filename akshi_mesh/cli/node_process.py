@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -107,6 +108,7 @@ class NodeProcess:
         """
         assert self.process is not None, "the node must be running"
         assert self.process.stdout is not None, "the stream was opened as a pipe"
+        deadline_s = time.monotonic() + READY_S
         timeout = threading.Timer(READY_S, self.process.kill)
         timeout.start()
         try:
@@ -117,7 +119,8 @@ class NodeProcess:
             self.process.wait()
             if self.listener is not None:
                 self.listener.join(STOP_S)  # Let the thread read the node's error message.
-            raise node_failure(self, "did not start")
+            limit = f" within {READY_S:g} s" if time.monotonic() >= deadline_s else ""
+            raise node_failure(self, f"did not start{limit}")
         status: NodeStatus = json.loads(line)
         self.status = status
         return status

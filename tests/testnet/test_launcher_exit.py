@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.cli import node_process
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.node import operations as node_api
 from sandbox.kernel import libc
@@ -74,6 +75,18 @@ def test_failed_start_reports_the_cause_and_a_hint(tmp_path: Path) -> None:
         first.stop()
         second.stop()
     assert no.value.hint == f"akshi-node --home {tmp_path / 'n'} -c {first.config} stop"
+
+
+def test_start_that_times_out_names_the_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_process, "READY_S", 0.1)
+    node = NodeProcess.create("slow", tmp_path / "n", "")
+    node.command = [sys.executable, "-c", "import time; time.sleep(60)"]
+    node.launch()
+    try:
+        with pytest.raises(CommandFailed, match=r"slow did not start within 0\.1 s"):
+            node.wait_ready()
+    finally:
+        node.kill()
 
 
 @contextlib.contextmanager
