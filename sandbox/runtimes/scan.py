@@ -2,6 +2,7 @@
 
 import os
 import platform
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
@@ -91,8 +92,10 @@ def scan(advisories: Path | None = None) -> HostReport:
 
     `advisories` is the path of a home's advisory catalog, which extends the bundled one.
     """
-    reaching, as_of = _advisories(advisories)
-    programs = probe()
+    with ThreadPoolExecutor(1) as thread:  # the probe only waits for another process
+        probing = thread.submit(probe)
+        reaching, as_of = _advisories(advisories)
+    programs = probing.result()
     jailed = seccomp.available()
     abi = landlock.abi()
     return HostReport(
