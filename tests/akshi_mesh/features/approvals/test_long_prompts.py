@@ -107,5 +107,6 @@ def test_long_prompt_with_a_secret_is_not_stored(node):
     world.wait_until(lambda: node.must("approvals", "list", "--json").out, "the request")
     (request,) = node.must("approvals", "list", "--json").objects
     refused = node.type("approvals", "prompt", request["id"])
-    node.must("approvals", "deny", request["id"])
+    node.must("task", "cancel", request["task_id"])  # a denial would rate-limit the next test
+    world.wait_until(lambda: not node.must("approvals", "list", "--json").out, "the withdrawal")
     assert "is not stored" in refused.err
