@@ -86,7 +86,7 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
         mail_restart.PROMISE,
         *previous_release.PROMISES,
         *assistant_cost.promises(options.long),
-        waiting_tasks.promise(options.long, options.rounds),
+        *waiting_tasks.promises(options.long, options.rounds),
         chat_wait.PROMISE,
         *documents.promises(options.long),
         *first_answer.promises(),

@@ -18,7 +18,7 @@ from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
 RELEASE = "59b397eb"  # version 0.7
-STARTS = 7
+STARTS = 15
 
 
 @dataclass(frozen=True, slots=True)

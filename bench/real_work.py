@@ -182,6 +182,11 @@ class Rig:
         self._send_all(agent, text, int(count * self.scale), until="TASK_STATE_COMPLETED")
         return time.perf_counter() - began_s
 
+    def cpu_s_per_task(self, agent: str, count: int, text: str) -> float:
+        """Return the mean CPU seconds of the tasks of `time_tasks`, across both nodes."""
+        work = partial(self.time_tasks, agent, count, text)
+        return self._cpu_s_of(work, 1, (self._sender_pid, self._pid)) / int(count * self.scale)
+
     def time_others(self, name: str, count: int, text: str = WAIT) -> float:
         """Return the seconds that the SDK `name` needs to complete `count` concurrent tasks."""
         command = [contest.environment(name), "-m", f"bench.peers.with_{name}"]
