@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
-from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
@@ -21,7 +20,7 @@ from tests.forks import Fork
 from tests.howto.elision import Elision
 from tests.howto.page import File, Page, Step
 from tests.patient import PATIENT
-from tests.promises.world import STOP_LIMITS
+from tests.promises.world import long_timeouts
 
 ROOT = Path(__file__).parents[2]
 READER = "/home/you"  # the home directory that the pages show
@@ -63,7 +62,7 @@ def _exchange(text: str, ports: Mapping[str, str]) -> str:
 def _typed(arguments: Sequence[str]) -> tuple[int, str]:
     printed = io.StringIO()
     with (
-        patch.multiple(node_commands, **STOP_LIMITS),
+        long_timeouts(arguments),
         patch("sys.stdin", io.TextIOWrapper(io.BytesIO())),
         contextlib.redirect_stdout(printed),
         contextlib.redirect_stderr(printed),

@@ -71,7 +71,7 @@ class Typed:
 
 
 @contextlib.contextmanager
-def _long_timeouts(arguments: Sequence[str]) -> Iterator[None]:
+def long_timeouts(arguments: Sequence[str]) -> Iterator[None]:
     """Extend how long `stop` waits for the node, and the default wait for a task's answer."""
     with contextlib.ExitStack() as patches:
         patches.enter_context(patch.multiple(node_commands, **STOP_LIMITS))
@@ -86,7 +86,7 @@ def typed(home: Path, *arguments: str, stdin: bytes = b"", hangs: bool = False) 
     end = arguments.index("--") if "--" in arguments else len(arguments)  # the end of the options
     with (
         _terminal,
-        contextlib.nullcontext() if hangs else _long_timeouts(arguments),
+        contextlib.nullcontext() if hangs else long_timeouts(arguments),
         patch.object(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin))),
         contextlib.redirect_stdout(out),
         contextlib.redirect_stderr(err),

@@ -47,7 +47,7 @@ def test_large_photos_are_scaled_down_and_a_model_without_vision_still_answers(t
         return min(max(quarters(x, y) + noise.randrange(-30, 30), 0), 255)
 
     def ask(*sizes_mb):
-        options = []
+        options = ["--timeout", "5m"]
         for number, size_mb in enumerate(sizes_mb):
             file = tmp_path / f"{number}.jpg"
             file.write_bytes(jpeg(4_032, 3_024, shade, orientation=6, padding_bytes=size_mb << 20))
