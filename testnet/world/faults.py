@@ -276,6 +276,7 @@ class Faults:
         if site is other or other.me not in site.trusted:
             return
         del site.trusted[other.me]
+        site.once_distrusted.add(other.me)
         process = site.process
         if process is not None:
             what = f"trusts {other.name} no more"

@@ -354,14 +354,19 @@ class Oracle:
             case TaskState.REJECTED:
                 self.check(code == "conflict" and work.sender.losses > 0, message)
             case TaskState.FAILED if code == "unknown":
-                # One copy of a forked site may not know the other copy's tasks. Also, a short-lived
-                # task can expire before it is resent, after a restore has made the peer lose the
-                # task or the sender lose its result.
-                sent_to_fork = self._world.is_forked(view.peer) and label[0] == "w"
-                had_lost = self._world.site_of(view.peer).restores > 0 or work.sender.restores > 0
-                self.check(sent_to_fork or (had_lost and work.order.lives_ms is not None), message)
+                self.check(self._may_be_unknown(work, view.peer), message)
             case _:
                 self.check(False, message)
+
+    def _may_be_unknown(self, work: Work, peer: bytes) -> bool:
+        """Return whether the faults so far explain why `peer` has no result for `work`."""
+        sender, receiver = work.sender, self._world.site_of(peer)
+        if self._world.is_forked(peer) and work.order.job.label[0] == "w":
+            return True  # the task may have reached the other copy
+        if sender.restores and sender.me in receiver.once_distrusted:
+            return True  # the sender lost the result, and the receiver deleted its copy
+        # After either side restored a backup, a short-lived task can expire before it is resent.
+        return sender.restores + receiver.restores > 0 and work.order.lives_ms is not None
 
     def _check_task_effects(self, site: Site, entries: list[stored.Written]) -> None:
         by_author: defaultdict[bytes, Counter[str]] = defaultdict(Counter)

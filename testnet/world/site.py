@@ -120,6 +120,7 @@ class Site:
     agent_keys: dict[str, SigningKey] = field(init=False)
     specs: dict[str, AgentSpec] = field(init=False)
     disk: SimulatedDisk = field(init=False)
+    once_distrusted: set[bytes] = field(init=False, default_factory=set)
 
     def __post_init__(self) -> None:
         self.name = self.name or f"node-{self.index}"

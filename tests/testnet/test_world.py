@@ -80,6 +80,17 @@ def test_world_notices_admission_by_link_instead_of_author(monkeypatch: pytest.M
         World(READ_ONLY_FROM_SEED, nodes=NODES).run()
 
 
+@pytest.mark.job("sim")
+def test_result_may_be_deleted_only_for_a_sender_that_lost_trust() -> None:
+    """With this seed, such a sender restores a backup and sends a finished task again."""
+    world = World(559, nodes=5)
+    world.run()
+    for site in world.sites:
+        site.once_distrusted.clear()
+    with pytest.raises(AssertionError, match="no longer stored"):
+        world.oracle.check_final_state()
+
+
 def test_same_seed_gives_the_same_world() -> None:
     """The same seed gives identical events, and another seed gives different ones."""
     one, same, other = World(3, nodes=2).run(), World(3, nodes=2).run(), World(9, nodes=2).run()
