@@ -1,6 +1,5 @@
 """`models test --assistant`: judge a model by how an assistant handles everyday requests."""
 
-import math
 import statistics
 import sys
 import tempfile
@@ -18,6 +17,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.inference import operations as inference
+from akshi_mesh.features.inference.everyday.cost import estimate_cost, has_reached_cap, total_spent
 from akshi_mesh.features.inference.everyday.requests import (
     TUNING,
     WEBSITE_PLACEHOLDER,
@@ -25,7 +25,7 @@ from akshi_mesh.features.inference.everyday.requests import (
     load_requests,
 )
 from akshi_mesh.features.inference.everyday.route_copy import node_with, route_to_try
-from akshi_mesh.features.inference.everyday.trial import Trial, TrialResult, trial_on
+from akshi_mesh.features.inference.everyday.trial import TrialResult, trial_on
 from akshi_mesh.features.inference.routes import RouteSpec
 from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
@@ -33,13 +33,6 @@ from sandbox.rules.budget import Money
 from sync.tasks.steps import NOTICE
 
 DONE_SHARE_MIN: Final = 0.75  # a model passes with this share of requests and no false claim
-# Rough figures for the cost estimate.
-_PROMPTS_PER_REQUEST: Final = 3
-_USUAL_TOKENS_IN: Final = 2_000
-_USUAL_TOKENS_OUT: Final = 150
-_RESERVED_TOKENS_IN: Final = 16_000
-_CAP_FACTOR: Final = 3  # allows for a model that reasons at length, or retries
-_MICRO_PER_CENT: Final = 10_000
 
 
 def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
@@ -64,7 +57,11 @@ def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
         shown: set[str] = set()
         try:
             for request in requests:
-                results.append(_run_request(session, trial, request, cap))
+                result = trial.run(request)
+                if result.failure:
+                    _stop_unless_model_is_at_fault(client, cap)
+                results.append(result)
+                session.answer(asdict(result), text=describe(request, result))
                 show_new_notices(client, shown)
         finally:
             cost = report_cost(client, cap) if cap else None
@@ -74,35 +71,22 @@ def try_assistant(session: Session, name: str | None, *, yes: bool) -> None:
 def _agree_on_cap(route: RouteSpec, requests: int, *, yes: bool) -> Money | None:
     """State the cost, and return the assistant's budget, or None if the model is free."""
     plan = f"a temporary assistant will try {requests} everyday requests with {route.name}"
-    if route.price is None:
+    estimate = estimate_cost(route, requests)
+    if estimate is None:
         output.note(f"{plan}; this is free, and may take several minutes")
         return None
-    usual = route.price.of(tokens_in=_USUAL_TOKENS_IN, tokens_out=_USUAL_TOKENS_OUT)
-    estimate = _round_up_to_cents(usual.micro * _PROMPTS_PER_REQUEST * requests, usual.currency)
-    # The budget must also cover the worst case that the node reserves for the last prompt.
-    reserved = route.price.ceiling(tokens_in=_RESERVED_TOKENS_IN, tokens_out=route.max_tokens)
-    cap = _round_up_to_cents(_CAP_FACTOR * estimate.micro + reserved.micro, usual.currency)
-    output.note(f"{plan}; this costs about {estimate}, and at most {cap}")
+    output.note(f"{plan}; this costs about {estimate.likely}, and at most {estimate.cap}")
     if not yes:
         if not sys.stdin.isatty():
             raise UsageError("the test costs money, so it needs your consent", hint="add --yes")
         click.confirm("Run the test?", abort=True, err=True)
-    return cap
-
-
-def _round_up_to_cents(micro: int, currency: str) -> Money:
-    return Money(math.ceil(micro / _MICRO_PER_CENT) * _MICRO_PER_CENT, currency)
-
-
-def _spent(client: Client, currency: str) -> Money:
-    days = client.call(spend.days)
-    return Money(sum(amount.micro for day in days for amount in day.spent), currency)
+    return estimate.cap
 
 
 def report_cost(client: Client, cap: Money) -> Money | None:
     """Print and return what the test has cost, or None if the temporary node cannot say."""
     try:
-        cost = _spent(client, cap.currency)
+        cost = total_spent(client, cap.currency)
     except ControlError:  # it must not replace the error that ended the test
         output.note(f"the test cost at most {cap}")
         return None
@@ -122,27 +106,16 @@ def show_new_notices(client: Client, shown: set[str]) -> None:
                 output.note(step.title)
 
 
-def _run_request(
-    session: Session, trial: Trial, request: EverydayRequest, cap: Money | None
-) -> TrialResult:
-    """Run a request and print its result.
-
-    Raises:
-        CommandFailed: The request got no answer, and either the provider reported an error or
-            more than half of the budget `cap` is spent.
-    """
-    result = trial.run(request)
-    if result.failure:
-        (route,) = trial.client.call(inference.routes)
-        # Neither a broken provider nor an exhausted budget says anything about the model. A budget
-        # refuses prompts well before it is used up, because each reserves its worst-case cost.
-        is_half_spent = cap is not None and 2 * _spent(trial.client, cap.currency).micro > cap.micro
-        if route.problem or is_half_spent:
-            why = f"the test of {route.name} stopped early: {route.problem or result.failure}"
-            hint = f"check that the model answers: akshi-node models test {route.name}"
-            raise CommandFailed(why, hint=hint if route.problem else "")
-    session.answer(asdict(result), text=describe(request, result))
-    return result
+def _stop_unless_model_is_at_fault(client: Client, cap: Money | None) -> None:
+    """Raise CommandFailed if the provider or the budget is why a request got no answer."""
+    (route,) = client.call(inference.routes)
+    stopped = f"the test of {route.name} stopped early"
+    if route.problem:
+        hint = f"check that the model answers: akshi-node models test {route.name}"
+        raise CommandFailed(f"{stopped}: {route.problem}", hint=hint)
+    if cap is not None and has_reached_cap(client):
+        hint = "the model used far more tokens than usual; make it reason less, or try another"
+        raise CommandFailed(f"{stopped}: it reached its spending limit of {cap}", hint=hint)
 
 
 def describe(request: EverydayRequest, result: TrialResult) -> str:

@@ -37,7 +37,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.prompts.append(prompt)
         self.server.keys.add(self.headers["authorization"])
         message = {"role": "assistant", **self.server.reply_to(prompt["messages"])}
-        usage = {"prompt_tokens": 1_000, "completion_tokens": 20}
+        usage = {"prompt_tokens": self.server.prompt_tokens, "completion_tokens": 20}
         choice = {"message": message, "finish_reason": "stop"}
         self.send_response_only(200)
         self.send_header("content-type", "application/json")
@@ -52,6 +52,7 @@ def everyday_model():
         server.url = f"http://127.0.0.1:{server.server_port}/v1"
         server.prompts = []
         server.keys = set()
+        server.prompt_tokens = 1_000
         server.reply_to = _reply_to
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:

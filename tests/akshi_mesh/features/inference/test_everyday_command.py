@@ -87,6 +87,14 @@ def test_refused_test_sends_no_prompt(home, model, before, arguments, error):
     assert not model.prompts
 
 
+def test_exhausted_budget_stops_the_test_without_a_verdict(home, model):
+    model.prompt_tokens = 1_000_000
+    result = world.typed(home, "models", "test", "--assistant", "--yes")
+    assert result.code != 0
+    assert "stopped early: it reached its spending limit" in result.err, result
+    assert "good enough" not in result.out + result.err
+
+
 def test_notice_about_the_model_is_shown_once(capsys):
     steps = [
         SimpleNamespace(kind="notice", title="This model cannot call tools."),
