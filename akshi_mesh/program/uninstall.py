@@ -14,7 +14,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.process.home import LINUX
+from akshi_mesh.process.home import LINUX, Home
 
 
 def register(app: click.Group) -> None:
@@ -43,6 +43,8 @@ def uninstall(
         output.print_json_lines(items)
     else:
         output.print_table((item.action, item.kind, item.path) for item in items)
+    if delete_data:
+        _warn_of_held_copies(session.home)
     if dry_run:
         return
     if session.home.exists:
@@ -56,6 +58,15 @@ def uninstall(
     if session.home.exists:
         output.note("kept the node's keys and data; to delete them, add --delete-data")
     output.note(f"done; to remove the program itself, run: {_package_removal()}")
+
+
+def _warn_of_held_copies(home: Home) -> None:
+    from akshi_mesh.features.backups import store
+
+    devices = store.devices_in(store.held_folder(home))
+    if count := sum(1 for device in devices if store.held_copies(home, device)):
+        output.note(f"this also deletes the backups of {output.plural(count, 'other device')}")
+        output.hint("akshi-node backup --list")
 
 
 def _confirm(*, delete_data: bool) -> None:

@@ -7,8 +7,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from nacl.signing import SigningKey
 
 from akshi_mesh.features.agents.recipes import folder_of
+from akshi_mesh.features.backups import store
 from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
 from akshi_mesh.features.service import commands as service
 from akshi_mesh.process.home import Home, shared_cache
@@ -84,6 +86,14 @@ def test_delete_data_removes_sealed_copies_and_messenger_accounts(home):
     create(home.channels_path / "phone/accounts/1/dc.db")
     assert main(["uninstall", "--yes", "--delete-data"]) == 0
     assert not home.path.exists()
+
+
+@pytest.mark.parametrize(("options", "warns"), [(["--delete-data"], True), ([], False)])
+def test_deleting_another_devices_backups_is_announced_first(home, capsys, options, warns):
+    device = SigningKey.generate().verify_key.encode()
+    create(store.folder_of(store.held_folder(home), device) / "20261230T221500.123Z/full")
+    assert main(["uninstall", "--dry-run", *options]) == 0
+    assert ("backups of 1 other device" in capsys.readouterr().err) == warns
 
 
 def test_confirmed_deletion_leaves_nothing_and_can_be_repeated(tmp_path, monkeypatch):
