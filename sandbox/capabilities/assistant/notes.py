@@ -80,7 +80,7 @@ class NoteChange:
         exemption: The exception that the change qualifies for, if any.
         changes_urls: Whether it may change the URLs that a viewer loads for the note.
         is_trusted, is_public: Whether any agent lists the file's folder as `trusted`, or `public`.
-        is_undoable: Whether the owner can be shown all of it and undo it, in place of approving it.
+        relies_on_undo: Whether the owner sees all of it and can undo it, in place of approving it.
     """
 
     below: str
@@ -92,7 +92,7 @@ class NoteChange:
     changes_urls: bool = False
     is_trusted: bool = False
     is_public: bool = False
-    is_undoable: bool = False
+    relies_on_undo: bool = False
 
 
 class NotePort(Protocol):
@@ -299,7 +299,7 @@ def _reach(context: CallContext, plan: _Plan) -> Reach:
     needs approval if others may see it: in a public folder, or in a URL that a viewer loads.
     """
     may_leak = plan.change.is_public or plan.change.changes_urls
-    if plan.change.is_undoable or _is_exempt(context, plan):
+    if plan.change.relies_on_undo or _is_exempt(context, plan):
         return Reach.LOOKS if may_leak else Reach.STAYS
     return Reach.SENDS if may_leak else Reach.CHANGES
 
@@ -307,8 +307,8 @@ def _reach(context: CallContext, plan: _Plan) -> Reach:
 def _as_counted(context: CallContext, plan: _Plan) -> NoteChange:
     """Return the change with only the rule that spared it an approval, whose limit it then uses."""
     if not _has_read_untrusted(context):
-        return replace(plan.change, is_undoable=False, exemption=None)
-    if plan.change.is_undoable or not _is_exempt(context, plan):
+        return replace(plan.change, relies_on_undo=False, exemption=None)
+    if plan.change.relies_on_undo or not _is_exempt(context, plan):
         return replace(plan.change, exemption=None)
     return plan.change
 

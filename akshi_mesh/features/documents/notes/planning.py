@@ -115,7 +115,7 @@ class Planner:
             and _is_plain_text(change, edit, note, after)
             and _is_reversible(draft, data)
         ):
-            change = replace(change, is_undoable=True)
+            change = replace(change, relies_on_undo=True)
             draft = replace(draft, diff=diff_of(change, edit.splices))
         return change, draft
 

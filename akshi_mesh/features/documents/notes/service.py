@@ -2,6 +2,9 @@
 
 To *confirm* a change is to report it to the owner. `planning.py` works out each change, and
 `writer.py` makes it exactly once, even across a crash.
+
+A write that would need approval can go without it in two ways: it `relies_on_undo`, or it has an
+`exemption` because its text is the owner's own. Both are limited per turn (docs/spec/labels.md).
 """
 
 import errno
@@ -108,13 +111,15 @@ class NoteService:
                     exempt_lines=change.exemption.lines if change.exemption else 0,
                     quote=quote_of(current),
                 )
-                if change.is_undoable:
+                if change.relies_on_undo:
                     shown = full_confirmation(request.kind, current, draft.diff)
                 else:
                     shown = UndoableChange(
                         SENTENCES[request.kind], cause.quote, is_attended=task.is_attended
                     )
-                record = partial(self._add_to_turn, task, shown, skips_approval=change.is_undoable)
+                record = partial(
+                    self._add_to_turn, task, shown, skips_approval=change.relies_on_undo
+                )
                 if await self._writer.apply(draft, cause, record):
                     self._confirm(task, number)
                     return
@@ -245,12 +250,11 @@ class NoteService:
             shared = {spec.name for spec in planner.agents if self.is_open_to_others(spec.name)}
             planner = replace(planner, may_skip_approval=True, open_to_others=shared)
         change, draft = await trio.to_thread.run_sync(planner.plan_note, request)
-        if change.is_undoable:
+        if change.relies_on_undo:
             shown = full_confirmation(request.kind, change, draft.diff)
             if not self.turns.may_skip_approval(task, shown, is_schedule=False):
-                # `is_undoable` also promises that the owner sees the whole change, and the turn's
-                # message has no room left for it.
-                change = replace(change, is_undoable=False)
+                # The turn's message has no room left to show the whole change.
+                change = replace(change, relies_on_undo=False)
         return change, draft
 
     async def _attachment(self, task: TaskRun, name: str) -> Attachment:
@@ -314,8 +318,8 @@ def _is_still_covered(request: WriteRequest, current: NoteChange, *, judged: Not
     # A write may gain a reason to skip approval, but must keep any that the decision relied on.
     if judged.exemption is None:
         may_differ.add("exemption")
-    if not judged.is_undoable:
-        may_differ.add("is_undoable")
+    if not judged.relies_on_undo:
+        may_differ.add("relies_on_undo")
     if request.kind == "append":
         # Another append may have changed the list's numbering, but not the text to add.
         may_differ.add("new")

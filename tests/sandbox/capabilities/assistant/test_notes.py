@@ -71,18 +71,18 @@ async def test_exemption_is_used_up_only_if_it_spared_an_approval(label, holds, 
     assert notes.write.await_args.args[-1].exemption is (change.exemption if is_used else None)
 
 
-@pytest.mark.parametrize(("label", "is_undoable"), [(UNTRUSTED, True), (CLEAN, False)])
+@pytest.mark.parametrize(("label", "relies_on_undo"), [(UNTRUSTED, True), (CLEAN, False)])
 async def test_undoable_change_counts_only_after_untrusted_text_and_uses_no_exemption(
-    label, is_undoable
+    label, relies_on_undo
 ):
-    change = NoteChange("a.md", "", "milk", exemption=Mock(), is_undoable=True)
+    change = NoteChange("a.md", "", "milk", exemption=Mock(), relies_on_undo=True)
     notes = AsyncMock(**{"plan.return_value": change})
     context = context_of(WRITER, notes=notes, labels=Mock(current=lambda _id: label))
     call = request_to("append-note", WRITE).call
     await call.prepare(context)
     await call.perform(context, NOTES)
     written = notes.write.await_args.args[-1]
-    assert (written.is_undoable, written.exemption) == (is_undoable, None)
+    assert (written.relies_on_undo, written.exemption) == (relies_on_undo, None)
 
 
 def test_append_neither_ticks_nor_removes_items():
