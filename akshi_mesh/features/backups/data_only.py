@@ -241,4 +241,4 @@ def _report(session: Session, done: _Tally, preview: _Tally) -> None:
         output.note("each job is held until you approve it: akshi-node schedule approve NAME")
         output.hint("akshi-node schedule list")
     if left_out:
-        output.note("you can repeat this command, which adds nothing twice")
+        output.note("you can repeat this command, which skips what this node has by then")
