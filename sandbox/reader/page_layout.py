@@ -1,6 +1,6 @@
 """Rearrange a web page for a model: its content first, and its links with their addresses.
 
-Text is only moved, never removed. Nothing recurses, and each pass visits an element once.
+Text is only moved, never removed. Recursion is bounded, and each pass visits an element once.
 """
 
 import re
@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import quote, urljoin
 from xml.etree.ElementTree import SubElement
 
-from sandbox.reader.marks import HIDDEN, PLAIN
+from sandbox.reader.marks import HIDDEN, PLAIN, Run, written
 from sandbox.reader.markup import Dialect, Element, name_of
 from sandbox.reader.outline import Remark, one_line
 
@@ -24,7 +24,7 @@ INLINE_CHARS_MAX: Final = 1_500  # for all inline addresses of shorter links; th
 _HEADLINE_ADDRESS_MAX: Final = 200  # a longer URL is mostly tracking parameters
 _TABLE_DEPTH_MAX: Final = 12  # layout tables of the 1990s reach about 8
 _LABEL_CHARS_MAX: Final = 200  # of a link's text in the list of links
-_LABEL_ELEMENTS_MAX: Final = 30  # read per link, because nested links would take quadratic time
+_LABEL_RUNS_MAX: Final = 60  # read per link, because nested links would take quadratic time
 _MENU_ROLES: Final = frozenset({"navigation", "complementary", "contentinfo", "search", "dialog"})
 _MENU_NAME: Final = re.compile(r"(?<![a-z])(nav|navbar|navigation|menu|sidebar|footer)(?![a-z])")
 _SECTIONS: Final = frozenset({"article", "main", "section", "blockquote", "figure"})
@@ -98,10 +98,11 @@ class PageLayout:
         listed = []
         inline_chars_left = INLINE_CHARS_MAX
         for link, label, address in links[:LINKS_MAX]:
-            is_headline = len(label) >= HEADLINE_CHARS and len(address) <= _HEADLINE_ADDRESS_MAX
+            label_chars = len("".join(text for _, text in label).strip())
+            is_headline = label_chars >= HEADLINE_CHARS and len(address) <= _HEADLINE_ADDRESS_MAX
             fits_inline = is_headline or len(address) <= inline_chars_left
             if link in in_code or not fits_inline:  # an inline URL would corrupt a code sample
-                listed.append(f"{label} <{address}>")
+                listed.append(f"{written(label).strip()} <{address}>")
                 continue
             if not is_headline:
                 inline_chars_left -= len(address)
@@ -113,9 +114,14 @@ class PageLayout:
             return [Remark(f"only {LINKS_MAX:,} of its links have an address", "use a browser")]
         return []
 
-    def _links(self, page_url: str) -> Iterator[tuple[Element, str, str]]:
+    def _links(self, page_url: str) -> Iterator[tuple[Element, list[Run], str]]:
         """Yield the element, label and address of the first labeled link to each other page."""
-        with_href = [item for item in _walk(self._root, self._is_skipped) if item.get("href")]
+        with_href = []
+        inherited = {self._root: PLAIN}  # each element's marks from its ancestors
+        for element in _walk(self._root, self._is_skipped):
+            inherited |= dict.fromkeys(element, self._dialect.marks_of(element, inherited[element]))
+            if element.get("href"):
+                with_href.append(element)
         bases = (_address(page_url, item.get("href")) for item in with_href if item.tag == "base")
         base = next(bases, None)
         if base is None or not base.startswith("http"):
@@ -125,7 +131,9 @@ class PageLayout:
             if link.tag != "a" or link.get("href").startswith("#"):
                 continue
             address = _address(base, link.get("href"))
-            if address is not None and address not in seen and (label := self._label(link)):
+            if address is None or address in seen:
+                continue
+            if label := self._label(link, inherited[link]):
                 seen.add(address)
                 yield link, label, address
 
@@ -181,15 +189,26 @@ class PageLayout:
             return is_named or self._is_hidden(element)
         return tag == "form" or (tag == "header" and not is_in_section)
 
-    def _label(self, link: Element) -> str:
+    def _label(self, link: Element, inherited: int) -> list[Run]:
         """Return the start of a link's text, which may be the description of an image."""
-        texts = []
-        for element in islice(link.iter(), _LABEL_ELEMENTS_MAX):
-            texts.append(None if self._is_skipped(element) else element.get("alt", element.text))
-            texts.append(None if element is link else element.tail)
-        # Leave room for whitespace, which `one_line` collapses.
-        label = " ".join(text[: 5 * _LABEL_CHARS_MAX] for text in texts if text)
-        return one_line(label)[:_LABEL_CHARS_MAX]
+        label = []
+        chars_left = _LABEL_CHARS_MAX
+        for marks, text in islice(self._runs(link, inherited), _LABEL_RUNS_MAX):
+            # Leave room for whitespace, which `one_line` collapses.
+            if words := one_line(text[: 5 * _LABEL_CHARS_MAX])[:chars_left]:
+                label.append((marks, f"{words} "))
+                chars_left -= len(words)
+        return label
+
+    def _runs(self, element: Element, inherited: int) -> Iterator[Run]:
+        """Yield the text of `element` in order. Each run goes at most one level deeper."""
+        if self._is_skipped(element):
+            return
+        marks = self._dialect.marks_of(element, inherited)
+        yield marks, element.get("alt", element.text) or ""
+        for child in element:
+            yield from self._runs(child, marks)
+            yield marks, child.tail or ""
 
 
 def _detach(element: Element) -> Element:

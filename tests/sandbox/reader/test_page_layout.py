@@ -104,6 +104,25 @@ def test_link_in_code_is_only_listed():
     assert "print <https://news.example/print>" in text
 
 
+@pytest.mark.parametrize(
+    ("html", "label"),
+    [
+        ("<div hidden><a href=/a>secret</a></div>", "[hidden: secret]"),
+        ("<a href=/a hidden>secret</a>", "[hidden: secret]"),
+        ("<a href=/a>one <b style='display: none'>two</b> three</a>", "one [hidden: two] three"),
+        (f"<a href=/a hidden>{'x' * 300}</a>", f"[hidden: {'x' * 200}]"),
+        ("<a href=/a><s>$20</s> $15</a>", "~~$20~~ $15"),
+        ("<a href=/a><b>one <i>two</i></b> three</a>", "one two three"),
+        ("<a href=/a>one<template><b>unused</b></template></a>", "one"),
+        (f"<a href=/a>deep{'<b>' * 2_000}", "deep"),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_listed_link_keeps_the_order_and_marks_of_its_text(html, label):
+    text, _ = read(f"<pre>{html}</pre>")
+    assert text.splitlines()[-1] == f"{label} <https://news.example/a>"
+
+
 def test_links_beyond_the_limit_get_a_note(monkeypatch):
     monkeypatch.setattr(page_layout, "LINKS_MAX", 3)
     text, notes = read(MENU)
