@@ -138,6 +138,7 @@ class ScheduleClock:
         if step_ms := self._steps.step_ms(now):
             self._record_jump(wall_ms - step_ms, wall_ms)
         settled_ms = self._settled.ms()
+        # This is updated only now, because `_record_jump` needs its value from before the jump.
         self._is_behind = is_correction(wall_ms, settled_ms)
         if gap := self._unsettled_gap(wall_ms):
             since_gap_ms = wall_ms - gap.to_ms
