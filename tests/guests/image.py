@@ -122,7 +122,9 @@ def python_runtime(architecture: Architecture) -> Path:
         python = [sys.executable]
         if platform.machine() != architecture.machine:
             emulator = (f"qemu-{architecture.machine}", "-cpu", architecture.cpu, "-L", root)
-            variables = ("-E", f"PYTHONHOME={root}/usr", "-E", f"PYTHONPATH={_site(root)}")
+            # Python ignores the wheel's .pth file in a directory on PYTHONPATH.
+            path = f"{_site(root)}:{_site(root)}/akshi_mesh/_packages"
+            variables = ("-E", f"PYTHONHOME={root}/usr", "-E", f"PYTHONPATH={path}")
             python = [*emulator, *variables, root / "usr/bin" / PYTHON]
         _run(*python, LAB / "python_runtime.py", "compile", code)
 
