@@ -60,6 +60,8 @@ class Oracle:
         self.replies_taken: dict[tuple[bytes, str], str] = {}  # by task and question
         self._replies: set[tuple[bytes, str]] = set()  # (task ID, reply) for each user reply.
         self._labels: dict[bytes, str] = {}
+        # The message ID of each task that has begun, by label and task ID.
+        self._message_ids: defaultdict[str, dict[bytes, str]] = defaultdict(dict)
         self._answers: dict[tuple[str, bytes], tuple[str, ...]] = {}
         self._made: dict[tuple[str, bytes, int], bytes] = {}
         self._completed: set[tuple[str, bytes]] = set()
@@ -137,8 +139,9 @@ class Oracle:
         self.asked[url] += 1
         losses = site.losses if request.method == "GET" else site.restores
         is_excused = losses > 0 or self._world.is_forked(site.me)
+        _, label, _ = url.rsplit("/", 2)
         self.check(
-            self.asked[url] == 1 or is_excused,
+            self.asked[url] <= 1 + self._repeats_allowed(label) or is_excused,
             f"{process.site.name} requested {url} {self.asked[url]} times",
         )
 
@@ -170,8 +173,18 @@ class Oracle:
         plan = self._world.plan
         self.check(first == reply or plan.loses_data or plan.forked, f"{message}, before {first!r}")
 
-    def begun(self, task_id: bytes, label: str) -> None:
+    def begun(self, site: Site, task_id: bytes, label: str) -> None:
         self._labels[task_id] = label
+        self._message_ids[label][task_id] = stored.message_id(site, task_id)
+
+    def _repeats_allowed(self, label: str) -> int:
+        """Return how often the subtask `label` may run again because its parent was restored.
+
+        The parent may reach it after a different number of calls, which changes its message ID.
+        """
+        message_ids = self._message_ids[label]
+        new_ids = max(len(set(message_ids.values())) - 1, 0)
+        return min(new_ids, len(self.forgotten.intersection(message_ids)))
 
     def misbehaved(self, process: "Process", peer: bytes, why: str, *, forged: bool) -> None:
         honest = not self._world.is_forked(peer) and not self._world.is_forked(process.site.me)
@@ -236,7 +249,8 @@ class Oracle:
             authors = {log[1] for log in stored.logs(site, (NEWS,))}
             self.check(site.reader not in authors, f"{site.name} stored the entries of a reader")
         for text, times in stored.effects(site).items():
-            most = 1 + self.redone[site.index][text]
+            label = text.partition("/")[0]
+            most = 1 + self.redone[site.index][text] + self._repeats_allowed(label)
             self.check(
                 times <= most or self._world.is_forked(site.me),
                 f"{site.name} wrote {text} {times} times, expected at most {most}",

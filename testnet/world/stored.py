@@ -86,6 +86,11 @@ def received(site: Site, task_id: bytes) -> bool | None:
     return None if row is None else row[0] is not None
 
 
+def message_id(site: Site, task_id: bytes) -> str:
+    """Return the message ID of a task that the simulated node received."""
+    return str(site.disk.value("SELECT message_id FROM tasks_received WHERE id = ?", (task_id,)))
+
+
 def made(site: Site) -> list[tuple[bytes, int, bytes]]:
     """Return (parent task, host call number, subtask) for each subtask of a simulated node."""
     rows = site.disk.rows(

@@ -91,6 +91,16 @@ def test_result_may_be_deleted_only_for_a_sender_that_lost_trust() -> None:
         world.oracle.check_final_state()
 
 
+@pytest.mark.job("sim")
+def test_subtask_may_run_again_only_after_a_restore_lost_it() -> None:
+    """With this seed, a restored parent sends a subtask again under another message ID."""
+    world = World(781, nodes=5)
+    world.run()
+    world.oracle.forgotten.clear()
+    with pytest.raises(AssertionError, match="2 times, expected at most 1"):
+        world.oracle.audit(world.sites[0])
+
+
 def test_same_seed_gives_the_same_world() -> None:
     """The same seed gives identical events, and another seed gives different ones."""
     one, same, other = World(3, nodes=2).run(), World(3, nodes=2).run(), World(9, nodes=2).run()
