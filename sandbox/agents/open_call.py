@@ -78,6 +78,7 @@ class OpenHostCall:
         self.task = shared.task
         self.ports = shared.ports
         self.sent = shared.sent
+        self.seen_questions = shared.seen_questions
         self.agent = shared.agent
         self._shared = shared
         self._agent_context = shared.agent_context

@@ -325,6 +325,7 @@ class TaskContext:
         self.module_cid = agent_context.module_cid  # fixed for this attempt, even after a reload
         self.is_cancelled = False
         self.sent: dict[str, str] = {}
+        self.seen_questions: dict[str, str] = {}
         self.agent_context = agent_context
         self.answers = AnswerMemory(self.ports.memory, task.id)
         self.calls: dict[int, OpenHostCall] = {}

@@ -9,6 +9,7 @@ A task can only wait for its own subtasks. It cannot wait for an agent earlier i
 chain, which would deadlock until the task expires.
 """
 
+import json
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -40,6 +41,7 @@ from sandbox.capabilities.conversation import conversations_of
 from sandbox.capabilities.labels import labels_of
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight
 from sandbox.formats import guest_json
+from sandbox.formats.a2a import protocol
 from sandbox.rules import own_documents
 from sandbox.rules.labels import NO_FLOW, Carrier, Egress, Flow, Reach
 from sandbox.rules.names import CLIENT, NAME_PATTERN
@@ -361,7 +363,11 @@ class _SubtaskCall(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class ReplyToTask(_SubtaskCall):
-    """Reply to a subtask's question. This is `a2a.send` with a task ID as its target."""
+    """Reply to a subtask's question. This is `a2a.send` with a task ID as its target.
+
+    The reply is for the question that `a2a.wait` last returned. A user may have answered that one
+    meanwhile, so the reply is refused if the subtask now asks another.
+    """
 
     name = SendTask.name
     effect = SendTask.effect
@@ -388,13 +394,18 @@ class ReplyToTask(_SubtaskCall):
         blobs = context.ports.blobs if SCHEME in self.parts_json else None
         if blobs is not None:
             blobs.check(task.id, self.parts_json)
-        port = conversations_of(context)
-        port.reply(task.id, context.number, to=self.id, parts_json=self.parts_json)
+        question_id = context.seen_questions.get(self.id)
+        conversations_of(context).reply(
+            task.id, context.number, to=self.id, parts_json=self.parts_json, question_id=question_id
+        )
         if blobs is not None:
             blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(self.id))
         if recipient.node == context.me:
             context.pass_label(self.id)
         return self.id
+
+    def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
+        context.seen_questions.pop(self.id, None)
 
 
 def _recipient_of_reply(context: CallContext, subtask: str) -> AgentAddress:
@@ -459,6 +470,7 @@ class RelayQuestion(_SubtaskCall):
         return reply
 
     def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - override
+        context.seen_questions.pop(self.id, None)
         conversations_of(context).end_line(context.task, context.number)
         context.extend_deadline()
 
@@ -494,6 +506,11 @@ class WaitForTasks(_SubtaskCall):
         # The wait is limited by the guest's timeout and the expiry of its task.
         with context.parkable(self.waiting):
             return await context.wait_with_clock_paused(context.waited(self.first_ended(context)))
+
+    def answered(self, context: CallContext, answer: str) -> None:
+        match json.loads(answer):
+            case {"id": subtask, "status": {"state": protocol.INPUT_REQUIRED, "message": question}}:
+                context.seen_questions[subtask] = question["messageId"]
 
     @property
     def waiting(self) -> WaitTerms:

@@ -231,11 +231,13 @@ class CallContext(Protocol):
 
     Attributes:
         sent: The target address of each subtask, by ID.
+        seen_questions: The ID of the question that the guest has read but not answered, by subtask.
         spent: The actual cost of the call. None means the whole reservation.
         reserved: The amount reserved for the call, if any.
     """
 
     sent: dict[str, str]
+    seen_questions: dict[str, str]
     spent: Money | None
     reserved: Money | None
 

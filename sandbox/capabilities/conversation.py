@@ -84,8 +84,19 @@ class ConversationPort(Protocol):
     def keep_history(self, task_id: bytes) -> None:
         """Treat the task as part of an ongoing conversation, even without a context ID."""
 
-    def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
-        """Reply to the question of the subtask `to`, in the open transaction."""
+    def reply(
+        self,
+        task_id: bytes,
+        number: int,
+        *,
+        to: str,
+        parts_json: str,
+        question_id: str | None = None,
+    ) -> None:
+        """Reply to the question of the subtask `to`, in the open transaction.
+
+        If `question_id` is given, raise PortRefused unless that question is the open one.
+        """
 
 
 def conversations_of(context: CallContext) -> ConversationPort:

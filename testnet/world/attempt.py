@@ -85,6 +85,7 @@ class SimulatedAttempt:
         self._answer: Answer | None = None
         self._next = 0
         self._sent: dict[str, str] = {}
+        self._seen_questions: dict[str, str] = {}
         self._answers: list[str] = []
         self._memory = AnswerMemory(process.call_log, self.run.id)
         self._began_ms = 0  # When the current call first started, possibly in an earlier attempt.
@@ -265,8 +266,10 @@ class SimulatedAttempt:
                 self._process.world.oracle.fault(
                     self._process, self.label, end.value, may_be_late=self._may_be_late()
                 )
-            if isinstance(end.value, str) and isinstance(self._request.call, SendTask):
+            elif isinstance(self._request.call, SendTask):
                 self._sent[end.value] = self._request.call.target
+            elif isinstance(self._request.call, WaitForTasks | ReplyToTask):
+                self._request.call.answered(self._context(), end.value)
         finally:
             # This only has an effect if the process crashed during the call.
             self._memory.roll_back()
@@ -339,6 +342,7 @@ class SimulatedAttempt:
             ports=ports,
             me=process.site.did,
             sent=self._sent,
+            seen_questions=self._seen_questions,
             agent=process.site.specs[self.run.agent],
             resolve=lambda _: None,
             may_use=lambda _: True,

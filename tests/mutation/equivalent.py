@@ -160,10 +160,6 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "a call that only looks never waits",
     ),
-    ("sandbox/capabilities/a2a.py", "WaitForTasks.first_ended", "operand dropped"): (
-        1,
-        "the check only skips work that would find nothing",
-    ),
     ("sandbox/capabilities/assistant/notes.py", "_require_still_free", "operand dropped"): (
         1,
         "an agent with a writable folder has labels; the type checker does not know",

@@ -45,6 +45,19 @@ def answer(task):
         while (ended := akshi.a2a.wait([sent], 600_000)).question:
             akshi.a2a.reply(sent, task.ask(ended.question.text).text)
         return ended.text
+    if verb == "tidy":
+        return f"{task.ask('Archive?').text} {task.ask('Delete?').text}"
+    if verb == "delegate":
+        sent = akshi.a2a.send("self/inner", "tidy")
+        akshi.a2a.wait([sent], 600_000)
+        task.ask(sent)
+        try:
+            akshi.a2a.reply(sent, "yes")
+        except akshi.Fault as fault:
+            assert "out of date" in str(fault)
+            akshi.a2a.wait([sent], 600_000)
+            akshi.a2a.reply(sent, "no")
+        return akshi.a2a.wait([sent], 600_000).text
     return guide.run(task)
 """
 CONFIG = """
@@ -259,6 +272,15 @@ def test_secret_split_across_stream_chunks_is_redacted(node):
 
 def test_an_agent_replies_to_its_subtask(node):
     assert node.ask("bob/talker", "relay", on_question=lambda _: "Graz").endswith("sunny in Graz")
+
+
+def test_late_reply_of_an_agent_does_not_answer_the_next_question(nodes, node):
+    def answer_first(subtask):
+        asked = nodes[1].process.client.call(tasks.reply, subtask, "sure", wait_s=WAIT_S)
+        assert asked["state"] == "TASK_STATE_INPUT_REQUIRED"
+        return "go on"
+
+    assert node.ask("bob/talker", "delegate", on_question=answer_first) == "sure no"
 
 
 def test_a_cancel_ends_a_task_that_waits_for_a_reply(node):

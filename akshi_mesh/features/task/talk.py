@@ -152,8 +152,17 @@ class ConversationAdapter:
         return reply_key(task_id)
 
     @refuse_without_storage()
-    def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
-        new_reply = NewReply(bytes.fromhex(to), parts_json, Origin(task_id, number).message_id)
+    def reply(
+        self,
+        task_id: bytes,
+        number: int,
+        *,
+        to: str,
+        parts_json: str,
+        question_id: str | None = None,
+    ) -> None:
+        message_id = Origin(task_id, number).message_id
+        new_reply = NewReply(bytes.fromhex(to), parts_json, message_id, question_id)
         if (label := self.label_bits(task_id)) is not None:
             new_reply = new_reply._replace(metadata=label.metadata)
         try:

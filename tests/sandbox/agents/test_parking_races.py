@@ -47,7 +47,7 @@ class RacingWorld(World):
 
     async def wait_for_subtask(self, **_):
         await self.arrived.wait()
-        return EndedTask(SUBTASK, "done")
+        return EndedTask(SUBTASK, "{}")
 
     def park(self, task_id, *, keys, until_ms, why):
         self.keys = keys
@@ -105,7 +105,7 @@ async def timer(process, number):
 
 async def subtask(process, number):
     await process.call("a2a.send", "friend/reader", PARTS)
-    assert await process.call("a2a.wait", json.dumps([SUBTASK]), 600_000) == "done"
+    assert await process.call("a2a.wait", json.dumps([SUBTASK]), 600_000) == "{}"
     return await approval(process, number)
 
 

@@ -46,10 +46,10 @@ class Node(FakeNode):
         context.sent[SENT] = f"{FRIEND}/reader"
         return context
 
-    async def call(self, name, *arguments, target="", **options):
+    async def call(self, name, *arguments, target="", context=None, **options):
         """Perform a call and hand over its answer, as the gate does."""
         request = asked(7, name, arguments)
-        opened = self.context(**options).open(request)
+        opened = (context or self.context(**options)).open(request)
         with self.transaction() if request.function.is_synchronous else nullcontext():
             answer = await opened.perform(target)
         request.call.answered(opened, answer)
@@ -85,8 +85,8 @@ class Node(FakeNode):
     def keep_history(self, task_id):
         self.did.append(("keep history", task_id))
 
-    def reply(self, task_id, number, *, to, parts_json):
-        self.did.append(("reply", to))
+    def reply(self, task_id, number, *, to, parts_json, question_id):
+        self.did.append(("reply", to, question_id))
 
     def keep(self, task, request_json):
         self.did.append(("keep", request_json))
@@ -177,7 +177,19 @@ async def test_task_cannot_forward_a_blob_it_does_not_hold(node, call):
 async def test_a_reply_goes_to_the_task_that_asked(node, parts):
     assert await node.call("a2a.send", SENT, parts) == SENT
     shared = [("share", OURS, bytes.fromhex(SENT))] if parts == LARGE else []
-    assert node.did == [("reply", SENT), *shared]
+    assert node.did == [("reply", SENT, None), *shared]
+
+
+@pytest.mark.parametrize(("state", "question"), [("INPUT_REQUIRED", "q1"), ("FAILED", None)])
+async def test_next_reply_is_bound_to_the_question_that_the_guest_has_read(node, state, question):
+    message = {"messageId": "q1", "parts": [{"text": "Delete?"}]}
+    status = {"state": f"TASK_STATE_{state}", "message": message}
+    node.ended[SENT] = json.dumps({"id": SENT, "status": status})
+    context = node.context()
+    await node.call("a2a.wait", json.dumps([SENT]), 1_000_000, context=context)
+    for _ in range(2):
+        await node.call("a2a.send", SENT, PARTS, context=context)
+    assert node.did == [("reply", SENT, question), ("reply", SENT, None)]
 
 
 async def test_task_cannot_reply_to_another_tasks_subtask(node):

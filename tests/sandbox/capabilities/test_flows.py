@@ -134,6 +134,7 @@ async def test_send_and_reply_pass_the_label_only_to_local_tasks(node, passed):
     found, at = [], context(sent={TASK: f"{node}/reader"})
     at.task = SimpleNamespace(id=b"", agent="clerk", chain=(), sender=ME, expires_ms=0)
     at.agent, at.number, at.may_use, at.pass_label = AGENT, 0, lambda _: True, found.append
+    at.seen_questions = {}
     at.ports.tasks = SimpleNamespace(send=lambda **_: TASK)
     at.ports.conversations = SimpleNamespace(reply=lambda *_, **__: None)
     await call("a2a.send", f"{node}/reader", PARTS).perform(at, f"{node}/reader")

@@ -122,6 +122,13 @@ async def test_reply_is_not_passed_if_its_label_cannot_be_stored():
     context.ports.delegations.pass_reply.assert_not_called()
 
 
+def test_relayed_question_no_longer_binds_the_next_reply():
+    context = relaying()
+    context.seen_questions = {SUBTASK: "q1"}
+    RELAY.answered(context, REPLY)
+    assert not context.seen_questions
+
+
 def test_task_gets_the_label_of_the_reply_and_a_new_deadline():
     context = relaying()
     assert RELAY.flow(context.agent, context) == Flow(carrier=Carrier.REPLY)
