@@ -99,7 +99,7 @@ def refuse_calls():
     find = ctypes.CDLL.__getitem__
 
     def without_linux(library, name):
-        if name in LACKING_IN_C:
+        if sys.platform == "darwin" and name in LACKING_IN_C:
             raise AttributeError(name)
         return find(library, name)
 

@@ -14,6 +14,8 @@ import pytest
 from tests.forks import Fork
 
 pytestmark = pytest.mark.slow("processes")
+# The child calls exec at once, so the test runner's threads do not matter.
+forks_terminal = pytest.mark.filterwarnings("ignore:.*use of forkpty:DeprecationWarning")
 
 LIMIT_S = 30.0  # enough for a busy machine
 NEVER_S = 2 * LIMIT_S  # long enough to detect a program that is never killed
@@ -122,6 +124,7 @@ def test_sighup_triggers_reload() -> None:
         assert end_of(process) == (0, "told SIGTERM\nended\n")
 
 
+@forks_terminal
 def test_closing_terminal_stops_node() -> None:
     """`kill -HUP` reloads even in a terminal, but closing the window stops the node."""
     pid, terminal = pty.fork()
@@ -146,6 +149,7 @@ def test_sighup_ignored_at_startup_stays_ignored() -> None:
         signal.signal(signal.SIGHUP, before)
 
 
+@forks_terminal
 def test_sighup_reloads_detached_node() -> None:
     """As with `run --detach`, a child of the command starts a new session."""
     then = "os.setsid(); print('child ' + str(os.getpid()))"

@@ -59,7 +59,7 @@ async def test_server_stderr_is_shown_to_owner_but_not_agent():
             await world.list()
         assert "absent" not in failed.value.why
         why = world.servers.why_down(world.servers.find(AGENT, "tools"))
-        assert why.endswith("ModuleNotFoundError: No module named 'absent'")
+        assert "exited unexpectedly: ModuleNotFoundError: No module named 'absent'" in why
 
 
 def server_with(line, tmp_path):
