@@ -60,7 +60,7 @@ class Oracle:
         self.replies_taken: dict[tuple[bytes, str], str] = {}  # by task and question
         self._replies: set[tuple[bytes, str]] = set()  # (task ID, reply) for each user reply.
         self._labels: dict[bytes, str] = {}
-        # The message ID of each task that has begun, by label and task ID.
+        # The message ID of each task that started, by label and task ID.
         self._message_ids: defaultdict[str, dict[bytes, str]] = defaultdict(dict)
         self._answers: dict[tuple[str, bytes], tuple[str, ...]] = {}
         self._made: dict[tuple[str, bytes, int], bytes] = {}
