@@ -549,6 +549,8 @@ class JournalEngine(JournalWriter):
                 more = self._ask_ahead(link, log, len(times), now)
                 self._wants.arrived(log.id, _held(log))
                 stored = self._stored(link, message, outcome, now, is_new=is_new)
+                if known is None:
+                    stored += self._sharing.withdraw_refusals(log.name)
                 return more + stored + self._ask(now)
             case NothingNew():
                 if known is not None:

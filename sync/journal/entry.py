@@ -38,8 +38,6 @@ EPOCH_BYTES: Final = 16
 KEY_BYTES: Final = 32
 TASK_ID_BYTES: Final = 32
 LOG_ID_BYTES: Final = 16
-EPOCHS_PER_AUTHOR_MAX: Final = 4_096
-LOGS_PER_NODE_MAX: Final = 16_384  # per node, including its agents; each takes about 6 KB of disk
 SIZE_MAX: Final = 1 << 40  # entries per log; a row ID packs the log and the sequence number
 # The most entries that one checkpoint may add. They all fit in one message, so a node never has to
 # buffer unverified entries.

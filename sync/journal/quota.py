@@ -9,12 +9,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from identity.keys import Did
-from sync.journal.entry import EPOCHS_PER_AUTHOR_MAX, LOGS_PER_NODE_MAX
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 
 QUOTA_MB_DEFAULT: Final = 1_024  # two million entries of 400 bytes
 ENTRY_OVERHEAD_BYTES: Final = 128  # estimated size of the row and its index keys
+LOG_OVERHEAD_BYTES: Final = 1_024  # a log's row and last checkpoint, which outlive its entries
+# Logs that hold only a fork proof may exceed the quota by this much. Otherwise, an author could
+# hide its forks by filling its quota.
+PROOFS_RESERVE_BYTES: Final = 16 << 20
 OWNERS_CACHED_MAX: Final = 1_024  # the cache is cleared at this size
 RAISE_QUOTA: Final = "raise journal_mb in [quota] of runtime.toml, and restart the node"
 
@@ -55,7 +58,7 @@ class Quota:
 
 
 class NodeQuotas:
-    """Limits how many journal logs and bytes each other node can store on this one.
+    """Limits how many bytes of journals each other node can store on this one.
 
     Anyone could evade a per-key quota by creating more keys, so related authors share a quota. An
     agent uses its node's quota, a node with a delegated grant uses that of the grant's original
@@ -67,35 +70,33 @@ class NodeQuotas:
         self._policy = policy
         self._me = me
         self._quota_mb = quota_mb
-        self._logs = Quota(LOGS_PER_NODE_MAX, store.logs_of)
 
     def claim(
-        self, author: bytes, entries: Sequence[bytes] = (), *, is_new_log: bool = False
+        self, author: bytes, entries: Sequence[bytes], *, is_new_log: bool = False
     ) -> Full | None:
         """Charge the entries that the caller is about to store.
 
         Return `Full` if they exceed a quota.
         """
+        size = sum(map(counted_bytes, entries))
+        return self._charge(author, size + LOG_OVERHEAD_BYTES if is_new_log else size)
+
+    def claim_for_proof(self, author: bytes) -> Full | None:
+        """Charge a log that the caller is about to create in order to store its fork proof."""
+        return self._charge(author, LOG_OVERHEAD_BYTES, reserve_bytes=PROOFS_RESERVE_BYTES)
+
+    def _charge(self, author: bytes, size: int, *, reserve_bytes: int = 0) -> Full | None:
         node = self._store.node_of(author)
-        sponsor = node if node == self._me else self._policy.sponsor_of(node)
         # This node gets its own entries back after a restore, and must not lose any of them.
-        size = 0 if node == self._me else sum(map(counted_bytes, entries))
-        if size and self._store.received_bytes(sponsor) + size > self._quota_mb << 20:
+        if node == self._me or not size:
+            return None
+        sponsor = self._policy.sponsor_of(node)
+        if self._store.received_bytes(sponsor) + size > (self._quota_mb << 20) + reserve_bytes:
             return Full(
                 f"the journal entries of {Did(sponsor)} reached their quota of "
                 f"{self._quota_mb} MiB on this node; {RAISE_QUOTA}"
             )
-        if is_new_log:
-            if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
-                return Full(
-                    f"reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs per journal author"
-                )
-            if not self._logs.claim(sponsor, 1):
-                return Full(f"reached the limit of {LOGS_PER_NODE_MAX} journal logs per node")
-            if sponsor != node:
-                self._store.count_sponsored_log(sponsor)
-        if size:
-            self._store.count_received_bytes(sponsor, size)
+        self._store.count_received_bytes(sponsor, size)
         return None
 
     def release(self, author: bytes, size: int) -> None:

@@ -8,7 +8,7 @@ A message is stored completely or not at all, so unverified entries are never bu
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
-from identity.attestation import open_attestation
+from identity.attestation import Attestation, open_attestation
 from identity.envelope import own_payload
 from identity.errors import Expired, FromTheFuture, IdentityError
 from identity.membership import Membership
@@ -145,21 +145,16 @@ class Admission:
         """Verify a node's signed statement that it runs the agent that wrote `log`.
 
         The statement is stored if the agent countersigned it and the node may write to the journal.
-        It is ignored outside its validity period, except that a peer with the `keeper` permission
-        may use an expired statement to introduce a new agent.
 
         Raises:
             IdentityError: The attestation is malformed or has a bad signature.
         """
-        at_ms = now.wall_ms
-        is_new = self._store.vouched_by(log.author) is None
-        if is_new and self._members.is_keeper(source.peer, log.journal):
-            at_ms = min(at_ms, own_payload(attestation)[0])
-        try:
-            attested = open_attestation(attestation, network=self._network, now_ms=at_ms)
-        except (Expired, FromTheFuture):
-            return
-        if attested.agent != log.author:
+        if attestation == self._store.attestation(log.author) and self.admits(
+            log.journal, log.author
+        ):
+            return  # it accompanies each of the agent's logs, and was verified with the first
+        attested = self._open_attestation(attestation, log, now, source.peer)
+        if attested is None or attested.agent != log.author:
             return
         if not attested.is_mutual:  # without the agent's signature, a node could claim any agent
             if len(self.claims) < CLAIMS_MAX:
@@ -181,6 +176,29 @@ class Admission:
             self._store.keep_attestation(log.author, attested.node, attestation, is_mutual=True)
             if before is None:
                 self._new_author = log.author
+
+    def _open_attestation(
+        self, attestation: bytes, log: LogName, now: Moment, peer: bytes
+    ) -> Attestation | None:
+        """Verify an attestation that `peer` sent. Return None outside its validity period.
+
+        Nobody renews the attestation of a removed agent. An expired one therefore still introduces
+        an unknown agent if it comes from the agent's node or a keeper, or if this node signed it.
+        """
+        try:
+            return open_attestation(attestation, network=self._network, now_ms=now.wall_ms)
+        except FromTheFuture:
+            return None
+        except Expired:
+            if self._store.vouched_by(log.author) is not None:
+                return None
+        issued_ms = own_payload(attestation)[0]
+        try:
+            expired = open_attestation(attestation, network=self._network, now_ms=issued_ms)
+        except Expired:
+            return None
+        is_vouched = expired.node in (peer, self._me) or self._members.is_keeper(peer, log.journal)
+        return expired if is_vouched else None
 
     def forget_unused(self) -> None:
         """Delete the attestation that `take_attestation` last stored, if its agent has no log.
@@ -328,7 +346,7 @@ class EntryReceiver:
     def _with_proof(self, proof: ForkProof, message: Entries, log: Log | None) -> Intake:
         fresh: ForkProof | None = None
         if log is None:
-            if (full := self._quotas.claim(proof.log.author, is_new_log=True)) is not None:
+            if (full := self._quotas.claim_for_proof(proof.log.author)) is not None:
                 return full
             log = self._store.create(proof.log, proof.previous, None)
         proof = self._two_heads(log, proof.head) or proof

@@ -129,6 +129,15 @@ class Sharing:
         link.only_mine = frozenset(only_own)
         return link.send_effect(messages.Names(link.mine, only_own, self.names_for_devices(link)))
 
+    def withdraw_refusals(self, name: LogName) -> list[Effect]:
+        """Make peers offer a refused author again, if another peer has introduced it since."""
+        writer = (name.journal, name.author)
+        return [
+            self.send_names(link)
+            for link in self.links.values()
+            if writer in link.refusals_sent and self.admission.admits(*writer)
+        ]
+
     def names_for_devices(self, link: "JournalLink") -> tuple[str, ...]:
         """Return the journals to announce on `link` as shared with all own devices."""
         shared = self.device_journals(link.peer) if link.reads_devices else ()

@@ -65,6 +65,9 @@ JOURNALS_SCHEMA: Final = (
     ) STRICT""",
     "CREATE INDEX IF NOT EXISTS journal_holes_log ON journal_holes (log, start)",
     "CREATE INDEX IF NOT EXISTS journal_logs_author ON journal_logs (author, journal)",
+    "CREATE INDEX IF NOT EXISTS journal_logs_epoch ON journal_logs (author, epoch, journal)",
+    "CREATE INDEX IF NOT EXISTS journal_logs_run ON journal_logs (run, author, journal)"
+    " WHERE run IS NOT NULL",
     # The merged view is ordered by (time, author, epoch, seq). Equal times are rare, so the index
     # holds only the time, and SQLite sorts the rest.
     """CREATE TABLE IF NOT EXISTS journal_entries (
@@ -95,10 +98,6 @@ JOURNALS_SCHEMA: Final = (
     # The latest membership of each node with a stored log. It is kept after it expires.
     """CREATE TABLE IF NOT EXISTS journal_members (
         node BLOB PRIMARY KEY, chain BLOB NOT NULL
-    ) STRICT, WITHOUT ROWID""",
-    """CREATE TABLE IF NOT EXISTS journal_sponsors (
-        sponsor BLOB PRIMARY KEY,
-        logs INTEGER NOT NULL   -- of the nodes to which it has passed on a grant
     ) STRICT, WITHOUT ROWID""",
     # Counted on arrival: a fork shortens a log, but its entries stay on disk.
     """CREATE TABLE IF NOT EXISTS journal_received (
@@ -292,30 +291,8 @@ class JournalStore:
         sql = "SELECT count(DISTINCT epoch) FROM journal_logs WHERE author = ?"
         return int(self._db.value(sql, (author,)))
 
-    def logs_of(self, node: bytes) -> int:
-        """Count the logs charged to `node`'s quota.
-
-        These are its own, its agents', and those of nodes to which it delegated access.
-        """
-        return int(
-            self._db.value(
-                "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
-                " FROM journal_attestations a JOIN journal_logs l ON l.author = a.author"
-                " WHERE a.node = ?1 AND a.author <> ?1)"
-                " + (SELECT total(logs) FROM journal_sponsors WHERE sponsor = ?1)",
-                (node,),
-            )
-        )
-
-    def count_sponsored_log(self, sponsor: bytes) -> None:
-        """Count one more log against the quota of `sponsor`, which delegated access to its author.
-
-        The log still counts after the delegated grant has ended.
-        """
-        self._db.execute(
-            "INSERT INTO journal_sponsors VALUES (?, 1) ON CONFLICT DO UPDATE SET logs = logs + 1",
-            (sponsor,),
-        )
+    def log_count(self, author: bytes) -> int:
+        return int(self._db.value("SELECT count(*) FROM journal_logs WHERE author = ?", (author,)))
 
     def received_bytes(self, sponsor: bytes) -> int:
         """Return the bytes of received entries charged to `sponsor`'s quota."""

@@ -12,7 +12,6 @@ committed ones. An author starts a new log (an "epoch") for a journal in each ru
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import Final
 
 from identity.envelope import Author
@@ -22,7 +21,6 @@ from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
     EPOCH_BYTES,
-    EPOCHS_PER_AUTHOR_MAX,
     NONCE_BYTES,
     Checkpoint,
     Entry,
@@ -32,7 +30,13 @@ from sync.journal.entry import (
     due_until,
 )
 from sync.journal.messages import Entries
-from sync.journal.quota import ENTRY_OVERHEAD_BYTES, RAISE_QUOTA, Quota, counted_bytes
+from sync.journal.quota import (
+    ENTRY_OVERHEAD_BYTES,
+    LOG_OVERHEAD_BYTES,
+    RAISE_QUOTA,
+    Quota,
+    counted_bytes,
+)
 from sync.journal.store import Batch, JournalStore, Log, Staged
 from sync.merkle import leaf_hash
 from sync.messages import Randomness
@@ -73,9 +77,7 @@ class JournalWriter:
         self.has_more = False  # finished tasks still have entries for the next flush
         self._quota_mb = quota_mb
         self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
-        self._written_bytes = Quota(
-            quota_mb << 20, partial(store.written_bytes, overhead_bytes=ENTRY_OVERHEAD_BYTES)
-        )
+        self._written_bytes = Quota(quota_mb << 20, self._count_written_bytes)
         self._staging: set[bytes] | None = None  # see `_staging_tasks`
 
     def append(
@@ -102,12 +104,11 @@ class JournalWriter:
         To make the entries visible immediately, call `JournalEngine.flush` in the same transaction.
 
         Raises:
-            JournalError: the name or an entry is invalid, or this author cannot start another log.
-                The caller must then roll back the transaction.
+            JournalError: the name or an entry is invalid. The caller must then roll back the
+                transaction.
         """
         check_name(journal)
         assert self._authors(author) is not None, "only local authors can append"
-        self._check_epochs(journal, author)
         self.may_have_unsealed = True
         ids: list[str] = []
         for text in texts:
@@ -144,7 +145,6 @@ class JournalWriter:
         staged = Staged(check_name(journal), author, nonce, originator, tag, text)
         # Encode the entry now, so that one that is too large is refused while the task still runs.
         encoded = _entry(staged, task_id, self.clock.tick(now.wall_ms)).encode()
-        self._check_epochs(journal, author)
         self._claim_quotas(task_id, staged, encoded)
         self._staging_tasks().add(task_id)
         return self.store.stage(task_id, number, staged).nonce.hex()
@@ -167,15 +167,9 @@ class JournalWriter:
                 f"this agent's journal reached its quota of {self._quota_mb} MiB; {RAISE_QUOTA}"
             )
 
-    def check_staged(self, task_id: bytes) -> None:
-        """Check that a task's staged entries can be committed, without changing anything.
-
-        Raises JournalError if their author needs a new log but has reached its limit.
-        """
-        if task_id not in self._staging_tasks():
-            return
-        for staged in self.store.staged(task_id):
-            self._check_epochs(staged.journal, staged.author)
+    def _count_written_bytes(self, author: bytes) -> int:
+        entry_bytes = self.store.written_bytes(author, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+        return entry_bytes + self.store.log_count(author) * LOG_OVERHEAD_BYTES
 
     def commit_staged(self, task_id: bytes) -> list[str]:
         """Queue a task's staged entries for signing, in order, and return their IDs.
@@ -247,16 +241,6 @@ class JournalWriter:
         for task_id, staged in released.entries:
             entry = _entry(staged, task_id, self.clock.tick(now.wall_ms))
             self.store.append(staged.journal, staged.author, entry)
-
-    def _check_epochs(self, journal: str, author: bytes) -> None:
-        if self.store.own_log(journal, author, self._run) is not None:
-            return
-        if self.store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
-            raise JournalError(
-                f"author {author.hex()} reached the limit of {EPOCHS_PER_AUTHOR_MAX} epochs, "
-                "so it cannot start another journal log",
-                hint="give the agent another name, or create a new node",
-            )
 
     def _own_log(self, journal: str, author: bytes) -> Log:
         """Return the log to which `author` appends `journal` entries, creating it on first use."""

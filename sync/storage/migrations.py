@@ -279,6 +279,28 @@ def _erasing(database: "Database") -> None:
             database.execute(_WITHOUT_RECALLED, (number,))
 
 
+def _release_0_9(database: "Database") -> None:
+    """Format 16: the changes of release 0.9."""
+    _charge_journal_logs(database)
+
+
+def _charge_journal_logs(database: "Database") -> None:
+    """Charge each stored log 1 KiB of its node's byte quota, which replaces the quota of logs."""
+    if not _columns(database, "journal_sponsors"):
+        return
+    if _columns(database, "journal_received"):
+        database.execute(
+            "UPDATE journal_received SET bytes = bytes + 1024 * owned.logs FROM"
+            " (SELECT coalesce(node, author) AS owner, count(*) AS logs FROM journal_logs"
+            " LEFT JOIN journal_attestations USING (author) GROUP BY 1) owned WHERE sponsor = owner"
+        )
+        database.execute(
+            "INSERT INTO journal_received SELECT sponsor, 1024 * logs FROM journal_sponsors"
+            " WHERE true ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes"
+        )
+    database.execute("DROP TABLE journal_sponsors")
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -316,6 +338,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _release_0_6,
     _release_0_7,
     _erasing,
+    _release_0_9,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -13,7 +13,6 @@ from sync.errors import JournalError
 from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
-    EPOCHS_PER_AUTHOR_MAX,
     SIZE_MAX,
     Checkpoint,
     Entry,
@@ -195,17 +194,6 @@ def test_leaf_with_invalid_inclusion_proof_is_misbehavior() -> None:
     assert probe == Probe(log.log, 0)
     (effect,) = tell(mesh, two, one, Leaf(over.raw, 0, bytes(32), ()))
     assert isinstance(effect, Misbehaved)
-
-
-def test_epochs_beyond_the_per_author_limit_are_not_stored() -> None:
-    mesh, one, two = linked()
-    with two.database.transaction():
-        for number in range(EPOCHS_PER_AUTHOR_MAX):
-            two.store.create(LogName("notes", one.id, number.to_bytes(16)), None, None)
-    one.start(mesh.now)
-    mesh.write(one, "one too many")
-    mesh.settle(1)
-    assert "one too many" not in two.texts(mesh.now)
 
 
 def test_journal_names_are_bounded_and_barred_peer_learns_nothing() -> None:

@@ -13,7 +13,7 @@ from identity.envelope import Author, Kind, seal
 from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal.engine import SOON_S
-from sync.journal.entry import EPOCHS_PER_AUTHOR_MAX, Entry, LogName, Previous
+from sync.journal.entry import Entry, LogName, Previous
 from sync.journal.messages import (
     Digest,
     Entries,
@@ -470,8 +470,8 @@ def test_one_task_writes_a_bounded_number_of_bytes(monkeypatch: pytest.MonkeyPat
     stage_many(one, b"p" * 32, ["x" * 60], now)  # the failed call no longer counts
 
 
-def test_agent_logs_count_against_their_nodes_log_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 3)
+def test_agent_logs_count_against_their_nodes_quota(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sync.journal.quota.LOG_OVERHEAD_BYTES", 300 << 20)
     mesh = Mesh(2)
     one, two = mesh.nodes
     mesh.connect_all()
@@ -485,13 +485,13 @@ def test_agent_logs_count_against_their_nodes_log_limit(monkeypatch: pytest.Monk
         mesh.perform(one, one.write(f"by {number}", mesh.now, author=agent.public_key))
         mesh.settle(1)
     assert len(two.texts(mesh.now)) == 3
-    assert EntryNotKept(one.id, "reached the limit of 3 journal logs per node") in two.effects
+    assert any(isinstance(effect, EntryNotKept) for effect in two.effects)
 
 
-def test_delegating_a_grant_does_not_raise_the_log_limit(
+def test_delegating_a_grant_does_not_raise_the_quota_for_logs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 2)
+    monkeypatch.setattr("sync.journal.quota.LOG_OVERHEAD_BYTES", 400 << 20)
     mesh = Mesh(5)
     keeper, *writers = mesh.nodes
     mesh.connect_all()
@@ -507,14 +507,14 @@ def test_an_attestation_is_kept_only_with_a_log_of_its_agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Agent keys are free to create, so a peer could otherwise fill storage with attestations."""
-    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 0)
+    monkeypatch.setattr("sync.journal.quota.LOG_OVERHEAD_BYTES", 1024 << 20)
     mesh = Mesh(2)
     one, two = mesh.nodes
     mesh.connect_all()
     agent = agent_of(mesh, one)
     mesh.perform(one, one.write("by an agent", mesh.now, author=agent.public_key))
     mesh.settle(1)
-    assert EntryNotKept(one.id, "reached the limit of 0 journal logs per node") in two.effects
+    assert any(isinstance(effect, EntryNotKept) for effect in two.effects)
     assert two.store.attestation(agent.public_key) is None
 
 
@@ -660,16 +660,6 @@ def test_dropped_entries_are_resynced_when_the_link_has_capacity() -> None:
     one.handle(LinkRoom(two.id), mesh.now)
     mesh.settle(SOON_S * 2)
     assert two.texts(mesh.now) == ["lost on the way"]
-
-
-def test_an_epoch_beyond_the_limit_is_refused_with_a_reason() -> None:
-    mesh = Mesh(1)
-    (one,) = mesh.nodes
-    with one.database.transaction():
-        for number in range(EPOCHS_PER_AUTHOR_MAX):
-            one.store.create(LogName("notes", one.id, number.to_bytes(16)), None, None)
-    with pytest.raises(JournalError, match="epochs"), one.database.transaction():
-        one.engine.append("notes", one.id, tag="", text="", originator="", now=mesh.now)
 
 
 def test_oversized_or_misnamed_entry_is_refused_at_once() -> None:

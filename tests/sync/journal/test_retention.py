@@ -139,7 +139,8 @@ def test_size_limit_frees_quota_for_new_entries() -> None:
         trim(mesh, bob, Keep.parse("205kB"))
         mesh.settle(30)
     assert_has(mesh, bob, texts[-20:])
-    assert bob.store.received_bytes(ann.id) == bob.store.held_bytes("notes", overhead_bytes=128)
+    held_bytes = bob.store.held_bytes("notes", overhead_bytes=128)
+    assert bob.store.received_bytes(ann.id) == held_bytes + 1024
 
 
 def test_fork_in_removed_entries_freezes_the_log_safely() -> None:

@@ -264,7 +264,6 @@ class Attempts:
                 is_from_owner = self._is_from_owner(attempt.task_id, attempt.peer, attempt.chain)
                 shown = without_secrets(outcome, self.secrets, is_from_owner=is_from_owner)
                 if isinstance(shown, messages.Completed):
-                    self.mesh.journals.check_staged(attempt.task_id)
                     if self.databases.has_written(attempt.task_id):
                         # The task and its staged entries must be durable first.
                         await self.flushed()
