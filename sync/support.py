@@ -69,6 +69,7 @@ class Feature(Enum):
     CHAT_COMMANDS = ("chat-commands", "answer the commands of a chat on another device")
     ATTENDED = ("attended", "tell that you are looking at a chat")
     COPIES = ("copies", "hold the sealed copies of your other devices")
+    COPY_LABELS = ("copy-labels", "keep the last complete copy of another device")
     GENERATIONS = ("generations", "stop an old machine after its device was restored")
     STREAMS = ("streams", "share its models, or forward a port")
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.shapes import Done
+from identity.keys import Did
 
 if TYPE_CHECKING:
     from akshi_mesh.features.backups.service import BackupsService
@@ -54,6 +55,22 @@ class HeldCopy:
     received_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class RemoteCopies:
+    """The copies of one device that the device named `holder` says it has.
+
+    Attributes:
+        has_answered: false if the holder is offline, or runs a release before 0.9.
+        newest_ms: when its newest copy was made, or 0.
+        complete_ms: when its newest complete copy was made, or 0.
+    """
+
+    holder: str
+    has_answered: bool = False
+    newest_ms: int = 0
+    complete_ms: int = 0
+
+
 operations = Operations("backups")
 
 
@@ -61,6 +78,12 @@ operations = Operations("backups")
 async def held(backups: "BackupsService") -> list[HeldCopy]:
     """List the newest copy that this node holds of each other device."""
     return backups.holder.newest_copies()
+
+
+@operations.reads()
+async def held_elsewhere(backups: "BackupsService", did: str) -> list[RemoteCopies]:
+    """Ask your other linked devices for their newest copies of the device `did`."""
+    return await backups.held_elsewhere(Did.parse(did).public_key)
 
 
 @operations.changes(timeout_s=COPY_S)

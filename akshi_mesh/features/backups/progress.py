@@ -4,19 +4,21 @@ All of this is under `copies/own`, which is in no backup. If it is lost, the nod
 new full copy.
 """
 
+import secrets
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Final, Self
+from typing import Annotated, Any, Final, Self
 
+from akshi_mesh.features.backups.label import ORIGIN_BYTES
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.home import Home
 from identity.cbor import Between, Record
 from identity.errors import IdentityError
 from identity.files import make_private_directory, replace_file
 
-VERSION: Final = 1
+VERSION: Final = 2
 PART_FILE: Final = "part"  # the file name of a part on the node that made it
 # The stored format identifies a holder by its device key. The folder of `--to` has this key.
 FOLDER_KEY: Final = b""
@@ -30,11 +32,15 @@ def own_folder(home: Home) -> Path:
 
 @dataclass(frozen=True, slots=True)
 class MadePart(Record):
-    """A full or differential backup that this node has made and signed."""
+    """A full or differential backup that this node has made and signed.
+
+    `is_complete` is False if the copy that ends with this part lacks a folder or a database.
+    """
 
     id: bytes
     size_bytes: int
     made_ms: int
+    is_complete: bool = True
 
     def path_in(self, home: Home) -> Path:
         """Return the part's file. The index of a full part is in the same folder."""
@@ -69,6 +75,7 @@ class CopyProgress(Record):
         error: Why no newer copy was made, or empty.
         behind_since_ms: Since when there are changes that no other machine has, or 0.
         notified_ms: When the owner was last notified about those changes, or 0.
+        origin: See `CopyLabel.origin`.
     """
 
     version: Annotated[int, Between(1, VERSION)]
@@ -79,6 +86,17 @@ class CopyProgress(Record):
     error: str = ""
     behind_since_ms: int = 0
     notified_ms: int = 0
+    origin: bytes = b""
+
+    @classmethod
+    def from_value(cls, value: Any) -> Self:
+        """Also accept format 1, which lacks the last fields of this record and of its parts."""
+        match value:
+            case [1, settings, list(parts), *rest]:
+                parts = [_padded(part, MadePart(b"", 0, 0)) for part in parts]
+                defaults = cls(VERSION, CopySettings.from_value(settings))
+                value = _padded([VERSION, settings, parts, *rest], defaults)
+        return super(CopyProgress, cls).from_value(value)
 
     @classmethod
     def load(cls, home: Home, settings: CopySettings) -> Self:
@@ -87,7 +105,7 @@ class CopyProgress(Record):
             stored = cls.decode((own_folder(home) / _FILE_NAME).read_bytes())
             if stored.settings == settings:
                 return stored
-        return cls(VERSION, settings)
+        return cls(VERSION, settings, origin=secrets.token_bytes(ORIGIN_BYTES))
 
     def save(self, home: Home) -> None:
         make_private_directory(own_folder(home))
@@ -106,7 +124,18 @@ class CopyProgress(Record):
         return self.parts[-1].made_ms if self.parts else 0
 
     @property
+    def is_complete(self) -> bool:
+        """False if the newest copy lacks a folder or a database."""
+        return not self.parts or self.parts[-1].is_complete
+
+    @property
     def off_machine_ms(self) -> int:
         """The time of the newest copy that would survive the loss of this machine, or 0."""
         elsewhere = (holder for holder in self.holders if not holder.is_same_machine)
         return max((holder.made_ms for holder in elsewhere), default=0)
+
+
+def _padded(fields: object, defaults: Record) -> object:
+    """Extend the encoded `fields` of a record with the remaining ones of `defaults`."""
+    template: Any = defaults.to_value()
+    return [*fields, *template[len(fields) :]] if isinstance(fields, list) else fields

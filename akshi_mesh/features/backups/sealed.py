@@ -11,7 +11,7 @@ import hashlib
 import os
 import secrets
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
@@ -38,8 +38,9 @@ _SEALED_KEY_BYTES: Final = encryption.KEY_BYTES + 48  # a sealed box adds a publ
 class InvalidCopy(UsageError):
     """A copy was modified or truncated, or its parts do not belong together."""
 
-    def __init__(self, path: Path, why: str) -> None:
-        super().__init__(f"{path}: invalid copy: {why}", hint="use another copy")
+    def __init__(self, path: Path, why: str, *, hint: str = "use another copy") -> None:
+        super().__init__(f"{path}: invalid copy: {why}", hint=hint)
+        self.path = path
         self.why = why
 
 
@@ -120,18 +121,40 @@ def check_parts(parts: list[CopyPart]) -> None:
             raise InvalidCopy(part.path, "it belongs to another copy")
 
 
-def verify_copy(folder: Path) -> list[CopyPart]:
-    """Verify the copy in `folder`, and return its parts. Raises InvalidCopy or OSError."""
+def read_header(path: Path) -> tuple[int, bytes]:
+    """Return the time and the base that a part claims, without verifying it. Raises OSError."""
+    with path.open("rb") as file:
+        *_, made_ms, base = _HEADER.unpack(file.read(_HEADER.size).ljust(_HEADER.size, b"\0"))
+    return made_ms, base
+
+
+def files_of(folder: Path) -> list[Path]:
+    """Return the files of the copy in `folder`. A lone difference uses the last earlier `full`."""
     full, difference = (folder / name for name in PART_NAMES)
-    if not full.is_file():
-        raise InvalidCopy(folder, f"it has no file named {full.name}")
-    parts = [verify_part(path) for path in (full, difference) if path.is_file()]
+    if difference.is_file() and not full.is_file():
+        others = folder.parent.glob(f"*Z/{full.name}")
+        full = max((path for path in others if path.parent.name < folder.name), default=full)
+    return [path for path in (full, difference) if path.is_file()]
+
+
+def verify_copy(folder: Path, verified: Callable[[Path], CopyPart] = verify_part) -> list[CopyPart]:
+    """Verify the copy in `folder`, and return its parts. Raises InvalidCopy or OSError."""
+    parts = [verified(path) for path in files_of(folder)]
+    has_full = bool(parts) and parts[0].path.name == PART_NAMES[0]
+    if not has_full or (parts[0].path.parent != folder and parts[0].id != parts[-1].base):
+        why = "it has no file named full, and no earlier copy beside it has the right one"
+        raise InvalidCopy(folder, why)
     check_parts(parts)
     return parts
 
 
-def unpack_part(part: CopyPart, recovery: SigningKey, folder: Path) -> None:
-    """Decrypt `part`, and apply it to `folder`.
+def unpack_part(
+    part: CopyPart,
+    recovery: SigningKey,
+    folder: Path,
+    select: Callable[[Iterator[pieces.BackupPiece]], Iterable[pieces.BackupPiece]] = iter,
+) -> None:
+    """Decrypt `part`, and apply the pieces that `select` passes on to `folder`.
 
     Raises:
         UsageError: The part is invalid, or is sealed to another recovery code.
@@ -147,7 +170,7 @@ def unpack_part(part: CopyPart, recovery: SigningKey, folder: Path) -> None:
             raise InvalidCopy(part.path, "it is not sealed to this recovery code") from None
         why = "the copy is corrupt"
         with encryption.decrypting(body.read, key, name=name, if_unreadable=why) as content:
-            pieces.unpack(pieces.read_pieces(content, name), folder, name)
+            pieces.unpack(select(pieces.read_pieces(content, name)), folder, name)
         if body.finish() != part.id:  # whoever controls the folder has replaced the file
             raise InvalidCopy(part.path, "it changed while it was being read")
 

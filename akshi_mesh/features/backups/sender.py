@@ -18,6 +18,7 @@ from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
 from akshi_mesh.features.backups.health import CopyHealth
+from akshi_mesh.features.backups.label import CopyLabel
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopySettings
@@ -26,6 +27,7 @@ from akshi_mesh.features.backups.transfer import OutgoingCopy
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import AkshiError
+from identity.generations import Generation
 from sandbox.pacing.signal import Signal
 
 if TYPE_CHECKING:
@@ -35,6 +37,7 @@ log = structlog.get_logger()
 
 POLL_S: Final = 300.0  # a change is on a holder within 15 minutes, even if one attempt fails
 PAUSE_S: Final = 2.0  # between offers, since a device that keeps reconnecting causes them
+REOFFER_MS: Final = DAY_MS  # an offer makes a holder read and verify the whole copy
 NOTIFY_AFTER_MS: Final = 3 * DAY_MS  # a holder may be off for a weekend
 # Differences grow, so a change leads to a new full backup once the last one is this old.
 FULL_AGE_MS_MAX: Final = 7 * DAY_MS
@@ -105,8 +108,12 @@ class CopySender:
         self._scope.cancel()
 
     async def _poll(self) -> NoReturn:
+        offered_ms = wall_ms()
         while True:
             await trio.sleep(POLL_S)
+            if abs(wall_ms() - offered_ms) >= REOFFER_MS:  # a holder's copy may have been damaged
+                offered_ms = wall_ms()
+                self._confirmed.clear()
             with contained("copy.failed"):
                 await self.make_if_changed()
                 self._notify_if_long_behind()
@@ -118,8 +125,9 @@ class CopySender:
         since_ms = max(progress.behind_since_ms, progress.notified_ms)
         if progress.behind_since_ms and wall_ms() - since_ms >= NOTIFY_AFTER_MS:
             days = (wall_ms() - progress.behind_since_ms) // DAY_MS
+            kind = "new" if progress.is_complete else "complete"
             message = (
-                f"{self.settings.permit.name} has had no new backup for {days} days; "
+                f"{self.settings.permit.name} has had no {kind} backup for {days} days; "
                 "to see why, run there: akshi-node doctor"
             )
             self._node.hooks.announce_problem("backup", message)
@@ -233,7 +241,9 @@ class CopySender:
                 self._clear_lag_if_caught_up()
 
     def _clear_lag_if_caught_up(self) -> None:
-        if self.progress.off_machine_ms == self.progress.made_ms and not self.progress.error:
+        progress = self.progress
+        is_delivered = progress.off_machine_ms == progress.made_ms
+        if is_delivered and progress.is_complete and not progress.error:
             self._set_progress(replace(self.progress, behind_since_ms=0, notified_ms=0))
 
     async def _send(
@@ -245,7 +255,7 @@ class CopySender:
         files = [(PartOffer(part.id, part.size_bytes), part.path_in(home)) for part in parts]
         with ExitStack() as stack:
             try:
-                copy = OutgoingCopy(stack, files)
+                copy = OutgoingCopy(stack, files, self._label_of(parts[-1]))
             except OSError as failure:
                 await self._discard_if_corrupt()
                 return self._with_failure(before, failure)
@@ -258,6 +268,14 @@ class CopySender:
                 after = self._with_failure(before, failure)
                 # A holder that requests a copy which it had already confirmed has lost that copy.
                 return replace(after, made_ms=0) if before.made_ms == made_ms else after
+
+    def _label_of(self, part: MadePart) -> CopyLabel:
+        record = self._node.mesh.generation
+        return CopyLabel(
+            is_complete=part.is_complete,
+            origin=self.progress.origin,
+            generation=Generation.decode(record).id if record else b"",
+        )
 
     async def _deliver(self, copy: OutgoingCopy, key: bytes, made_ms: int) -> HolderState:
         node = self._node

@@ -8,14 +8,16 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import trio
 
 from akshi_mesh.api.errors import Damaged
-from akshi_mesh.features.backups import health, transfer
+from akshi_mesh.features.backups import health, survey, transfer
 from akshi_mesh.features.backups.generations import exchange
-from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult
+from akshi_mesh.features.backups.operations import CopyDelivery, CopyResult, RemoteCopies
 from akshi_mesh.features.backups.progress import own_folder
+from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.sender import CopySender
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import IdentityError
 
 if TYPE_CHECKING:
@@ -23,7 +25,8 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 TABLES: Final[tuple[str, ...]] = ()
-PRUNE_INTERVAL_S: Final = 3_600.0  # the shortest time for which a held copy is kept is a day
+PRUNE_INTERVAL_S: Final = 3_600.0  # each arrival of a copy prunes too
+VERIFY_INTERVAL_MS: Final = DAY_MS  # a check reads all held copies
 
 
 class BackupsService:
@@ -41,14 +44,24 @@ class BackupsService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Make copies and delete expired ones, until cancelled."""
+        """Make copies, and verify and prune the held ones, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             await self._reload_settings()
             task_status.started()
+            verified_ms = 0
             while True:
                 await trio.sleep(PRUNE_INTERVAL_S)
                 with contained("copy.failed"):
+                    if abs(wall_ms() - verified_ms) >= VERIFY_INTERVAL_MS:
+                        verified_ms = wall_ms()
+                        await self.holder.verify()
                     await self.holder.prune()
+
+    async def receive(self, stream: LinkStream) -> None:
+        await self.holder.serve(stream, self.generations.id_of(stream.peer))
+
+    async def held_elsewhere(self, device: bytes) -> list[RemoteCopies]:
+        return await survey.ask_devices(self._node, device)
 
     async def _reload_settings(self) -> None:
         """Start, replace or stop the sender, so that it matches the settings file."""
@@ -148,7 +161,8 @@ def build(node: "NodeContext") -> BackupsService:
     """Create the backup service, and accept the copies of the owner's other devices."""
     service = BackupsService(node)
     holder = service.holder
-    node.links.streams.serve(transfer.SERVICE, handle=holder.serve, check=holder.check)
+    node.links.streams.serve(transfer.SERVICE, handle=service.receive, check=holder.check)
+    survey.attach(node)
     node.observers.append(service)
     node.warnings.append(service.warnings)
     node.hooks.last_copy.fill(service.last_copy)

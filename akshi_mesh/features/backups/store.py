@@ -4,22 +4,27 @@ Each device has a folder, with a subfolder for each copy that is named after its
 
     DEVICE/20261230T221500.123Z/full        a hard link, if several copies share it
     DEVICE/20261230T221500.123Z/difference
-    DEVICE/incoming/PART-ID                 becomes a copy once it is complete and verified
+    DEVICE/20261230T221500.123Z/label
+    DEVICE/incoming/PART-ID                 becomes a copy once it has arrived and is verified
+
+In the owner's folder, only the first of the copies that share a full part has that file. A stick
+has no hard links, and a sync client would upload each link as a new file.
 """
 
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import IO, Final, NamedTuple
 
 from akshi_mesh.cli.output import size
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed
-from akshi_mesh.features.backups.retention import copies_to_keep
+from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
+from akshi_mesh.features.backups.retention import plan_retention
 from akshi_mesh.process.home import Home
 from identity.errors import IdentityError
 from identity.files import flush_path, make_private_directory
@@ -28,6 +33,7 @@ from identity.keys import Did
 MARKER: Final = "akshi-copies"  # in the owner's folder; it is missing if the disk is not mounted
 _PREFIX: Final = "did:key:"  # left out of folder names, because exFAT forbids colons
 _INCOMING: Final = "incoming"
+_OVERHEAD_BLOCKS: Final = 8  # for the folders and the label of a copy, and partly used blocks
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MS: Final = timedelta(milliseconds=1)
 
@@ -39,13 +45,17 @@ class PartOffer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StoredCopy:
-    """The folder of one copy. It is self-contained, so any other copy can be deleted."""
+    """The folder of one copy."""
 
     path: Path
     received_ms: int
 
+    @property
+    def label(self) -> CopyLabel:
+        return CopyLabel.load(self.path)
+
     def files(self) -> list[Path]:
-        return [self.path / name for name in sealed.PART_NAMES if (self.path / name).is_file()]
+        return sealed.files_of(self.path)
 
 
 def held_folder(home: Home) -> Path:
@@ -89,14 +99,67 @@ def received_ms_of(path: Path) -> int | None:
 
 def prune(folder: Path, now_ms: int) -> None:
     """Delete the copies in a device's folder that have expired."""
-    copies = copies_in(folder)
-    kept = copies_to_keep((copy.received_ms for copy in copies), now_ms)
-    for copy in copies:
-        if copy.received_ms not in kept:
-            # Rename it first. Half deleted, it would look like a valid older copy.
-            expired = folder / "expired"
-            shutil.rmtree(expired, ignore_errors=True)
-            shutil.rmtree(copy.path.rename(expired))
+    inventory = _Inventory(folder)
+    protected, recent = plan_retention(inventory.labels, now_ms)
+    inventory.delete_except({*protected, *recent})
+
+
+class CopyChecker:
+    """Verifies stored copies, and reads a part that several of them share only once."""
+
+    def __init__(self) -> None:
+        self._verified: dict[tuple[int, int, int], sealed.CopyPart] = {}
+
+    def check(self, copy: StoredCopy) -> bool:
+        """Return whether `copy` is intact, and record that in its label."""
+        label = copy.label
+        try:
+            is_damaged = len(sealed.verify_copy(copy.path, self._verify)) < len(label.parts)
+        except (sealed.InvalidCopy, OSError):
+            is_damaged = True
+        if is_damaged != label.is_damaged:
+            with suppress(OSError):  # the next check tries again
+                replace(label, is_damaged=is_damaged).save(copy.path)
+        return not is_damaged
+
+    def _verify(self, path: Path) -> sealed.CopyPart:
+        status = path.stat()
+        key = (status.st_ino, status.st_size, status.st_mtime_ns)
+        if key not in self._verified:
+            self._verified[key] = sealed.verify_part(path)
+        return replace(self._verified[key], path=path)
+
+
+class _Inventory:
+    """The copies in a device's folder, by their time of receipt."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._copies = copies_in(folder)
+        self.labels = {copy.received_ms: copy.label for copy in self._copies}
+        self._files = {copy.path: copy.files() for copy in self._copies}
+        self._status = {path: path.stat() for files in self._files.values() for path in files}
+
+    def size_bytes(self, times: Collection[int], also: Sequence[Path] = ()) -> int:
+        """Return the space that these copies, and the parts `also`, take together."""
+        files = [path for folder in self._needed_by(times) for path in self._files[folder]]
+        # Count by inode, because hard links to one file take its space only once.
+        statuses = (self._status[path] for path in (*files, *also))
+        return sum({status.st_ino: status.st_size for status in statuses}.values())
+
+    def delete_except(self, times: Collection[int]) -> None:
+        needed = self._needed_by(times)
+        expired = self._folder / "expired"
+        shutil.rmtree(expired, ignore_errors=True)
+        for copy in self._copies:  # newest first, so no difference outlives its full part
+            if copy.path not in needed:
+                # Rename it first. Half deleted, it would look like a valid older copy.
+                shutil.rmtree(copy.path.rename(expired))
+
+    def _needed_by(self, times: Collection[int]) -> set[Path]:
+        """Return the folders of these copies, and those that have their full parts."""
+        folders = {copy.path for copy in self._copies if copy.received_ms in times}
+        return folders | {path.parent for folder in folders for path in self._files[folder]}
 
 
 class IncomingCopy:
@@ -108,39 +171,59 @@ class IncomingCopy:
         root: The folder that has a folder for each device.
         device: The key that must have signed the parts.
         offers: The full part, and perhaps a difference.
+        label: What is known about the copy and its sender.
         reserve_bytes: The disk space that must stay free.
+        is_owners_folder: Whether `root` may be a stick or a cloud drive, which can neither link
+            files nor append to them. Use `write` instead of `append` there.
     """
 
     def __init__(
-        self, root: Path, device: bytes, offers: Sequence[PartOffer], *, reserve_bytes: int = 0
+        self,
+        root: Path,
+        device: bytes,
+        offers: Sequence[PartOffer],
+        *,
+        label: CopyLabel = NO_LABEL,
+        reserve_bytes: int = 0,
+        is_owners_folder: bool = False,
     ) -> None:
         self._device = device
         self._folder = folder_of(root, device)
         self._incoming = self._folder / _INCOMING
         self._offers = list(offers)
+        self._label = replace(label, parts=tuple(offer.id for offer in offers))
         self._reserve_bytes = reserve_bytes
+        self._is_owners_folder = is_owners_folder
+        self._over_quota: set[int] = set()  # the copies that go once this one is stored
         self._held: dict[PartOffer, sealed.CopyPart] = {}  # the intact parts of the newest copy
 
     def begin(self, now_ms: int, quota_bytes: int | None = None) -> list[int]:
         """Return how many bytes of each part are already here. Raises Refused or OSError."""
-        make_private_directory(self._incoming)
-        copies = copies_in(self._folder)
-        for path in copies[0].files() if copies else ():
-            with suppress(sealed.InvalidCopy, OSError):  # the device sends a corrupt part again
-                part = sealed.verify_part(path)
-                self._held[PartOffer(part.id, part.size_bytes)] = part
+        make_private_directory(self._folder)
+        if copies := copies_in(self._folder):
+            self._examine(copies[0])
+        prune(self._folder, now_ms)
         wanted = {self._path_of(offer): offer for offer in self._offers if offer not in self._held}
-        for path in self._incoming.iterdir():
+        resumable = {} if self._is_owners_folder else wanted
+        for path in self._incoming.glob("*"):
             if path.is_dir():
                 shutil.rmtree(path)
-            elif path not in wanted or path.stat().st_size > wanted[path].size_bytes:
+            elif path not in resumable or path.stat().st_size > resumable[path].size_bytes:
                 path.unlink()
         offsets = [self._offset_of(offer) for offer in self._offers]
         if wanted:
+            inventory = _Inventory(self._folder)
             if quota_bytes is not None:
-                self._check_quota(copies, now_ms, quota_bytes)
-            self._check_reserve(sum(offer.size_bytes for offer in self._offers) - sum(offsets))
+                self._fit_quota(inventory, now_ms, quota_bytes)
+            needed_bytes = sum(offer.size_bytes for offer in self._offers) - sum(offsets)
+            self._fit_disk(inventory, now_ms, needed_bytes)
+        make_private_directory(self._incoming)
         return offsets
+
+    def write(self, offer: PartOffer, source: IO[bytes]) -> None:
+        """Write a whole part in one pass. Raises OSError."""
+        with self._discarded_on_failure(), self._path_of(offer).open("wb") as file:
+            shutil.copyfileobj(source, file)
 
     def append(self, offer: PartOffer, data: bytes) -> None:
         """Add the next bytes of a part. Raises Refused or OSError."""
@@ -164,15 +247,57 @@ class IncomingCopy:
             for name, offer, part in zip(sealed.PART_NAMES, self._offers, parts, strict=False):
                 if (part.device, part.id) != (self._device, offer.id):
                     raise sealed.InvalidCopy(part.path, "it is not what this device has signed")
-                self._place(part.path, complete / name, is_held=offer in self._held)
+                is_held = offer in self._held
+                is_base = part is not parts[-1]
+                if not (self._is_owners_folder and is_held and is_base):
+                    self._place(part.path, complete / name, is_held=is_held)
+            self._label.save(complete)
             flush_path(complete)
-            complete.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
+            stored = complete.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
             # `begin` may have created the device's folder and its parent. A directory that may
             # not be read cannot be flushed.
             for folder in (self._folder, *self._folder.parents[:2]):
                 with suppress(PermissionError):
                     flush_path(folder)
-        prune(self._folder, now_ms)
+        with suppress(OSError, Refused):  # the new copy counts, even if older ones stay damaged
+            self._repair_from(stored)
+        inventory = _Inventory(self._folder)
+        protected, recent = plan_retention(inventory.labels, now_ms)
+        inventory.delete_except(protected | (set(recent) - self._over_quota))
+
+    def _examine(self, newest: StoredCopy) -> None:
+        """Find the intact parts of the newest copy, and bring the labels up to date."""
+        files = newest.files()
+        for path in files:
+            with suppress(sealed.InvalidCopy, OSError):  # the device sends a corrupt part again
+                part = sealed.verify_part(path)
+                self._held[PartOffer(part.id, part.size_bytes)] = part
+        label = newest.label
+        is_damaged = len(self._held) < max(len(files), len(label.parts))
+        if is_damaged != label.is_damaged:
+            self._check_all()
+        elif not label.parts and list(self._held) == self._offers:  # release 0.8 stored it
+            self._label.save(newest.path)
+
+    def _repair_from(self, stored: Path) -> None:
+        """Give the parts that were just received to the damaged copies that share them."""
+        damaged = [copy for copy in copies_in(self._folder) if copy.label.is_damaged]
+        targets = [
+            copy.path / name
+            for name, offer in zip(sealed.PART_NAMES, self._offers, strict=False)
+            for copy in damaged
+            if offer not in self._held and offer.id in copy.label.parts
+        ]
+        for target in filter(Path.exists, targets):
+            self._place(stored / target.name, self._incoming / target.name, is_held=True)
+            (self._incoming / target.name).replace(target)
+        if targets:
+            self._check_all()
+
+    def _check_all(self) -> None:
+        checker = CopyChecker()
+        for copy in copies_in(self._folder):
+            checker.check(copy)
 
     def _place(self, source: Path, target: Path, *, is_held: bool) -> None:
         if not is_held:
@@ -198,25 +323,48 @@ class IncomingCopy:
         path = self._path_of(offer)
         return path.stat().st_size if path.exists() else 0
 
-    def _check_quota(self, copies: list[StoredCopy], now_ms: int, quota_bytes: int) -> None:
-        """Refuse the new copy unless it fits beside the copies that would stay."""
-        times = [self._time_after_newest(now_ms), *(copy.received_ms for copy in copies)]
-        kept = copies_to_keep(times, now_ms)
-        files = [path for copy in copies if copy.received_ms in kept for path in copy.files()]
-        files += (self._held[offer].path for offer in self._offers if offer in self._held)
-        # Count by inode, because hard links to one file take its space only once.
-        sizes = {status.st_ino: status.st_size for status in map(Path.stat, files)}
-        new_bytes = sum(offer.size_bytes for offer in self._offers if offer not in self._held)
-        if sum(sizes.values()) + new_bytes > quota_bytes:
-            raise Refused(
-                f"the copies would exceed its quota of {size(quota_bytes)} for each device; "
-                "raise [backups] quota_mb there"
-            )
+    def _plan(self, labels: dict[int, CopyLabel], now_ms: int) -> tuple[set[int], list[int]]:
+        """Return the copies that must stay, and those that may give way to this one, best first."""
+        protected, recent = plan_retention(labels, now_ms)
+        if not self._label.is_complete:
+            protected.update(at_ms for at_ms in recent if labels[at_ms].is_good)
+        return protected, [at_ms for at_ms in recent if at_ms not in protected]
 
-    def _check_reserve(self, needed_bytes: int) -> None:
+    def _fit_quota(self, inventory: _Inventory, now_ms: int, quota_bytes: int) -> None:
+        """Choose the copies that give way to this one, or refuse it if that is not enough."""
+        labels = {**inventory.labels, self._time_after_newest(now_ms): self._label}
+        protected, recent = self._plan(labels, now_ms)
+        reused = [self._held[offer].path for offer in self._offers if offer in self._held]
+        new_bytes = sum(offer.size_bytes for offer in self._offers if offer not in self._held)
+        while inventory.size_bytes({*protected, *recent}, reused) + new_bytes > quota_bytes:
+            if not recent:
+                raise Refused(
+                    f"the copies would exceed its quota of {size(quota_bytes)} for each device; "
+                    "raise [backups] quota_mb there"
+                )
+            recent.pop()
+        self._over_quota = inventory.labels.keys() - {*protected, *recent}
+
+    def _fit_disk(self, inventory: _Inventory, now_ms: int, needed_bytes: int) -> None:
+        """Delete recent copies to make room, or refuse this one if that would not be enough."""
+        protected, recent = self._plan(inventory.labels, now_ms)
+        protected_bytes = inventory.size_bytes(protected)
+        recent_bytes = inventory.size_bytes(inventory.labels) - protected_bytes
+        spare_bytes = self._check_reserve(needed_bytes - recent_bytes)
+        spare_bytes -= _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
+        # Half of the spare space is left for the copies of other devices, and the owner's files.
+        limit_bytes = protected_bytes + spare_bytes // 2
+        while recent and inventory.size_bytes({*protected, *recent}) > limit_bytes:
+            recent.pop()
+        inventory.delete_except({*protected, *recent})
+
+    def _check_reserve(self, needed_bytes: int) -> int:
+        """Return the space that would be left above the reserve. Raises Refused."""
         free_bytes = shutil.disk_usage(self._folder).free
-        if free_bytes - needed_bytes < self._reserve_bytes:
+        spare_bytes = free_bytes - needed_bytes - self._reserve_bytes
+        if spare_bytes < 0:
             raise Refused(f"its disk is nearly full: {size(free_bytes)} free")
+        return spare_bytes
 
     @contextmanager
     def _discarded_on_failure(self) -> Iterator[None]:

@@ -6,16 +6,19 @@ Spec: docs/spec/copies.md §4.
 import hashlib
 import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
+import structlog
 import trio
 
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.config import BackupsConfig
+from akshi_mesh.features.backups.label import NO_LABEL, ORIGIN_BYTES, CopyLabel
 from akshi_mesh.features.backups.operations import HeldCopy
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.process.home import LockHolder
@@ -28,6 +31,8 @@ from sync.support import Feature
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
+log = structlog.get_logger()
+
 SERVICE: Final = "copy"
 CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
 # Long enough for one chunk on a slow link, or to verify a large part on a slow disk.
@@ -37,6 +42,7 @@ MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
 _OFFSET: Final = struct.Struct(">Q")
 _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
+_ORIGIN: Final = re.compile(f"([0-9a-f]{{{2 * ORIGIN_BYTES}}})?")
 _MALFORMED: Final = "the list of parts is malformed"
 
 ResultT = TypeVar("ResultT")
@@ -55,8 +61,11 @@ class OutgoingCopy:
         was_requested: Whether the destination lacked any of the copy's bytes, and asked for them.
     """
 
-    def __init__(self, stack: ExitStack, parts: Sequence[tuple[PartOffer, Path]]) -> None:
+    def __init__(
+        self, stack: ExitStack, parts: Sequence[tuple[PartOffer, Path]], label: CopyLabel = NO_LABEL
+    ) -> None:
         self.was_requested = False
+        self._label = label
         self._offers = [offer for offer, _ in parts]
         self._files = [stack.enter_context(path.open("rb")) for _, path in parts]
 
@@ -68,10 +77,12 @@ class OutgoingCopy:
             trio.TooSlowError: The peer has stopped responding.
         """
         parts = [[offer.id.hex(), offer.size_bytes] for offer in self._offers]
-        async with await node.links.streams.open(peer, SERVICE, {"parts": parts}) as stream:
+        label = self._label  # a holder without `Feature.COPY_LABELS` ignores these two fields
+        request = {"parts": parts, "complete": label.is_complete, "origin": label.origin.hex()}
+        async with await node.links.streams.open(peer, SERVICE, request) as stream:
             # The peer's current features are only known once a link is open.
             node.mesh.support.require(peer, Feature.COPIES, name=node.name_of(peer))
-            response = await _receive_exactly(stream, _OFFSET.size * len(parts))
+            response = await receive_exactly(stream, _OFFSET.size * len(parts))
             offsets = [offset for (offset,) in _OFFSET.iter_unpack(response)]
             for _, file in self._seek_to_missing(offsets):
                 while data := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
@@ -79,16 +90,17 @@ class OutgoingCopy:
                         await stream.send_all(data)
             with trio.fail_after(IDLE_TIMEOUT_S):
                 await stream.send_eof()
-            return await _receive_exactly(stream, MACHINE_ID_BYTES) == machine_id()
+            return await receive_exactly(stream, MACHINE_ID_BYTES) == machine_id()
 
     def store_in(self, folder: Path, device: bytes) -> None:
         """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
         if not (folder / store.MARKER).is_file():
             raise Refused(f"its file {store.MARKER} is missing; is the disk mounted?")
-        incoming = IncomingCopy(folder, device, self._offers)
+        incoming = IncomingCopy(
+            folder, device, self._offers, label=self._label, is_owners_folder=True
+        )
         for offer, file in self._seek_to_missing(incoming.begin(wall_ms())):
-            while data := file.read(CHUNK_BYTES):
-                incoming.append(offer, data)
+            incoming.write(offer, file)
         incoming.finish(wall_ms())
 
     def _seek_to_missing(self, offsets: Sequence[int]) -> list[tuple[PartOffer, IO[bytes]]]:
@@ -120,14 +132,15 @@ class CopyHolder:
                 "it holds copies only of the unrestricted full devices of its group"
             )
 
-    async def serve(self, stream: LinkStream) -> None:
-        """Receive one copy. Raises StreamRefused or StreamReset, with a reason for the sender."""
+    async def serve(self, stream: LinkStream, generation: bytes) -> None:
+        """Receive one copy from a machine of `generation`. Raises StreamRefused or StreamReset."""
         offers = parse_offers(stream.request.get("parts"))
+        label = replace(parse_label(stream.request), generation=generation)
         if stream.peer in self._busy:
             raise StreamRefused("it is still busy with another copy of this device")
         self._busy.add(stream.peer)
         try:
-            await self._receive(stream, offers)
+            await self._receive(stream, offers, label)
         except sealed.InvalidCopy as failure:
             raise StreamReset(f"the copy is invalid: {failure.why}") from None
         except Refused as failure:
@@ -152,15 +165,28 @@ class CopyHolder:
             if self._node.hooks.is_unrestricted_device(device) and device not in self._busy:
                 await self._in_thread(store.prune, store.folder_of(self._root, device), wall_ms())
 
-    async def _receive(self, stream: LinkStream, offers: Sequence[PartOffer]) -> None:
+    async def verify(self) -> None:
+        """Check the signatures of all held copies, and label those that are damaged."""
+        checker = store.CopyChecker()
+        for device in store.devices_in(self._root):
+            for copy in store.held_copies(self._node.home, device):
+                is_intact = await self._in_thread(checker.check, copy)
+                if not is_intact and copy.path.exists():  # it may have expired in the meantime
+                    log.warning("copy.failed", why=f"the held copy {copy.path} is damaged")
+
+    async def _receive(
+        self, stream: LinkStream, offers: Sequence[PartOffer], label: CopyLabel
+    ) -> None:
         quota_bytes = self._node.config.section(BackupsConfig).quota_mb * 1_000_000
-        incoming = IncomingCopy(self._root, stream.peer, offers, reserve_bytes=RESERVE_BYTES)
+        incoming = IncomingCopy(
+            self._root, stream.peer, offers, label=label, reserve_bytes=RESERVE_BYTES
+        )
         offsets = await self._in_thread(incoming.begin, wall_ms(), quota_bytes)
         with trio.fail_after(IDLE_TIMEOUT_S):
             await stream.send_all(b"".join(map(_OFFSET.pack, offsets)))
         for offer, offset in zip(offers, offsets, strict=True):
             for start in range(offset, offer.size_bytes, CHUNK_BYTES):
-                data = await _receive_exactly(stream, min(CHUNK_BYTES, offer.size_bytes - start))
+                data = await receive_exactly(stream, min(CHUNK_BYTES, offer.size_bytes - start))
                 await self._in_thread(incoming.append, offer, data)
         with trio.fail_after(IDLE_TIMEOUT_S):
             if await stream.receive_some():
@@ -171,6 +197,14 @@ class CopyHolder:
 
     async def _in_thread(self, work: Callable[..., ResultT], *arguments: Any) -> ResultT:
         return await trio.to_thread.run_sync(work, *arguments, limiter=self._thread)
+
+
+def parse_label(request: Mapping[str, object]) -> CopyLabel:
+    """Parse what a stream's request says about its copy. Raises StreamRefused."""
+    match request.get("complete", True), request.get("origin", ""):
+        case bool(is_complete), str(origin) if _ORIGIN.fullmatch(origin):
+            return CopyLabel(is_complete=is_complete, origin=bytes.fromhex(origin))
+    raise StreamRefused("the copy's label is malformed")
 
 
 def parse_offers(parts: object) -> list[PartOffer]:
@@ -190,7 +224,7 @@ def _parse_offer(part: object) -> PartOffer:
     raise StreamRefused(_MALFORMED)
 
 
-async def _receive_exactly(stream: LinkStream, size: int) -> bytes:
+async def receive_exactly(stream: LinkStream, size: int) -> bytes:
     data = bytearray()
     with trio.fail_after(IDLE_TIMEOUT_S):
         while len(data) < size:

@@ -68,6 +68,11 @@ class GenerationExchange:
         if self._stored.has_conflict and self._current.has_conflict:
             yield f"{CONFLICT}; {TAKE_OVER}"
 
+    def id_of(self, peer: bytes) -> bytes:
+        """Return the ID of the generation that the linked `peer` runs as, or empty."""
+        claimed = self._verified(peer, self._claims.get(peer))
+        return claimed.id if claimed else b""
+
     def take_over(self, record: bytes) -> None:
         """Run as the generation `record` from now on.
 

@@ -165,13 +165,14 @@ def test_kill_at_any_file_operation_leaves_only_whole_copies(tmp_path, part, mon
 def test_flood_pushes_out_no_older_copy(root, part):
     for day in range(40):
         deliver(root, [part()], START_MS + day * DAY_MS)
-    before = stored(root)
-    assert [(copy.received_ms - START_MS) // DAY_MS for copy in before] == [39, 38, 35, 30, 28, 0]
+    by_day = {(copy.received_ms - START_MS) // DAY_MS: copy for copy in stored(root)}
+    assert list(by_day) == [*range(39, 31, -1), 30, 28, 0]
+    before = [by_day[day] for day in (39, 38, 35, 30, 28, 0)]  # the others may give way
     for number in range(1, 30):
         with suppress(Refused):
             now_ms = before[0].received_ms + number
             deliver(root, [part(number * 500)], now_ms, quota_bytes=10_000)
-    assert stored(root)[1:] == before
+    assert set(stored(root)[1:]) >= set(before)
     assert sum(path.stat().st_size for copy in stored(root) for path in copy.files()) <= 10_000
 
 
