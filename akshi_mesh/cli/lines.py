@@ -1,6 +1,7 @@
 """Read the lines of a pipe or file as they arrive."""
 
 import codecs
+import re
 from collections.abc import Iterator
 from typing import BinaryIO
 
@@ -8,6 +9,10 @@ from akshi_mesh.cli.arguments import STDIN_BYTES_MAX
 from akshi_mesh.errors import UsageError
 
 _UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)  # PowerShell writes files as UTF-16
+_CR = "\r"
+_LF = "\n"
+_TOKEN = re.compile(r"[\r\n]|[^\r\n]+")
+_READ_BYTES = 4_096
 
 
 def lines_of(stream: BinaryIO) -> Iterator[str]:
@@ -18,26 +23,47 @@ def lines_of(stream: BinaryIO) -> Iterator[str]:
 def numbered_lines(stream: BinaryIO, *, if_too_long: str) -> Iterator[tuple[int, str]]:
     """Yield the number and text of each non-blank line of `stream`, without its line ending.
 
+    A line ends with LF or CRLF. If the first line ends with a bare CR, any line may. Otherwise a
+    bare CR is part of the text, as in a log that contains a progress bar.
+
     Raises:
         UsageError: a line is too long, or is neither UTF-8 nor UTF-16.
     """
-    data = stream.readline(STDIN_BYTES_MAX)
-    encoding = "utf-16" if data.startswith(_UTF_16) else "utf-8-sig"
-    decoder = codecs.getincrementaldecoder(encoding)()
-    rest = ""
-    count = 0
-    while True:
-        try:
-            text = rest + decoder.decode(data, final=not data)
-        except UnicodeError as failure:
-            raise UsageError(f"input line {count + 1} is not utf-8") from failure
-        *lines, rest = (text if data else f"{text}\n").split("\n")
-        for line in lines:
-            count += 1
-            if line.strip():
-                yield count, line.removesuffix("\r")
-        if not data:
-            return
-        if len(rest) > STDIN_BYTES_MAX:
-            raise UsageError(f"line {count + 1} is too long; {if_too_long}")
-        data = stream.readline(STDIN_BYTES_MAX)
+    line = ""
+    number = 1
+    cr_ends_lines: bool | None = None  # None until the first line ending is complete
+    is_after_cr = False
+    try:
+        for token in _tokens(stream):
+            if cr_ends_lines is None and (is_after_cr or token == _LF):
+                cr_ends_lines = token != _LF
+            if is_after_cr and token == _LF:
+                is_after_cr = False
+                continue
+            is_after_cr = token == _CR and cr_ends_lines is not False
+            if is_after_cr or token == _LF:
+                if line.strip():
+                    yield number, line.removesuffix(_CR)
+                line = ""
+                number += 1
+            else:
+                line += token
+                if len(line) > STDIN_BYTES_MAX:
+                    raise UsageError(f"line {number} is too long; {if_too_long}")
+    except UnicodeError as failure:
+        raise UsageError(f"input line {number} is not utf-8") from failure
+
+
+def _tokens(stream: BinaryIO) -> Iterator[str]:
+    """Yield each CR, each LF and the text between them as they arrive, and then a final LF."""
+    read = getattr(stream, "read1", stream.read)
+    data = read(_READ_BYTES)
+    if data in (b"\xff", b"\xfe"):  # half of a byte order mark
+        data += read(_READ_BYTES)
+    decoder = codecs.getincrementaldecoder("utf-16" if data.startswith(_UTF_16) else "utf-8-sig")()
+    while data:
+        for piece in data.splitlines(keepends=True):  # so that the lines before a bad one count
+            yield from _TOKEN.findall(decoder.decode(piece))
+        data = read(_READ_BYTES)
+    decoder.decode(b"", final=True)
+    yield _LF

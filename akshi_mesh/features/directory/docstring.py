@@ -51,7 +51,7 @@ def docstring_in(code: str) -> str:
 
 def _after_comments(code: str) -> str:
     """Return `code` without the blank lines and comments at its start."""
-    lines = dropwhile(lambda line: line.lstrip()[:1] in ("", "#"), code.split("\n"))
+    lines = dropwhile(lambda line: line.lstrip()[:1] in ("", "#"), re.split(r"\r\n?|\n", code))
     return "\n".join(lines).lstrip()
 
 

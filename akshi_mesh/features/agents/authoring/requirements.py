@@ -11,6 +11,7 @@ the project's author run code outside the jail or choose where this machine conn
 
 import json
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -145,7 +146,7 @@ def required_python(folder: Path) -> SpecifierSet:
 def script_requirements(script: Path) -> Requirements:
     """Return the dependencies in a script's inline metadata (PEP 723)."""
     found = Requirements(script.name)
-    block = _script_block(read_text(script).replace("\r\n", "\n").split("\n"))
+    block = _script_block(re.split(r"\r\n?|\n", read_text(script)))
     if block:
         found.text = "\n".join(line[2:] for line in block)
         with _reading(script.name):

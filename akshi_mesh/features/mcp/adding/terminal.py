@@ -1,11 +1,12 @@
 """`mcp add`, `give`, `reinstall`, `remove` and `reads`: drive `steps.py` from a terminal."""
 
+import io
 import json
 import os
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
@@ -156,7 +157,12 @@ class _Terminal(Dialog):
             output.print_lines(f"it {network}")
 
     def piped_line(self) -> str:
-        return "" if self.can_ask else sys.stdin.readline().strip()
+        if self.can_ask:
+            return ""
+        if isinstance(sys.stdin, io.TextIOWrapper):
+            with suppress(io.UnsupportedOperation):  # only possible before the first read
+                sys.stdin.reconfigure(newline=None)  # a bare CR ends a line too
+        return sys.stdin.readline().strip()
 
     def remedy(self, words: str, *, options: str) -> str:
         del words

@@ -18,7 +18,7 @@ def texts_of(data: bytes) -> list[str]:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+@pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
 def test_batches_read_text_as_editors_save_it(encoding: str, ending: str) -> None:
     saved = ending.join(["größe", "", "  a\tb\u2028c", " ", "\u0a0a no final newline"])
     assert texts_of(saved.encode(encoding)) == ["größe", "  a\tb\u2028c", "\u0a0a no final newline"]
@@ -40,10 +40,21 @@ def test_batches_yield_all_lines_before_a_bad_one(bad: bytes) -> None:
         next(batches)
 
 
-def test_pause_in_a_pipe_ends_a_batch() -> None:
+def test_cr_is_text_if_the_first_line_ends_with_lf() -> None:
+    assert texts_of(b"start\r\n10%\r20%\r\nend") == ["start", "10%\r20%", "end"]
+
+
+@pytest.mark.parametrize("ending", [b"\n", b"\r\n", b"\r"])
+def test_lines_are_numbered_across_reads(ending: bytes) -> None:
+    with pytest.raises(UsageError, match="line 5001 "):
+        texts_of((b"a" + ending) * 5_000 + b"caf\xe9" + ending)
+
+
+@pytest.mark.parametrize("ending", [b"\n", b"\r\n", b"\r"])
+def test_pause_in_a_pipe_ends_a_batch(ending: bytes) -> None:
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as source, os.fdopen(writing, "wb", buffering=0) as sink:
-        sink.write(b"first\n")
+        sink.write(b"first" + ending)
         assert next(batches_of(source)).texts == ["first"]
 
 

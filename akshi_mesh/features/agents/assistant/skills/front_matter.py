@@ -22,7 +22,7 @@ def fields_of(text: str) -> dict[str, str]:
     >>> fields_of("---\nname: pdf  # a comment\ndescription: >\n  Use when:\n  asked\n---\n")
     {'name': 'pdf', 'description': 'Use when: asked'}
     """
-    first, *rest = (line.rstrip() for line in text.lstrip().split("\n"))
+    first, *rest = (line.rstrip() for line in re.split(r"\r\n?|\n", text.lstrip()))
     if first != _FENCE or _FENCE not in rest:
         return {}
     values: dict[str, list[str]] = {}
