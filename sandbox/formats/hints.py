@@ -10,7 +10,7 @@ import re
 from enum import StrEnum
 from typing import Final
 
-PREFIX_CHARS_MAX: Final = 112  # leaves about 100 characters for the machine's name
+PREFIX_CHARS_MAX: Final = 1_024  # leaves room for a list of machines' names
 
 
 def run_on(machine: str) -> str:
@@ -18,8 +18,11 @@ def run_on(machine: str) -> str:
 
     >>> f"{run_on('bob')} akshi-node status"
     'on bob, run: akshi-node status'
+    >>> ends_with_remote_prefix(run_on("ann, bob"))
+    True
     """
-    return f"on {machine}, run:"
+    # A comma would end the clause in which `ends_with_remote_prefix` looks for the machine.
+    return f"on {machine.replace(', ', ' and ')}, run:"
 
 
 class RunOn(StrEnum):

@@ -38,7 +38,7 @@ def test_journal_is_offered_accepted_and_unshared(nodes: tuple[Node, Node]) -> N
     ada.must("journal", "append", "notes", "one")
     said = ada.must("journal", "share", "notes", "--with", "bob")
     assert said.out == "notes (1 entry) is offered to bob\n"
-    assert "bob accepts with: akshi-node journal accept notes" in said.err
+    assert "on bob, run: akshi-node journal accept notes" in said.err
     assert "journal:notes" in ada.must("trust", "list").out
 
     world.wait_until(lambda: journal(bob, "notes"), "offer")

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Annotated, Final, Literal, TextIO
 
 import click
@@ -11,7 +12,8 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.cli.shortened import note_shortened, same_command
+from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.lines import (
     brief,
@@ -64,21 +66,32 @@ def list_approvals(
     everything: Annotated[
         bool, Option("--all", help="Also show answered and expired requests.")
     ] = False,
+    skip: Annotated[
+        int | None,
+        Option(min=1, max=1 << 31, help="Only show closed requests, without this many newer ones."),
+    ] = None,
 ) -> None:
     """List pending approval requests, including other nodes'.
 
     Example: akshi-node approvals list
     """
-    state: Literal["all", "pending"] = "all" if everything else "pending"
-    infos = session.call(operations.list_, state=state, agent=agent, capability=capability)
+    state: Literal["all", "pending"] = "all" if everything or skip else "pending"
+    listed = partial(session.call, operations.list_, state=state)
+    matching = partial(listed, agent=agent, capability=capability)
+    infos = matching(skip=skip) if skip else matching()
     if not session.as_json:
         _note_unbound_rules(session, agent)
     if session.as_json or not infos:
         session.rows(infos, tuple, empty="no pending approval requests")
-        return
-    width = columns()
-    for info in infos:
-        _print(brief(info, width))
+    else:
+        width = columns()
+        for info in infos:
+            _print(brief(info, width))
+    following = (skip or 0) + operations.CLOSED_MAX
+    with suppress(OperatorError):  # a node of an older release cannot skip
+        if state == "all" and listed(skip=following):
+            rest = same_command(skip=following)
+            note_shortened(len(infos), "request", rest, is_certain=not (agent or capability))
 
 
 def _note_unbound_rules(session: Session, agent: str | None) -> None:

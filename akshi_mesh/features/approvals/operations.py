@@ -195,6 +195,8 @@ class SavedRule:
     undo: str
 
 
+CLOSED_MAX = 64  # closed local requests included in a full listing
+
 operations = Operations("approvals")
 
 
@@ -205,11 +207,15 @@ async def list_(
     state: Literal["pending", "all"] | None = None,
     agent: str | None = None,
     capability: str | None = None,
+    skip: int = 0,
 ) -> list[ApprovalInfo]:
-    """List approval requests in order of expiry. Includes closed requests if `state` is all."""
+    """List approval requests in order of expiry. Includes closed requests if `state` is all.
+
+    Only the latest 64 closed requests are included. With `skip`, list only older closed ones.
+    """
     return [
         info
-        for info in await approvals.views.infos(closed=state == "all")
+        for info in await approvals.views.infos(closed=state == "all", skip=skip)
         if (state == "all" or info["state"] == "pending")
         and agent in (None, info["agent"])
         and capability in (None, info["capability"])

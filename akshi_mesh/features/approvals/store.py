@@ -133,11 +133,12 @@ class ApprovalStore:
             "SELECT record FROM approvals WHERE is_open AND expires_ms <= ?", (now_ms,)
         )
 
-    def closed(self, *, limit: int) -> list[Approval]:
+    def closed(self, *, limit: int, skip: int = 0) -> list[Approval]:
         """Return the last `limit` closed requests, newest first."""
         return self._read(
-            "SELECT record FROM approvals WHERE NOT is_open ORDER BY changed_ms DESC LIMIT ?",
-            (limit,),
+            "SELECT record FROM approvals WHERE NOT is_open"
+            " ORDER BY changed_ms DESC LIMIT ? OFFSET ?",
+            (limit, skip),
         )
 
     def close_expired_rows(self, now_ms: int) -> None:

@@ -16,6 +16,7 @@ from akshi_mesh.compat.reason_texts import with_reason_fields
 from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import (
+    CLOSED_MAX,
     NOT_PRIVATE,
     PRIVATE,
     ApprovalAnswered,
@@ -39,7 +40,6 @@ from sync.support import Feature
 
 PREFIX_CHARS_MIN: Final = 8  # `apr-` and four digits
 MATCHES_MAX: Final = 4  # requests that the error for an ambiguous ID names
-CLOSED_MAX: Final = 64  # closed local requests included in a full listing
 INFOS_AT_ONCE: Final = 16  # remote requests to convert before yielding to the event loop
 # The states of this node's vote. They read like prose, but are values in the public API.
 VOTE_QUEUED: Final = "on its way"  # in `ApprovalAnswered.state`, for a peer's request
@@ -179,11 +179,15 @@ class ApprovalViews:
             raise NotFound(f"{text[:80]!r} is ambiguous: it may be {names}", hint=LIST_HINT)
         return found[0]
 
-    async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
+    async def infos(self, *, closed: bool, skip: int = 0) -> list[ApprovalInfo]:
         """Return the local and remote requests, in order of expiry.
 
-        With `closed`, the latest `CLOSED_MAX` closed local requests are included.
+        With `closed`, the latest `CLOSED_MAX` closed local requests are included. With `skip`, only
+        the closed local requests that follow that many newer ones are returned.
         """
+        if skip > 0:
+            older = self.approvals.table.closed(limit=CLOSED_MAX, skip=skip)
+            return list(map(self._local_info, reversed(older)))
         rows = self.approvals.table.open()
         if closed:
             rows += self.approvals.table.closed(limit=CLOSED_MAX)

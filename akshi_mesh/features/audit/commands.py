@@ -15,9 +15,10 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
-from akshi_mesh.cli.derived import Given, derived_command, operation_command
+from akshi_mesh.cli.derived import Given, derived_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine, ReconcileReport
@@ -43,15 +44,21 @@ CHECKPOINT_BYTES_MAX = 16_384
 
 
 def register(app: click.Group) -> None:
-    operation_command(
-        app, operations.tail, output.table_of(_record_row, empty="the audit log is empty")
-    )
+    derived_command(app, operations.tail, _show_tail)
     command(app, "verify")(verify)
     command(app, "export")(export)
     command(app, "bundle")(bundle)
     command(app, "verify-bundle")(verify_bundle)
     command(app, "prove")(prove)
     derived_command(app, operations.reconcile, _show_reconciled)
+
+
+def _show_tail(session: Session, records: "list[AuditLine]", given: Given) -> None:
+    session.rows(records, _record_row, empty="the audit log is empty")
+    if len(records) == given["limit"]:
+        first = records[0]["seq"]
+        if session.call(operations.tail, **{**given, "limit": 1, "before": first}):
+            note_shortened(len(records), "record", same_command(before=first))
 
 
 def _record_row(record: "AuditLine") -> tuple[str, ...]:
@@ -287,6 +294,10 @@ def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> N
                 )
                 for finding in report["findings"]
             )
+    shown = len(report["findings"])
+    total = report["one_sided"] + report["contradictory"]
+    if shown < total:
+        note_shortened(shown, "finding", same_command(limit=total))
     first = report["first"]
     if first is not None:
         raise CommandFailed(

@@ -122,7 +122,7 @@ async def tail(
         Option(metavar="TEXT", help="Only show records containing this text or task ID."),
     ] = None,
     before: Annotated[
-        int | None, ApiOnly("For pagination: only return records with a lower `seq`.")
+        int | None, Option(metavar="SEQ", help="Only show records with a lower `seq`.")
     ] = None,
     depth: Annotated[
         int | None, ApiOnly("Scan at most this many records; each takes 5 µs.")
@@ -194,9 +194,11 @@ async def checkpoint(audit: "AuditService") -> SignedCheckpoint:
 async def reconcile(
     audit: "AuditService",
     who: Annotated[str, Option("--with", metavar="WHO", help="The peer's DID or petname.")],
+    *,
+    limit: Annotated[int | None, Option(min=1, help="List this many findings, not 50.")] = None,
 ) -> ReconcileReport:
     """Compare signed task receipts with a peer.
 
     Example: akshi-node audit reconcile --with bob
     """
-    return await audit.reconcile(who)
+    return await audit.reconcile(who, limit)

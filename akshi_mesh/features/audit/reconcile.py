@@ -4,6 +4,7 @@ A node requests either a page of rows about the tasks that the two share, or a s
 peer signs its response, so a false statement can be proven later. Spec: docs/spec/audit.md.
 """
 
+from bisect import insort
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, fields
@@ -327,7 +328,7 @@ class Reconciler:
 
     # --- for the operator -------------------------------------------------------------------------
 
-    async def reconcile(self, peer: bytes) -> ReconcileReport:
+    async def reconcile(self, peer: bytes, limit: int | None = None) -> ReconcileReport:
         """Compare the receipts of all tasks between this node and `peer`.
 
         Raises:
@@ -341,7 +342,8 @@ class Reconciler:
             for finding in await self._judge(peer, after, page, raw):
                 counts[finding.verdict] += 1
                 if finding.verdict != AGREES:
-                    found = sorted([*found, finding], key=_worst_first)[:LISTED_MAX]
+                    insort(found, finding, key=_worst_first)
+                    del found[limit or LISTED_MAX :]
             after = page.next
             if not after:
                 break

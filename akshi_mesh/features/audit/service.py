@@ -224,7 +224,7 @@ class AuditService(AuditLog, StoredAudit):
         note = self.signer.checkpoint()
         return {"size": checkpoint_of(note).size, "note": note.decode()}
 
-    async def reconcile(self, who: str) -> ReconcileReport:
+    async def reconcile(self, who: str, limit: int | None = None) -> ReconcileReport:
         peer = self.peer_of(who)
         if peer is None:
             raise BadRequest(
@@ -232,7 +232,7 @@ class AuditService(AuditLog, StoredAudit):
             )
         if self.reach is not None:
             await self.reach(peer)
-        return await self.reconciler().reconcile(peer)
+        return await self.reconciler().reconcile(peer, limit)
 
 
 @dataclass(eq=False, repr=False)

@@ -24,6 +24,7 @@ from akshi_mesh.cli.conversations import (
 from akshi_mesh.cli.lines import lines_of
 from akshi_mesh.cli.preview import print_post
 from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.shortened import note_shortened
 from akshi_mesh.client import parts_of
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat import operations
@@ -308,6 +309,9 @@ class TerminalChat:
             ),
             empty="no conversations",
         )
+        if len(found) == LISTED_MAX:
+            rest = "akshi-node task conversations --all"
+            note_shortened(len(found), "conversation", rest, is_certain=False)
 
     def _resume(self, argument: str) -> None:
         found = self._listed()

@@ -18,6 +18,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents.operations import AgentWishes, PackagePreview
 from akshi_mesh.features.deploy.ceiling import LIMITS_FREE, DeployCeiling
 from identity.trust import Capability
+from sandbox.formats.hints import run_on
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 
@@ -91,7 +92,7 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
     denied = seen.denied
     if seen.deployer not in ("", around.sender) and (data := _DATA.intersection(seen.left)):
         left = f"another sender's agent left its {' and '.join(sorted(data))} behind"
-        raise Refused(f"{left}; to delete that data: {purge_line(seen.name)}")
+        raise Refused(f"{left}; to delete that data, {run_on('that node')} {purge_line(seen.name)}")
     is_update = bool(seen.source) and seen.deployer == around.sender
     old = seen.old_wishes if is_update else AgentWishes()
     given = sorted({*wants.rights} - {*old.rights} - {*has.rights, *denied.rights} - _OF_THE_HOST)

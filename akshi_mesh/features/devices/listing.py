@@ -34,7 +34,10 @@ AGENTS_S: Final = 3.0  # how long to wait for the devices to report their agents
 ACCEPT_CONNECTIONS: Final = (
     "on either device, set reachable = true under [mesh] in runtime.toml, and reload its node"
 )
-SHARE_RELAY: Final = "if they are on different networks, run on both: akshi-node devices relay"
+SHARE_RELAY: Final = (
+    "if they are on different networks, run: akshi-node devices relay; "
+    f"{run_on('that device')} akshi-node devices relay"
+)
 
 
 @dataclass(frozen=True, slots=True)

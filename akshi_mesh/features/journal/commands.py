@@ -21,6 +21,7 @@ from akshi_mesh.cli.journal_rows import scope_of, shares_of
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
+from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import batches_of
@@ -31,6 +32,7 @@ from akshi_mesh.features.journal.operations import (
     WriterInfo,
 )
 from sandbox.capabilities.journal import Mode
+from sandbox.formats.hints import run_on
 
 Name = Annotated[str, Argument("JOURNAL")]
 Ids = Annotated[bool, Option("--ids", help="Start each line with the entry's ID.")]
@@ -42,7 +44,7 @@ def register(app: CommandGroup) -> None:
     command(app, "read")(read)
     command(app, "search")(search)
     command(app, "verify")(verify)
-    operation_command(app, operations.writers, output.table_of(_writer, empty="no entries"))
+    derived_command(app, operations.writers, _show_writers)
     operation_command(app, operations.list_, _print_journals)
     derived_command(app, operations.share, _show_shared)
     derived_command(app, operations.accept, _show_shared)
@@ -131,8 +133,9 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     session.answer(shared, text=f"{text}, read-only" if shared.read_only else text)
     if session.as_json or shared.state == "shared":
         return
-    when = "" if shared.state == "offered" else "once it is connected, "
-    output.note(f"{when}{shared.peer} accepts with: akshi-node journal accept {shared.journal}")
+    when = "" if shared.state == "offered" else " once it is connected"
+    accept = f"akshi-node journal accept {shared.journal}"
+    output.note(f"to accept{when}, {run_on(shared.peer)} {accept}")
 
 
 def _show_devices(session: Session, shared: SharedJournal, entries: str) -> None:
@@ -147,10 +150,10 @@ def _show_kept(session: Session, shared: SharedJournal, entries: str) -> None:
     keepers = ", ".join(shared.keepers) or "no node has this tag yet"
     session.answer(shared, text=f"{shared.journal} ({entries}) is kept by {shared.peer}: {keepers}")
     if "self" in shared.keepers and not session.as_json:
-        output.note(
-            "to let members with a tag read and write the journal, run this on each keeper:"
-        )
-        output.hint(f"akshi-node trust add FLEET --tag TAG --allow journal:{shared.journal}")
+        allow = f"akshi-node trust add FLEET --tag TAG --allow journal:{shared.journal}"
+        output.note("to let members with a tag read and write the journal:")
+        output.hint(allow)
+        output.hint(f"{run_on('each other keeper')} {allow}")
 
 
 def proof(
@@ -202,10 +205,20 @@ def read(
     else:
         page = session.call(operations.newest, journal, limit=last)
         page["entries"].reverse()
-        page["after"] = None
     _print(session, page, empty=f"journal {journal!r} has no entries here", ids=ids)
-    if page["after"] is not None and not session.as_json:
-        output.hint(f"akshi-node journal read {journal} --after {page['after']}")
+    if page["after"] is None:
+        return
+    # A full page has a cursor even if nothing follows it.
+    if last is None:
+        following = session.call(operations.read, journal, after=page["after"], limit=1)
+        rest = same_command(after=page["after"])
+    else:
+        following = session.call(operations.newest, journal, after=page["after"], limit=1)
+        rest = same_command(last=None)
+    if following["entries"]:
+        note_shortened(len(page["entries"]), "entry", rest)
+    else:
+        _print_notes(following["notes"])
 
 
 def search(
@@ -221,8 +234,18 @@ def search(
 
     Example: akshi-node journal search notes kettle
     """
+    from sync.search import RESULTS_MAX
+
     found = session.call(operations.search, journal, query, limit=limit, mode=mode)
     _print(session, found, empty=f"no matches in journal {journal!r}", ids=ids)
+    shown = len(found["entries"])
+    if shown >= RESULTS_MAX:
+        rest = f"use rarer words, or read all entries: akshi-node journal read {journal}"
+        note_shortened(shown, "result", rest, is_certain=False)
+    elif shown == limit:
+        longer = session.call(operations.search, journal, query, limit=limit + 1, mode=mode)
+        if len(longer["entries"]) > shown:
+            note_shortened(shown, "result", same_command(limit=RESULTS_MAX))
 
 
 def verify(session: Session, journal: Annotated[str | None, Argument("JOURNAL")] = None) -> None:
@@ -254,6 +277,14 @@ def _row(journal: JournalInfo) -> Sequence[str]:
     )
 
 
+def _show_writers(session: Session, writers: list[WriterInfo], given: Given) -> None:
+    session.rows(writers, _writer, empty="no entries")
+    if len(writers) == operations.WRITERS_MAX:
+        skip = (given["skip"] or 0) + len(writers)
+        if session.call(operations.writers, given["journal"], skip=skip):
+            note_shortened(len(writers), "author", same_command(skip=skip))
+
+
 def _writer(info: WriterInfo) -> Sequence[str]:
     hidden = f"{info['hidden']} hidden by a fork" if info["hidden"] else ""
     return info["writer"], output.plural(info["entries"], "entry"), hidden
@@ -273,7 +304,11 @@ def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
         ),
         empty=empty,
     )
-    for note in page["notes"]:
+    _print_notes(page["notes"])
+
+
+def _print_notes(notes: Sequence[operations.Note]) -> None:
+    for note in notes:
         output.note(note["text"])
         if note["hint"]:
             output.hint(note["hint"])

@@ -16,6 +16,7 @@ from akshi_mesh.features.journal.operations import (
     Note,
 )
 from identity.keys import Did
+from sandbox.formats.hints import run_on
 from sync.journal.entry import due_until, wall_of
 from sync.journal.view import JournalView
 from sync.storage.database import Database
@@ -126,10 +127,9 @@ def shared_notes(
         notes.append({"text": text, "hint": "akshi-node trust list"})
     if is_empty and not sharing:
         if offering:
-            text = f"no linked peer shares {journal!r} with this node; there"
-            notes.append(
-                {"text": text, "hint": f"akshi-node trust add {me} --allow journal:{journal}"}
-            )
+            text = f"no linked peer shares {journal!r} with this node"
+            command = f"akshi-node trust add {me} --allow journal:{journal}"
+            notes.append({"text": text, "hint": f"{run_on('a peer that has it')} {command}"})
         else:
             notes.append({"text": "no peer is connected", "hint": "akshi-node status"})
     return notes

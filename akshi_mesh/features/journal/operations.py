@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
 
 PATIENT_S = 3_600.0  # timeout for operations that read every entry
+WRITERS_MAX: Final = 100  # authors per page
 APPENDED_MAX: Final = 500  # entries per batch, which occupy the event loop for about 20 ms
 
 
@@ -268,12 +269,19 @@ async def newest(
 
 
 @operations.reads(offline=True)
-async def writers(journals: "JournalService", journal: str) -> list[WriterInfo]:
+async def writers(
+    journals: "JournalService",
+    journal: str,
+    *,
+    skip: Annotated[
+        int | None, Option(min=0, max=1 << 31, help="Leave out this many authors.")
+    ] = None,
+) -> list[WriterInfo]:
     """List a journal's authors, sorted by entry count.
 
     Example: akshi-node journal writers notes
     """
-    return await journals.ask(lambda reader: reader.writers(journal))
+    return await journals.ask(lambda reader: reader.writers(journal, skip=skip or 0))
 
 
 @operations.reads(offline=True, for_clients=True)

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Final
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
 from akshi_mesh.config.model import Scope
 from akshi_mesh.features.journal.notes import open_forks, stored_notes
 from akshi_mesh.features.journal.operations import (
+    WRITERS_MAX,
     EntryInfo,
     EntryPage,
     Note,
@@ -28,8 +28,6 @@ from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
-
-WRITERS_MAX: Final = 100
 
 
 @dataclass(eq=False, repr=False)
@@ -78,7 +76,7 @@ class JournalReader:
         entries = [self.entry(journal, viewed) for viewed in seen]
         return {"entries": entries, "after": more, "notes": [] if after else self.notes(journal)}
 
-    def writers(self, journal: str) -> list[WriterInfo]:
+    def writers(self, journal: str, *, skip: int = 0) -> list[WriterInfo]:
         return [
             {
                 "author": str(Did(author)),
@@ -87,8 +85,8 @@ class JournalReader:
                 "hidden": hidden,
             }
             for author, shown, hidden in JournalView(self.database).writers(
-                journal, limit=WRITERS_MAX
-            )
+                journal, limit=skip + WRITERS_MAX
+            )[skip:]
         ]
 
     def found(self, journal: str, found: SearchResult) -> EntryPage:

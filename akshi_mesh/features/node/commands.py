@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shlex
 import signal
 import time
 from dataclasses import replace
@@ -29,6 +30,7 @@ from akshi_mesh.cli.session import (
     command,
     print_report,
 )
+from akshi_mesh.cli.shortened import note_shortened
 from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
@@ -396,6 +398,8 @@ def logs(
                 for line in lines[start:]:
                     text = line.decode("utf-8", "replace")
                     session.answer({"line": text}, text=text)
+                if start and (len(lines) > LINES_SHOWN or file.tell() > TAIL_BYTES):
+                    note_shortened(len(lines[start:]), "line", f"cat {shlex.quote(str(path))}")
                 start = 0
                 if not is_last:
                     time.sleep(FOLLOW_S)

@@ -10,6 +10,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.conversations import options_for
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.formats.plain_text import truncate
@@ -20,7 +21,7 @@ EMPTY = "no agent on this node has a schedule; create one with `schedule add`"
 
 
 def register(app: click.Group) -> None:
-    operation_command(app, operations.list_, _print_schedules)
+    derived_command(app, operations.list_, _show_schedules)
     operation_command(app, operations.run, _print_started)
     operation_command(app, operations.approve, _print_approved)
     derived_command(app, operations.add, _show_added)
@@ -67,6 +68,17 @@ def _print_removed(schedule: ScheduleInfo) -> None:
 
 def _id_of(schedule: ScheduleInfo) -> str:
     return f"{schedule.agent}/{schedule.name}" if schedule.name else schedule.agent
+
+
+def _show_schedules(session: Session, schedules: list[ScheduleInfo], given: Given) -> None:
+    if session.as_json:
+        output.print_json_lines(schedules)
+    else:
+        _print_schedules(schedules)
+    shown = len(schedules)
+    is_full = shown == given["limit"]
+    if is_full and session.call(operations.list_, limit=shown + 1, agent=given["agent"])[shown:]:
+        note_shortened(shown, "schedule", same_command(limit=None))
 
 
 def _print_schedules(schedules: list[ScheduleInfo]) -> None:

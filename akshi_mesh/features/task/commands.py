@@ -3,6 +3,7 @@
 import shlex
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,6 +18,7 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.cli.shortened import Before, note_shortened, page_by_time, same_command
 from akshi_mesh.cli.step_printer import StepPrinter, print_steps, steps_of
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
@@ -220,6 +222,7 @@ def conversations(
     session: Session,
     *,
     limit: Annotated[int, Option(min=1, max=100, help="Maximum number of conversations.")] = 20,
+    before: Before = None,
     of_devices: Annotated[
         bool, Option("--all", help="Include those started on your own devices.")
     ] = False,
@@ -228,7 +231,8 @@ def conversations(
 
     Example: akshi-node task conversations
     """
-    found = session.call(operations.conversations, limit=limit, of_devices=of_devices)
+    fetch = partial(session.call, operations.conversations, of_devices=of_devices)
+    found, more = page_by_time(fetch, lambda info: info["updated_ms"], before=before, limit=limit)
     names = _names(session)
 
     def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
@@ -244,6 +248,8 @@ def conversations(
         )
 
     session.rows(found, row, empty="no conversations")
+    if more:
+        note_shortened(len(found), "conversation", same_command(before=more))
 
 
 def turns(
@@ -478,6 +484,7 @@ def list_tasks(
         Option(metavar="STATE", help="Only tasks in this state: " + ", ".join(STATES) + "."),
     ] = None,
     limit: Annotated[int, Option(min=1, max=10_000, help="Maximum number of tasks.")] = 20,
+    before: Before = None,
 ) -> None:
     """List tasks, newest first.
 
@@ -486,7 +493,8 @@ def list_tasks(
     from sync.tasks.device_context import DeviceContext
 
     a2a = None if state is None else _a2a(state)
-    tasks = session.call(operations.list_, state=a2a, limit=limit)
+    fetch = partial(session.call, operations.list_, state=a2a)
+    tasks, more = page_by_time(fetch, lambda task: task["created_ms"], before=before, limit=limit)
     names = _names(session)
 
     def row(task: TaskInfo) -> tuple[str, ...]:
@@ -502,6 +510,8 @@ def list_tasks(
         return task["id"][:8], when, word, _agent_of(task, names), name, text
 
     session.rows(tasks, row, empty="no tasks")
+    if more:
+        note_shortened(len(tasks), "task", same_command(before=more))
 
 
 def watch(session: Session, task_id: TaskId) -> None:

@@ -60,7 +60,7 @@ def _print_next_steps(trusted: TrustedInfo) -> None:
         who += f" --tag {shlex.quote(trusted.tags[0])}"
     if not trusted.allow:
         output.hint(f"to allow tasks for every agent: akshi-node trust add {who} --allow 'a2a:*'")
-        output.hint(f"to share every journal: akshi-node trust add {who} --allow 'journal:*'")
+        output.hint(f"to share a journal: akshi-node trust add {who} --allow journal:NAME")
     if not trusted.caps and any(right.startswith("a2a:") for right in trusted.allow):
         output.hint(
             "its tasks may not use any capability yet; to allow one:"

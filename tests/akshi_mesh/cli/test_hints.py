@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 from akshi_mesh.cli import output
-from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.commands import app
 from akshi_mesh.program.main import main
 from identity.cid import wasm_cid
+from sandbox.formats.hints import run_on
 from tests.cli.runner import run, running_node
 from tests.promises import world
 from tests.reference.cli import commands
@@ -127,6 +127,7 @@ def test_hint_collector_finds_plain_and_f_strings_but_not_docstrings() -> None:
         ("no answer; there: akshi-node trust add X", "no answer; there: akshi-node trust add X"),
         ("on the other machine: akshi-node run", "on the other machine: akshi-node run"),
         ("on did:key:z6Mk, run: akshi-node stop", "on did:key:z6Mk, run: akshi-node stop"),
+        (f"{run_on(', '.join(['n' * 64] * 5))} akshi-node stop",) * 2,
         ("on this node, run: akshi-node stop", None),
         ("there: akshi-node run; and: akshi-node stop",) * 2,
         ("akshi-node stop, then: akshi-node run", None),
@@ -223,7 +224,7 @@ RUNNING = {  # in this order
     "trust add DID --address HOST:PORT": f"trust add {STRANGER} --address 127.0.0.1:9",
     "trust add X --address HOST:PORT": f"trust add {STRANGER} --address 127.0.0.1:9",
     "trust add X --allow 'a2a:*'": f"trust add {STRANGER} --allow 'a2a:*'",
-    "trust add X --allow 'journal:*'": f"trust add {STRANGER} --allow 'journal:*'",
+    "trust add X --allow journal:NAME": f"trust add {STRANGER} --allow journal:NAME",
     "trust add X --allow a2a:X": f"trust add {STRANGER} --allow a2a:echo",
     "trust add X --allow journal:X": f"trust add {STRANGER} --allow journal:notes",
     "trust add X --cap CAP": f"trust add {STRANGER} --cap journal",
@@ -237,7 +238,6 @@ RUNNING = {  # in this order
     "journal list": "journal list",
     "journal read X": "journal read notes",
     "journal verify X": "journal verify notes",
-    "journal read X --after X": "journal read notes --after {after}",
     "mcp list": "mcp list",
     "peers": "peers",
     "peers brokers": "peers brokers",
@@ -556,10 +556,7 @@ def test_hinted_commands_work_on_running_node() -> None:
             task = node.ask("self/scribe", "buy milk")["id"][:8]
             for _ in range(2):
                 node.must("journal", "append", "notes", "a line")
-            after = node.process.client.call(journals.read, "notes", limit=1)["after"]
-            failed = [
-                paste(node.home, text.format(task=task, after=after)) for text in RUNNING.values()
-            ]
+            failed = [paste(node.home, text.format(task=task)) for text in RUNNING.values()]
     assert "".join(failed) == ""
 
 

@@ -1,0 +1,70 @@
+"""A shortened list says so on stderr, and its hints lead to every remaining item."""
+
+import random
+import shlex
+
+import pytest
+
+from akshi_mesh.cli.shortened import page_by_time
+from akshi_mesh.features.journal import operations as journal
+from tests.promises import world
+
+pytestmark = pytest.mark.slow("processes")
+
+
+@pytest.fixture(scope="module")
+def node():
+    with world.directory() as path:
+        ann = world.node(path, "ann", world.agent("echo", "echo"))
+        with world.running(ann):
+            ann.process.client.call(journal.append_batch, "log", [f"a {n}" for n in range(6)])
+            for number in range(5):
+                ann.must("task", "send", "self/echo", "hi", "--conversation", f"c{number}")
+            yield ann
+
+
+def pages(node, command: str) -> list[list[dict]]:
+    """Run `command`, and then each command that the previous one suggests."""
+    said = node.must(*shlex.split(command))
+    hint = said.err.partition("hint: akshi-node ")[2]
+    assert bool(hint) == ("there are more" in said.err)
+    return [said.objects, *(pages(node, hint) if hint else [])]
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["journal read log", "task list --state completed", "task conversations", "audit tail"],
+)
+def test_hints_lead_to_each_item_once(node, command: str) -> None:
+    (whole,) = pages(node, f"{command} --json --limit 100")
+    parts = pages(node, f"{command} --json --limit 2")
+    assert len(parts) == (len(whole) + 1) // 2 > 1
+    assert sorted(str(row) for part in parts for row in part) == sorted(map(str, whole))
+
+
+@pytest.mark.parametrize("command", ["search log 'a b' -n", "read log --last"])
+def test_hint_leads_to_the_whole_list(node, command: str) -> None:
+    assert list(map(len, pages(node, f"--json journal {command} 2"))) == [2, 6]
+    assert list(map(len, pages(node, f"--json journal {command} 6"))) == [6]
+
+
+@pytest.mark.parametrize("command", ["task list", "spend payments"])
+def test_invalid_cursor_is_a_usage_error(node, command: str) -> None:
+    assert node.type(*command.split(), "--before", "yesterday").code == 2
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_page_by_time_keeps_rows_with_equal_times(seed: int) -> None:
+    chance = random.Random(seed)
+    rows = sorted(((chance.randrange(9), number) for number in range(30)), reverse=True)
+
+    def fetch(before_ms, limit):
+        return [row for row in rows if before_ms is None or row[0] < before_ms][: min(limit, 12)]
+
+    found = []
+    cursor = None
+    while cursor or not found:
+        limit = chance.randint(1, 12)
+        page, cursor = page_by_time(fetch, lambda row: row[0], before=cursor, limit=limit)
+        found += page
+    assert found == rows
