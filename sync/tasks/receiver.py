@@ -186,6 +186,9 @@ class TaskReceiver:
         self._add(row)
         self.devices.keep_opening(row, now)
         self._acknowledge(envelope, Disposition.ACCEPTED, "", now)
+        if row.peer != self._me and self._store.running.hold_if_lost(row.id, envelope.issued_ms):
+            self.hold(row.id)
+            return self.notify_if_held(row.id, now)
         return self._fill_slots(agent, now)
 
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:

@@ -24,6 +24,7 @@ TRACES_BYTES_MAX.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 from sync.errors import TooManyCalls
@@ -55,6 +56,7 @@ SCHEMA: Final = (
         trace BLOB NOT NULL  -- empty if the task must not be recorded
     ) STRICT
     """,
+    "CREATE TABLE IF NOT EXISTS tasks_restores (restored_ms INTEGER NOT NULL) STRICT",
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000
@@ -67,6 +69,7 @@ OLD_UPLOADS_MARK: Final = -1
 DEATHS_MAX: Final = 2
 DIED: Final = "the node crashed twice while the task ran, and the task made no progress in between"
 STOPPED: Final = "it was running when its owner stopped the node"
+MAY_REPEAT: Final = "it was sent before the node was restored, so it may have run already"
 TRACES_MAX: Final = 1_000
 TRACES_BYTES_MAX: Final = 32 << 20
 _SLACK: Final = 32  # delete several recordings at once, not one per task
@@ -83,8 +86,8 @@ class StoredCall:
 class RunningTasks:
     """Storage for running and paused tasks, and for the logs needed to replay them after a crash.
 
-    `load`, `interrupt` and `hold_unfinished` open their own transaction. Other methods use the
-    caller's.
+    `load`, `interrupt`, `hold_unfinished` and `hold_sent_before` open their own transaction. Other
+    methods use the caller's.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -167,6 +170,25 @@ class RunningTasks:
             )
             self._stop_jobs()
         return len(self.waiting())
+
+    def hold_sent_before(self, restored_ms: int) -> None:
+        """From the next start, pause each arriving task that a peer sent before `restored_ms`."""
+        with self._db.transaction():
+            self._db.execute("INSERT INTO tasks_restores VALUES (?)", (restored_ms,))
+
+    def hold_if_lost(self, task_id: bytes, sent_ms: int) -> bool:
+        """Pause a new task if `hold_sent_before` applies to it. Return whether it does."""
+        if sent_ms >= self._restored_ms:
+            return False
+        sql = "REPLACE INTO tasks_running VALUES (?, 0, 0, 0, ?)"
+        self._db.execute(sql, (task_id, MAY_REPEAT))
+        self._held[task_id] = MAY_REPEAT
+        return True
+
+    @cached_property
+    def _restored_ms(self) -> int:
+        rows = self._db.rows("SELECT restored_ms FROM tasks_restores")
+        return max((restored_ms for (restored_ms,) in rows), default=0)
 
     def _stop_jobs(self) -> None:
         """Mark all unfinished workspace jobs as stopped. See sandbox/agents/job_mark.py."""

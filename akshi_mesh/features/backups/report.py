@@ -8,6 +8,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups.installing import Restored, RestoredFolder
+from akshi_mesh.features.backups.lost_tasks import REPEAT_NOTE
 from akshi_mesh.features.backups.placing import why_occupied, why_unsafe
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
@@ -29,6 +30,7 @@ def report_restore(session: Session, restored: Restored) -> None:
             f"paused {output.plural(restored.tasks_held, 'task')} that may have continued after "
             "the backup"
         )
+    output.note(REPEAT_NOTE)
     for note in restored.notes:
         output.note(note)
     for folder in restored.folders:

@@ -27,6 +27,7 @@ from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
 from akshi_mesh.features.backups.installing import RestoreOptions
+from akshi_mesh.features.backups.lost_tasks import offer_to_hold
 from akshi_mesh.features.backups.report import report_restore
 from akshi_mesh.features.backups.settings import CopySettings
 from akshi_mesh.features.channels import operations as channel_operations
@@ -105,6 +106,8 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
+    if not yes:
+        offer_to_hold(home)
     _offer_start(restored, yes=yes)
 
 

@@ -1,5 +1,8 @@
 """A node whose store is behind its peers, after a power loss or a restored backup."""
 
+import pytest
+
+from sync.tasks.running import MAY_REPEAT
 from sync.tasks.states import TaskState
 from tests.sync.task_nodes import Clock, Node, deliver, linked, ready, unlinked
 
@@ -33,3 +36,27 @@ def test_result_lost_by_the_sender_is_resent() -> None:
 
     assert ann.tasks.views.get(task_id, "sent").state is TaskState.COMPLETED
     assert bob.begun == [task_id], "done once"
+
+
+@pytest.mark.parametrize("holds", [False, True])
+def test_task_lost_in_a_restore_is_held_on_request_and_later_tasks_run(holds: bool) -> None:
+    clock = Clock()
+    ann, bob = Node("ann", clock), Node("bob", clock)
+    image = bob.db.image()
+    linked(ann, bob)
+    lost = ann.submit(bob)
+    deliver(ann, bob)
+    unlinked(ann, bob)
+    clock.mono_s += 60.0
+    bob.db.restore(image)
+    if holds:
+        bob.store.running.hold_sent_before(clock.now.wall_ms)
+    bob.restart()
+    ready(bob)
+    linked(ann, bob)
+    later = ann.submit(bob)
+    deliver(ann, bob)
+    bob.finish_all()
+
+    assert bob.begun == ([later] if holds else [lost, later])
+    assert bob.store.running.load() == ({lost: MAY_REPEAT} if holds else {})

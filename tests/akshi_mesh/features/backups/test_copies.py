@@ -113,6 +113,7 @@ def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):
                 terminal.say("y", at="Do you still have the phone")
                 terminal.see(str(notes))
                 terminal.say("", at="Restore the folders there?")
+                terminal.say("", at="Pause the tasks")
                 terminal.say("", at="Start it now?")
                 terminal.see("starting the node")
                 terminal.press("n\r")  # no service
