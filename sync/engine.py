@@ -476,6 +476,7 @@ class SyncEngine:
                 holes=Feature.JOURNAL_HOLES.wire_name in event.hello.features,
                 members=Feature.MEMBER_JOURNALS.wire_name in event.hello.features,
                 devices=Feature.DEVICE_JOURNALS.wire_name in event.hello.features,
+                ranges=Feature.JOURNAL_RANGES.wire_name in event.hello.features,
                 mutual=event.hello.reads_mutual,
             )
             self.after_commit(self.journals.handle(supports, now))

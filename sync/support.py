@@ -38,6 +38,7 @@ class Feature(Enum):
     AGENT_ENTRIES = ("agent-entries", "exchange the journal entries of agents")
     DEVICE_JOURNALS = ("device-journals", "join a journal that all your devices share")
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
+    JOURNAL_RANGES = ("journal-ranges", "store journal entries from more than 4,096 runs of a node")
     LONG_TASKS = ("long-tasks", "accept a task that lasts more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")
     WIDE_CIRCUITS = ("wide-circuits", "relay large files quickly between two other nodes")

@@ -8,12 +8,12 @@
 state, and `push_tree.py` maps the Plumtree protocol to this code.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
-transaction on each side. Reconciliation costs a 38-byte digest, 32 bytes per log, and 30 bytes per
-request. Only links, requests and fork searches are not persisted, and all are bounded.
+transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a log, and 30 bytes
+per request. Only links, requests and searches are not persisted, and all are bounded.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final, assert_never
 
@@ -41,6 +41,7 @@ from sync.journal.messages import (
 )
 from sync.journal.progress import Backlog
 from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
+from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import (
     Diverges,
     EntryReceiver,
@@ -53,19 +54,16 @@ from sync.journal.receiver import (
 from sync.journal.retention import JournalRetention
 from sync.journal.sharing import (
     CHANGED_MAX,
-    FIRST_LOG,
     KNOWN_MAX,
-    LAST_LOG,
     JournalLink,
     LinkBudget,
     Sharing,
-    digest,
     parts,
     remember,
     rows_to_send,
-    tag,
 )
 from sync.journal.store import JournalStore, Log
+from sync.journal.summaries import FIRST_LOG, LAST_LOG, tag
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
 from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
@@ -79,7 +77,7 @@ HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
 # The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
-# peer, and a single peer can create 16,384 logs.
+# peer, and a single peer can create thousands of authors.
 BACKLOG_LOGS_MAX: Final = 2_048
 
 
@@ -118,6 +116,7 @@ class JournalEngine(JournalWriter):
         # Called when a peer changes its own announcement. It must not use the engine.
         self.on_device_offer: Hook[[], None] = Hook(lambda: None)
         self._wants = Wants()
+        self._ranges = RangeSearch(self._sharing, random)
         self._former: dict[bytes, JournalLink] = {}  # for `backlog`; the oldest comes first
         self._search = ForkSearch(store, network=network)
         self._deadline: float | None = None  # cached, since it is read after every commit
@@ -154,7 +153,7 @@ class JournalEngine(JournalWriter):
                 self._reconcile_soon(peer, now)
                 return []
             case Received(peer, body):
-                self._sharing.refresh(beyond=CHANGED_MAX)
+                self._sharing.logs.refresh(beyond=CHANGED_MAX)
                 return self._received(peer, body, now)
             case PeerSupports():
                 return self._on_supports(event)
@@ -174,6 +173,7 @@ class JournalEngine(JournalWriter):
             if link.reconcile_at <= now.mono_s:
                 link.reconcile_at = self._next_reconcile(now)
                 link.renew_budget(now.mono_s)
+                effects += self._ranges.retry(link, now)
                 if link.names_owed and link.theirs is not None:
                     effects += self._on_names(link, tuple(link.theirs))
                 elif link.theirs is None:
@@ -241,7 +241,7 @@ class JournalEngine(JournalWriter):
         else:
             entries = max(progress.unconfirmed(sharing.own_rows(link)), progress.last_unconfirmed)
         # Digests omit the refused logs, but the peer is still missing their entries.
-        entries += progress.unconfirmed(sharing.refused_own_rows(link))
+        entries += sharing.refused_entries(link)
         return Backlog(entries, progress.compared_ms, unaccepted, refused)
 
     def ask_progress(self, peer: bytes, now: Moment) -> list[Effect]:
@@ -309,12 +309,14 @@ class JournalEngine(JournalWriter):
         self._sharing.tree.forget()
         self._wants.lost(peer)
         self._search.lost(peer)
+        self._ranges.end(peer)
 
     def _on_supports(self, supports: PeerSupports) -> list[Effect]:
         link = self._sharing.links.get(supports.peer)
         if link is None:
             return []
         link.reads_holes = supports.holes
+        link.reads_ranges = supports.ranges
         link.reads_members = supports.members
         link.reads_mutual = supports.mutual
         if supports.windows:
@@ -343,7 +345,7 @@ class JournalEngine(JournalWriter):
         link.is_level = False
         if link.theirs is None or not link.reads_members or self._wants.is_asking(peer):
             return []  # a digest will be sent anyway, or is certain to differ
-        mine = digest(self._sharing.rows(link))
+        mine = self._sharing.rows(link).digest()
         return [link.send_effect(messages.Digest(mine, wants_answer=True))]
 
     def _next_reconcile(self, now: Moment) -> float:
@@ -389,9 +391,13 @@ class JournalEngine(JournalWriter):
                 return self._on_probe(link, log_id, index)
             case messages.Leaf():
                 return self._on_leaf(link, message, now)
-            case messages.Refuse(journal, author):
-                remember(link.refused, (journal, author))
+            case messages.Refuse():
+                link.note_refusal(message)
                 return []
+            case messages.AskRange():
+                return self._ranges.on_request(link, message) + self._ask(now)
+            case messages.RangeReply():
+                return self._on_rows(link, self._ranges.on_reply(link, message, now), now)
 
     def _on_names(self, link: JournalLink, names: tuple[str, ...]) -> list[Effect]:
         first = link.theirs is None
@@ -411,7 +417,7 @@ class JournalEngine(JournalWriter):
             link.budget.names_answered = True
             link.mine = mine
             effects.append(self._sharing.send_names(link))
-        return [*effects, link.send_effect(messages.Digest(digest(self._sharing.rows(link))))]
+        return [*effects, link.send_effect(messages.Digest(self._sharing.rows(link).digest()))]
 
     def _periodic_digest(self, link: JournalLink, now: Moment) -> Effect:
         """Build a digest, which requests a response if the peer has unconfirmed entries.
@@ -419,7 +425,7 @@ class JournalEngine(JournalWriter):
         A peer does not otherwise respond to a digest that matches its own.
         """
         rows = self._sharing.rows(link)
-        mine = digest(rows)
+        mine = rows.digest()
         link.progress.last_unconfirmed = link.progress.unconfirmed(rows)
         if not (link.reads_members and link.progress.last_unconfirmed):
             return link.send_effect(messages.Digest(mine))
@@ -430,9 +436,10 @@ class JournalEngine(JournalWriter):
         if not link.may_look(link.rows):
             return []
         rows = self._sharing.rows(link)
-        mine = digest(rows)
+        mine = rows.digest()
         if mine == theirs.digest:
             link.is_level = True
+            self._ranges.end(link.peer)
             link.progress.confirm_all(rows, now.wall_ms)
             if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately
                 for row in rows:
@@ -441,41 +448,55 @@ class JournalEngine(JournalWriter):
             link.reconcile_at = self._next_reconcile(now)
             return [link.send_effect(messages.Digest(mine))] if theirs.wants_answer else []
         link.progress.answered(theirs.digest, now.wall_ms)
+        if self._ranges.begin(link, rows):
+            return self._ask(now)
         # Only the side with the lower key sends its rows, to avoid exchanging them twice.
         if self._me > link.peer:
             return [link.send_effect(messages.Digest(mine))]
-        return [link.send_effect(have) for have in parts(rows)]
+        return [link.send_effect(have) for have in parts(list(rows))]
 
     def _on_have(self, link: JournalLink, have: messages.Have, now: Moment) -> list[Effect]:
+        if have.bounds is not None and have.bounds[0] == have.bounds[1] and not have.rows:
+            if self._wants.is_asked(have.bounds[0], link.peer):  # see `Sharing.decline`
+                self._wants.failed(have.bounds[0], link.peer)
+            return self._ask(now)
         if not link.shared or not link.may_look(len(have.rows)):
             return []
-        effects: list[Effect] = []
-        same: set[Row] = set()
         for row in have.rows:
             link.note_size(row.log, row.size)
-            link.progress.confirm(row.log, row.size, now.wall_ms)
-        if have.bounds is not None:
-            mine = self._sharing.rows_within(link, *have.bounds)
-            link.budget.looked += len(mine)
-            same = set(have.rows).intersection(mine)
-            for absent in {row.log for row in mine} - {row.log for row in have.rows}:
-                link.progress.confirm(absent, 0, now.wall_ms)
-            ahead = tuple(rows_to_send(mine, have))
-            if ahead:
-                effects.append(link.send_effect(messages.Have(ahead, None)))
-        for row in have.rows:
-            if row in same:
-                continue
+        if have.bounds is None:
+            for row in have.rows:
+                link.progress.confirm(row.log, row.size, now.wall_ms)
+            return self._on_rows(link, have.rows, now, prunes=True)
+        mine = self._sharing.rows_within(link, *have.bounds)
+        link.budget.looked += len(mine)
+        link.progress.confirm_listed(have.bounds, have.rows, mine, now.wall_ms)
+        effects: list[Effect] = []
+        if not self._ranges.begin(link, mine) and (ahead := rows_to_send(mine, have)):
+            effects.append(link.send_effect(messages.Have(tuple(ahead), None)))
+        return effects + self._on_rows(link, mine.differing(have.rows), now)
+
+    def _on_rows(
+        self, link: JournalLink, rows: Iterable[Row], now: Moment, *, prunes: bool = False
+    ) -> list[Effect]:
+        """Compare a peer's `rows` with the stored logs, and request what is missing."""
+        effects: list[Effect] = []
+        stored = []
+        for row in rows if link.shared else ():
             log = self.store.shared_log(row.log, link.shared)
             if log is None:
                 # Request even an empty log: a fork at its first entry has a proof.
                 self._wants.note(row.log, link.peer, max(row.size, 1))
-            else:
-                pushed = link.pushed.get(log.id, math.inf)
-                if have.bounds is None and pushed <= row.size <= log.size:
-                    # PRUNE: the peer got these entries from another node first.
-                    self._sharing.set_eager(link, log, is_eager=False)
-                effects += self._compare(link, log, row, now)
+                continue
+            if prunes and link.pushed.get(log.id, math.inf) <= row.size <= log.size:
+                # PRUNE: the peer got these entries from another node first.
+                self._sharing.set_eager(link, log, is_eager=False)
+            effects += self._compare(link, log, row, now)
+            stored.append(log.name)
+        former_writers = len(link.former_writers)
+        effects += self._sharing.note_listed(link, stored)
+        if len(link.former_writers) > former_writers:
+            self._reconcile_soon(link.peer, now)
         return effects + self._ask(now)
 
     def _compare(self, link: JournalLink, log: Log, row: Row, now: Moment) -> list[Effect]:
@@ -509,7 +530,7 @@ class JournalEngine(JournalWriter):
     def _on_want(self, link: JournalLink, want: messages.Want) -> list[Effect]:
         log = self.store.log(want.log)
         if log is None or not self._sharing.is_shared(link, log.name):
-            return []
+            return [] if log is None or want.fills_hole else self._sharing.decline(link, log.name)
         start = want.start
         if want.until is not None:
             start = max(start, link.answered.get(log.id, 0))
@@ -525,6 +546,8 @@ class JournalEngine(JournalWriter):
         if stretch is None or (stretch.base is not None and not link.reads_holes):
             # For a forked log, this node may have only the proof.
             return [] if log.frozen_at is None else [self._sharing.send_proof(link, log)]
+        if want.fills_hole and not stretch.entries:
+            return []
         bare = messages.Entries(log.id, start, stretch.entries, stretch.checkpoint, stretch.proof)
         entries = self._sharing.vouched(link, log.name.author, bare, again=want.needs_attestation)
         if stretch.base is not None:
@@ -566,7 +589,7 @@ class JournalEngine(JournalWriter):
                 self._wants.skip(message.log)
                 return [EntryNotKept(link.peer, why), *self._ask(now)]
             case NotAdmitted(name):
-                return self._not_admitted(link, message, name)
+                return self._not_admitted(link, message, name) + self._ask(now)
             case Diverges(log):
                 self._wants.failed(log.id, link.peer)
                 probe = self._search.begin(
@@ -594,7 +617,7 @@ class JournalEngine(JournalWriter):
             return [link.send_effect(messages.Want(message.log, start, needs_attestation=True))]
         if not remember(link.refusals_sent, key):
             return []
-        return [link.send_effect(messages.Refuse(*key))]
+        return [self._sharing.refusal(link, name)]
 
     def _stored(
         self,
@@ -704,7 +727,7 @@ class JournalEngine(JournalWriter):
             start = 0 if log is None else log.size
             want = messages.Want(log_id, start, needs_attestation=log is None)
             effects.append(links[peer].send_effect(want))
-        return effects
+        return effects + self._ranges.requests(self._wants.held_by, now)
 
 
 def _held(log: Log) -> int:

@@ -11,6 +11,8 @@ Each message is a CBOR map with one valid encoding:
     Leaf     that leaf, with its path to a signed root
     Refuse   this node stores no entries of this author in this journal
 
+With many logs, `AskRange` and `RangeReply` take the place of `Have` (see `ranges.py`).
+
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
 
@@ -42,6 +44,11 @@ TAG_BYTES: Final = 8
 SIZE_BYTES: Final = 8
 ROW_BYTES: Final = LOG_ID_BYTES + SIZE_BYTES + TAG_BYTES
 ROWS_MAX: Final = 1_000  # rows per message
+RANGE_PARTS: Final = 16  # one for each value of the next hex digit of a log ID
+RANGE_DEPTH_MAX: Final = 8  # enough for billions of logs
+RANGE_ROWS_MAX: Final = 256  # 8 KB
+SALT_BYTES: Final = 8
+FINGERPRINT_BYTES: Final = 8
 SIGNED_BYTES_MAX: Final = 8 * 1024  # a checkpoint or a fork proof
 # Small enough for the largest batch, a proof and an attestation to fit in one message.
 ATTESTATION_BYTES_MAX: Final = 2 * 1024
@@ -54,7 +61,7 @@ class Row:
     log: bytes
     size: int
     tag: bytes
-    # Precomputed, because each comparison needs it for up to 16,384 logs per node.
+    # Precomputed, because each comparison needs it for every log.
     packed: bytes = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -150,6 +157,7 @@ class Want(Record):
     start: Annotated[Size, 2]
     needs_attestation: Annotated[bool, 3, OPTIONAL] = False
     until: Annotated[Size | None, 4] = None
+    fills_hole: Annotated[bool, 5, OPTIONAL] = False  # so a response without entries is useless
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,14 +232,51 @@ class Leaf(Record):
 class Refuse(Record):
     journal: Annotated[str, 1]
     author: Annotated[bytes, 2, Length(KEY_BYTES)]
+    held: Annotated[Size | None, 3] = None  # entries that were stored while the author was admitted
 
     def check(self) -> None:
         check_name(self.journal)
 
 
-Message: TypeAlias = Names | Digest | Have | Want | Entries | Probe | Leaf | Refuse
+@dataclass(frozen=True, slots=True)
+class AskRange(Record):
+    """A request to summarize the logs whose IDs start with the `depth` hex digits of `prefix`."""
+
+    salt: Annotated[bytes, 1, Length(SALT_BYTES)]
+    depth: Annotated[int, 2, Between(0, RANGE_DEPTH_MAX)]
+    prefix: Annotated[Size, 3]
+    count: Annotated[Size, 4]  # the sender's own logs in the range
+    invites: Annotated[bool, 5, OPTIONAL] = False  # the receiver should search too
+
+    def check(self) -> None:
+        if self.prefix >= RANGE_PARTS**self.depth:
+            raise JournalError("the prefix of a range of logs has more digits than its depth")
+
+
+@dataclass(frozen=True, slots=True)
+class RangeReply(Record):
+    """The fingerprints of the parts of a requested range, or else all of its rows."""
+
+    salt: Annotated[bytes, 1, Length(SALT_BYTES)]
+    fingerprints: Annotated[
+        tuple[bytes, ...], 2, OPTIONAL, Packed(FINGERPRINT_BYTES), Length(0, RANGE_PARTS)
+    ] = ()
+    packed_rows: Annotated[bytes, 3, OPTIONAL, Length(0, RANGE_ROWS_MAX * ROW_BYTES)] = b""
+
+    @property
+    def rows(self) -> tuple[Row, ...]:
+        return _rows(self.packed_rows)
+
+    def check(self) -> None:
+        if len(self.fingerprints) not in ((0,) if self.rows else (0, RANGE_PARTS)):
+            raise JournalError(f"a range of logs must have either rows or {RANGE_PARTS} hashes")
+
+
+Message: TypeAlias = (
+    Names | Digest | Have | Want | Entries | Probe | Leaf | Refuse | AskRange | RangeReply
+)
 # A message type's position in this tuple is its wire code.
-_KINDS: Final = (Names, Digest, Have, Want, Entries, Probe, Leaf, Refuse)
+_KINDS: Final = (Names, Digest, Have, Want, Entries, Probe, Leaf, Refuse, AskRange, RangeReply)
 
 
 def encode(message: Message) -> bytes:
@@ -293,6 +338,7 @@ class PeerSupports:
     members: bool = False
     devices: bool = False
     mutual: bool = True  # reads attestations that the agent has countersigned
+    ranges: bool = False
 
 
 @dataclass(frozen=True, slots=True)

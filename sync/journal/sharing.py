@@ -1,24 +1,22 @@
 """Share journals with each connected peer, within per-peer work limits.
 
-Two nodes compare a digest of all shared logs. If it differs, they compare one row for each log. New
-entries are sent along a tree (`push_tree.py`) immediately.
+Two nodes compare a digest of all shared logs. If it differs, they compare one row for each log, or
+ranges of logs if there are many (`ranges.py`). New entries are sent along a tree (`push_tree.py`)
+immediately.
 """
 
-import hashlib
 import math
-from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from sync.hook import Hook
 from sync.journal import messages
-from sync.journal.entry import LOG_ID_BYTES, LogName
+from sync.journal.entry import LOG_ID_BYTES, SIZE_MAX, LogName
 from sync.journal.members import MemberPolicy
 from sync.journal.messages import (
     NAMES_MAX,
     ROWS_MAX,
-    TAG_BYTES,
     Effect,
     ForkFound,
     Have,
@@ -30,7 +28,8 @@ from sync.journal.messages import (
 from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
-from sync.journal.store import JournalStore, Log, LogState
+from sync.journal.store import JournalStore, Log
+from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogTable, Source, Summary, tag
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
 KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
@@ -43,9 +42,6 @@ PROBES_MAX: Final = 128  # leaves sent per peer in each BUDGET_S period
 LOOKED_MAX: Final = 16_384
 LOOK_ROWS: Final = 64  # the fixed cost of one comparison, in rows
 CHANGED_MAX: Final = 256  # changed logs that may be left unread until the next comparison
-_Listed = tuple[Row, tuple[str, bytes], Writer]
-FIRST_LOG = bytes(LOG_ID_BYTES)
-LAST_LOG = b"\xff" * LOG_ID_BYTES
 
 
 class Sharing:
@@ -62,51 +58,13 @@ class Sharing:
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
-        # A cache of all logs, sorted by ID, each with (journal, node) and (journal, author). A peer
-        # can create 16,384 logs, which would take 0.15 s to read from the database.
-        self._ids: list[bytes] = []
-        self._logs: list[_Listed] = []
-        self._ids_of: dict[tuple[str, bytes], set[bytes]] = {}  # by journal and node
-        self._member_nodes: set[bytes] = set()  # nodes whose membership is stored
-        self._whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
-        store.watch_states()
-        self.refresh()
-
-    def refresh(self, *, beyond: int = 0) -> None:
-        """Reload the cached summaries of the journal logs that have changed.
-
-        Do nothing unless more than `beyond` logs have changed.
-        """
-        if len(self._store.changed) <= beyond:
-            return
-        for key, state in sorted(self._store.changed_states().items()):
-            place = self._between(key, key)
-            for _, source, _ in self._logs[place]:
-                self._ids_of[source].discard(key)
-            self._whole_from.pop(key, None)
-            if state is None:
-                del self._ids[place], self._logs[place]
-            else:
-                if state.whole_from:
-                    self._whole_from[key] = state.whole_from
-                row = Row(key, state.size, tag(state))
-                node = state.vouched_by or state.author
-                self._ids[place] = [key]
-                self._logs[place] = [(row, (state.journal, node), (state.journal, state.author))]
-                self._ids_of.setdefault((state.journal, node), set()).add(key)
-                if state.is_of_member:
-                    self._member_nodes.add(node)
-                else:
-                    self._member_nodes.discard(node)
+        self.logs = LogTable(store)
 
     @property
     def log_count(self) -> int:
         """The number of logs that this node stores, in all journals."""
-        self.refresh()
-        return len(self._ids)
-
-    def _between(self, first: bytes, last: bytes) -> slice:
-        return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))
+        self.logs.refresh()
+        return self.logs.count
 
     def names(self, peer: bytes, also: Iterable[str] = ()) -> tuple[str, ...]:
         """Return the names of the journals shared with `peer`, as many as fit in one message.
@@ -125,6 +83,7 @@ class Sharing:
         """
         link.refusals_sent.clear()
         link.asked.clear()
+        link.former_writers = dict.fromkeys(link.former_writers, True)
         only_own = tuple(name for name in link.mine if self._members.is_write_only(link.peer, name))
         link.only_mine = frozenset(only_own)
         return link.send_effect(messages.Names(link.mine, only_own, self.names_for_devices(link)))
@@ -143,76 +102,115 @@ class Sharing:
         shared = self.device_journals(link.peer) if link.reads_devices else ()
         return tuple(name for name in link.mine if name in shared)
 
-    def rows(self, link: "JournalLink") -> list[Row]:
+    def rows(self, link: "JournalLink") -> Summary:
         """Return a summary row for each log shared over this link, sorted by log ID."""
         rows = self.rows_within(link, FIRST_LOG, LAST_LOG)
         link.rows = len(rows)
         return rows
 
-    def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
+    def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> Summary:
         """Summarize the logs shared over `link` with IDs from `first` to `last` inclusive."""
-        self.refresh()
-        return self._summarize(link, self._carried(link, first, last))
-
-    def own_rows(self, link: "JournalLink") -> list[Row]:
-        """Summarize the logs of this node and its agents that are shared over `link`."""
-        journals = [name for name in link.shared if self._carries(link, name, self._me)]
-        return self._summarize(link, self._own_logs(journals))
-
-    def _summarize(self, link: "JournalLink", logs: list[_Listed]) -> list[Row]:
-        """Return the rows of the `logs` that both sides of `link` accept."""
+        self.logs.refresh()
         shared = link.shared
-        members = self._member_nodes
-        sources = {source for _, source, _ in logs}
+        if shared <= link.only_mine | link.only_theirs:
+            # A keeper stores thousands of nodes' logs, so do not scan them for a write-only link.
+            sources = {*self.own_sources(shared), *self.logs.written_on(link.peer, shared)}
+        else:
+            sources = self.logs.sources(first, last)
+        return self._summarize(link, sources, first, last)
+
+    def own_rows(self, link: "JournalLink") -> Summary:
+        """Summarize the logs of this node and its agents that are shared over `link`."""
+        return self._summarize(link, self.own_sources(link.shared), FIRST_LOG, LAST_LOG)
+
+    def own_sources(self, journals: Iterable[str]) -> dict[Source, int]:
+        """Return the number of logs that this node and each of its agents have in `journals`."""
+        self.logs.refresh()
+        return self.logs.written_on(self._me, journals)
+
+    def _summarize(
+        self, link: "JournalLink", sources: Collection[Source], first: bytes, last: bytes
+    ) -> Summary:
+        """Return the rows of those `sources` that both sides of `link` compare."""
+        shared = link.shared
+        members = self.logs.member_nodes
         admitted = {
-            source_key
-            for source_key in sources
-            if source_key[0] in shared
-            and (source_key[1] in members or self.admission.admits_node(*source_key))
+            (journal, node): node in members or self.admission.admits_node(journal, node)
+            for journal, node in {(source.journal, source.node) for source in sources}
+            if journal in shared and self._carries(link, journal, node)
         }
-        if link.refused:
-            logs = [log for log in logs if log[2] not in link.refused]
-        if link.refusals_sent and members:  # members' logs that we accept only from other peers
-            sent = link.refusals_sent
-            logs = [log for log in logs if log[2] not in sent or log[1][1] not in members]
-        if admitted != sources:
-            logs = [log for log in logs if log[1] in admitted]
-        rows = [row for row, _, _ in logs]
-        if self._whole_from and not link.reads_holes:
-            return [
-                row for row in rows if link.can_follow(row.log, self._whole_from.get(row.log, 0))
-            ]
+        compared = set()
+        for source in sources:
+            journal, author, node = source
+            writer = (journal, author)
+            if (journal, node) not in admitted or writer in link.refused:
+                continue
+            if writer in link.refusals_sent:  # a member's logs may be accepted from other peers
+                is_compared = admitted[journal, node] and node not in members
+            else:
+                is_compared = admitted[journal, node] or link.former_writers.get(writer, False)
+            if is_compared:
+                compared.add(source)
+        rows = self.logs.summary(compared, first, last)
+        gaps = self.logs.whole_from
+        if gaps and not link.reads_holes:
+            return Summary.of(row for row in rows if link.can_follow(row.log, gaps.get(row.log, 0)))
         return rows
 
-    def refused_own_rows(self, link: "JournalLink") -> list[Row]:
-        """Summarize the logs of this node and its agents that the peer has refused."""
-        logs = self._own_logs(link.shared.intersection(journal for journal, _ in link.refused))
-        return [row for row, _, writer in logs if writer in link.refused]
+    def refused_entries(self, link: "JournalLink") -> int:
+        """Count the entries of this node and its agents that the peer lacks and refuses."""
+        count = 0
+        for source in self._refused_sources(link, link.shared):
+            rows = self.logs.summary({source})
+            held = link.held.get((source.journal, source.author))
+            # After a restore, equal totals do not mean equal entries.
+            count += max(1, rows.entries - held) if held else link.progress.unconfirmed(rows)
+        return count
 
     def is_refused(self, link: "JournalLink", journal: str) -> bool:
         """Return whether the peer refuses this node's or its agents' entries in `journal`."""
-        logs = self._own_logs([journal]) if link.refused else []
-        return any(writer in link.refused for _, _, writer in logs)
+        return bool(self._refused_sources(link, [journal]))
 
-    def _own_logs(self, journals: Iterable[str]) -> list[_Listed]:
-        self.refresh()
-        keys = (key for journal in journals for key in self._ids_of.get((journal, self._me), ()))
-        return [self._logs[bisect_left(self._ids, key)] for key in keys]
+    def _refused_sources(self, link: "JournalLink", journals: Iterable[str]) -> list[Source]:
+        sources = self.own_sources(journals) if link.refused else {}
+        return [source for source in sources if (source.journal, source.author) in link.refused]
 
-    def _carried(self, link: "JournalLink", first: bytes, last: bytes) -> list[_Listed]:
-        """Return the logs with IDs from `first` to `last` that may be synced over `link`.
+    def refusal(self, link: "JournalLink", name: LogName) -> Effect:
+        """Build the message that refuses the author of the log `name`."""
+        held = 0
+        if link.reads_ranges and self._store.node_of(name.author) == link.peer:
+            self.logs.refresh()
+            held = self.logs.summary({Source(name.journal, name.author, link.peer)}).entries
+        refusal = messages.Refuse(name.journal, name.author, min(held, SIZE_MAX) or None)
+        return link.send_effect(refusal)
 
-        A node that only writes to a journal does not receive other nodes' logs of it.
+    def note_listed(self, link: "JournalLink", names: Iterable[LogName]) -> list[Effect]:
+        """Handle former writers among the stored logs `names`, which the peer has listed.
+
+        The peer still compares their logs, so digests can only match if this node does too.
         """
-        narrow = link.only_mine | link.only_theirs
-        if not link.shared <= narrow:
-            logs = self._logs[self._between(first, last)]
-            return [log for log in logs if self._carries(link, *log[1])] if narrow else logs
-        # A keeper stores thousands of nodes' logs, so avoid scanning them for a write-only link.
-        sources = [(name, node) for name in link.shared for node in (self._me, link.peer)]
-        ids = (self._ids_of.get(source, ()) for source in sources if self._carries(link, *source))
-        keys = sorted(key for some in ids for key in some if first <= key <= last)
-        return [self._logs[bisect_left(self._ids, key)] for key in keys]
+        effects = []
+        for writer, name in {(name.journal, name.author): name for name in names}.items():
+            if self.admission.passes_on(*writer):
+                continue
+            if not link.former_writers.setdefault(writer, True) or writer in link.refusals_sent:
+                effects.append(self.refusal(link, name))  # the first one may have been lost
+        return effects
+
+    def decline(self, link: "JournalLink", name: LogName) -> list[Effect]:
+        """Respond to a request for a stored log that is not shared over `link`.
+
+        If it was listed earlier, the peer must not wait for it, since there may be thousands more.
+        """
+        writer = (name.journal, name.author)
+        was_listed = writer in link.refused or writer in link.former_writers
+        if name.journal not in link.shared or not was_listed:
+            return []
+        effects: list[Effect] = [link.send_effect(Have((), (name.id, name.id)))]
+        if link.former_writers.get(writer) and not self.admission.passes_on(*writer):
+            link.former_writers[writer] = False
+            effects.append(self.refusal(link, name))
+        return effects
 
     def _carries(self, link: "JournalLink", journal: str, node: bytes) -> bool:
         is_mine = journal in link.only_mine
@@ -364,6 +362,7 @@ class LinkBudget:
     served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by batch
     probes: int = 0  # leaves that the peer has asked for
     looked: int = 0  # rows read or compared
+    examined: int = 0  # the same, for ranges of logs
     names_answered: bool = False
     # Writers for which the peer was already told that its push was redundant.
     repeated: dict[Writer, None] = field(default_factory=dict)
@@ -408,12 +407,16 @@ class JournalLink:
     # Author admission. The dicts are insertion-ordered sets, so the oldest key can be evicted.
     refused: dict[Writer, None] = field(default_factory=dict)  # writers that the peer refused
     refusals_sent: dict[Writer, None] = field(default_factory=dict)
+    held: dict[Writer, int] = field(default_factory=dict)  # entries it has of refused writers
+    # Stored writers that are no longer admitted but that the peer lists, and whether we list them.
+    former_writers: dict[Writer, bool] = field(default_factory=dict)
     asked: dict[Writer, None] = field(default_factory=dict)  # attestation requested
     attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
     # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
     reads_mutual: bool = True
     reads_members: bool = False  # supports memberships in entries, and `wants_answer`
 
+    reads_ranges: bool = False  # supports `AskRange`, `Want.fills_hole` and `Refuse.held`
     reads_holes: bool = False  # supports entries that start after a gap
     asked_holes: int = 0  # the ID of the last gap requested from the peer
 
@@ -444,6 +447,13 @@ class JournalLink:
             self.answered.clear()
         self.answered[answer.log] = answer.end
         return SendSync(self.peer, messages.encode(answer), is_answer=True)
+
+    def note_refusal(self, refusal: messages.Refuse) -> None:
+        writer = (refusal.journal, refusal.author)
+        remember(self.refused, writer)
+        self.held.pop(writer, None)
+        if refusal.held and len(self.held) < REFUSED_MAX:
+            self.held[writer] = refusal.held
 
     def can_follow(self, log: bytes, whole_from: int) -> bool:
         """Return whether the peer can sync from our copy of `log`, which may be missing entries.
@@ -500,23 +510,6 @@ def remember(table: dict[Writer, None], key: Writer) -> bool:
     return True
 
 
-def tag(log: Log | LogState) -> bytes:
-    """Return an 8-byte fingerprint of the log's content and fork state."""
-    previous = log.previous
-    if log.frozen_at is not None:
-        fork = b"disputed" if log.disputed else b"frozen"
-        return hashlib.sha256(fork + log.frozen_at.to_bytes(8) + log.root).digest()[:TAG_BYTES]
-    if previous is None:
-        return log.root[:TAG_BYTES]
-    before = previous.epoch + previous.size.to_bytes(8) + previous.root
-    return hashlib.sha256(log.root + before).digest()[:TAG_BYTES]
-
-
-def digest(rows: Iterable[Row]) -> bytes:
-    """Return one hash over the log summaries `rows`, which must be sorted by log ID."""
-    return hashlib.sha256(messages.pack_rows(rows)).digest()
-
-
 def parts(rows: Sequence[Row]) -> Iterator[Have]:
     """Split sorted log summaries into `Have` messages whose ranges together cover all log IDs."""
     first = FIRST_LOG
@@ -527,7 +520,7 @@ def parts(rows: Sequence[Row]) -> Iterator[Have]:
         first = (int.from_bytes(last) + 1).to_bytes(LOG_ID_BYTES + 1)[1:]
 
 
-def rows_to_send(mine: Sequence[Row], theirs: Have) -> list[Row]:
+def rows_to_send(mine: Iterable[Row], theirs: Have) -> list[Row]:
     """Return the summaries in `mine` of logs that the peer lacks, is behind on, or disagrees on.
 
     `theirs` is the peer's own list. Only log IDs within its bounds are compared.
@@ -541,4 +534,6 @@ def rows_to_send(mine: Sequence[Row], theirs: Have) -> list[Row]:
             other = known.get(row.log)
             if other is None or (other != row and row.size >= other.size):
                 needed.append(row)
-    return needed[:ROWS_MAX]
+        if len(needed) == ROWS_MAX:
+            break
+    return needed

@@ -226,6 +226,13 @@ _LOG = (
     " l.previous_size, l.previous_root, l.frozen_at, l.disputed, l.total_bytes, l.visible,"
     " l.whole_from, l.removed FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
 )
+_STATE = (
+    "SELECT l.key, n.name, l.author, l.size, l.root, l.frozen_at, l.disputed, a.node,"
+    " l.whole_from, m.node IS NOT NULL, l.previous_epoch, l.previous_size, l.previous_root"
+    " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
+    " LEFT JOIN journal_attestations a ON a.author = l.author"
+    " LEFT JOIN journal_members m ON m.node = coalesce(a.node, l.author)"
+)
 COUNT_HOLES: Final = (
     "UPDATE journal_logs SET (missing, whole_from) = (SELECT coalesce(sum(stop - start), 0),"
     " coalesce(max(stop), 0) FROM journal_holes WHERE log = ?1) WHERE id = ?1"
@@ -329,13 +336,13 @@ class JournalStore:
         )
         return self._written(name.id)
 
-    def watch_states(self) -> None:
-        """Start tracking which logs change, for `changed_states`.
+    def watch_states(self) -> Iterator[tuple[bytes, LogState]]:
+        """Return the states of all logs, and start tracking their changes for `changed_states`.
 
-        Initially, all logs count as changed. So does any log whose change is later rolled back.
+        A log also counts as changed if a change to it is rolled back.
         """
-        self.changed.update(key for (key,) in self._db.rows("SELECT key FROM journal_logs"))
         self._db.after_rollback.append(lambda: self.changed.update(self._uncommitted))
+        return ((row[0], _state(row)) for row in self._db.execute(_STATE))
 
     def changed_states(self) -> dict[bytes, LogState | None]:
         """Return the states of logs changed since the last call, with None for a deleted log."""
@@ -349,22 +356,8 @@ class JournalStore:
         return states
 
     def _state(self, key: bytes) -> LogState | None:
-        row = self._db.row(
-            "SELECT n.name, l.author, l.size, l.root, l.frozen_at, l.disputed, a.node,"
-            " l.whole_from, m.node IS NOT NULL, l.previous_epoch, l.previous_size, l.previous_root"
-            " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
-            " LEFT JOIN journal_attestations a ON a.author = l.author"
-            " LEFT JOIN journal_members m ON m.node = coalesce(a.node, l.author) WHERE l.key = ?",
-            (key,),
-        )
-        if row is None:
-            return None
-        name, author, size, head, frozen_at, disputed, node, whole_from, is_member, *previous = row
-        before = None if previous[0] is None else Previous(*previous)
-        return LogState(
-            *(name, author, size, head, before, frozen_at, bool(disputed)),
-            *(node, whole_from, bool(is_member)),
-        )
+        row = self._db.row(f"{_STATE} WHERE l.key = ?", (key,))
+        return None if row is None else _state(row)
 
     def _written(self, log_id: bytes) -> Log:
         """Mark the log `log_id` as changed, and return its current state."""
@@ -994,6 +987,15 @@ def has_forked(database: SqlConnection, author: bytes) -> bool:
     if not database.has_table("journal_forks"):
         return False  # no node has used this database yet
     return bool(database.value("SELECT 1 FROM journal_forks WHERE author = ?", (author,)))
+
+
+def _state(row: Sequence[Any]) -> LogState:
+    _, name, author, size, head, frozen_at, disputed, node, whole_from, is_member, *previous = row
+    before = None if previous[0] is None else Previous(*previous)
+    return LogState(
+        *(name, author, size, head, before, frozen_at, bool(disputed)),
+        *(node, whole_from, bool(is_member)),
+    )
 
 
 def _log(row: tuple[Any, ...] | None) -> Log | None:

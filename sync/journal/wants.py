@@ -93,6 +93,10 @@ class Wants:
         """Return whether any request to `peer` is outstanding."""
         return self._in_flight[peer] > 0
 
+    def held_by(self, peer: bytes) -> int:
+        """Return the number of wanted logs that `peer` has."""
+        return self._held_by[peer]
+
     def expects_more(self, log: bytes) -> bool:
         """Return whether any peer not marked unreliable has more of `log` than this node."""
         want = self._wants.get(log)
@@ -197,12 +201,16 @@ class Wants:
         The requests are marked as sent. Peers for which `allowed(peer, log)` is false are skipped.
         """
         asks = []
+        busy: set[bytes] = set()
         for log in list(self._idle):
+            if len(busy) == len(self._held_by):
+                break
             want = self._wants[log]
             for peer in sorted(want.holders, key=self._unreliable.__contains__):
                 if self._in_flight[peer] >= ASKED_MAX and self._in_flight[peer] >= min(
                     self._answers_of(peer, now_s), WIDE_ASKED_MAX
                 ):
+                    busy.add(peer)
                     continue
                 if not allowed(peer, log):
                     self._remove_holder(want, peer)

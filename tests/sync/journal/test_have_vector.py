@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from sync.journal.entry import Previous
 from sync.journal.messages import ROWS_MAX, Have, Row, encode, parse
-from sync.journal.sharing import digest, parts, rows_to_send, tag
+from sync.journal.sharing import parts, rows_to_send
 from sync.journal.store import LogState
+from sync.journal.summaries import Summary, tag
 
 rows = st.lists(
     st.builds(
@@ -67,4 +68,4 @@ def test_rows_are_sent_only_for_logs_the_peer_is_missing(
         other = known.get(row.log)
         expected = other is None or (other != row and row.size >= other.size)
         assert (row in told) == expected
-    assert (digest(mine) == digest(theirs)) == (mine == theirs)
+    assert (Summary.of(mine).digest() == Summary.of(theirs).digest()) == (mine == theirs)

@@ -18,19 +18,18 @@ from sync.journal.messages import (
     Digest,
     Entries,
     EntryNotKept,
-    Have,
     Misbehaved,
     Names,
     PeerSupports,
     PolicyChanged,
     Received,
-    Row,
     SendSync,
     Want,
     encode,
     parse,
 )
-from sync.journal.sharing import SERVED_MAX, digest
+from sync.journal.sharing import SERVED_MAX
+from sync.journal.summaries import Summary
 from sync.journal.writer import RELEASED_MAX
 from sync.messages import LinkRoom
 from sync.storage.database import Database
@@ -48,7 +47,7 @@ def test_new_entry_reaches_a_connected_peer_immediately() -> None:
     mesh.assert_converged()
 
 
-def shown(node: Node, to: Node) -> list[Row]:
+def shown(node: Node, to: Node) -> Summary:
     """Return the have-vector rows that `node` shares with `to`."""
     sharing = node.engine._sharing
     return sharing.rows(sharing.links[to.id])
@@ -94,14 +93,14 @@ def test_a_comparison_shows_nothing_that_was_rolled_back() -> None:
     mesh.connect_all()
     mesh.write(one, "kept")
     mesh.settle()
-    before = shown(one, two)
+    before = list(shown(one, two))
     with suppress(InterruptedError), one.database.transaction():
         one.write("lost", mesh.now)
-        assert shown(one, two) != before
+        assert list(shown(one, two)) != before
         one.store.create(LogName("notes", two.id, bytes(16)), None, None)
         assert len(shown(one, two)) == 2
         raise InterruptedError
-    assert shown(one, two) == before
+    assert list(shown(one, two)) == before
 
 
 def test_repeated_journal_names_cause_no_endless_exchange() -> None:
@@ -112,7 +111,7 @@ def test_repeated_journal_names_cause_no_endless_exchange() -> None:
     mesh.write(one, "something to be equal about")
     mesh.settle(1)
     mesh.sent.clear()
-    names, same = Names(("notes",)), Digest(digest(shown(one, two)))
+    names, same = Names(("notes",)), Digest(shown(one, two).digest())
     mesh.queue += [(two.id, one.id, encode(message)) for message in (names, same, names)]
     mesh.settle()
     assert len(mesh.sent) < 20
@@ -127,7 +126,7 @@ def test_matching_digests_do_not_reset_a_peers_request_limit() -> None:
     mesh.sent.clear()
     (log,) = one.view.logs("notes")
     want = encode(Want(log.log, 0, False))
-    same = encode(Digest(digest(shown(one, two))))
+    same = encode(Digest(shown(one, two).digest()))
     for _ in range(3 * SERVED_MAX):
         for body in (want, same):
             mesh.perform(one, one.handle(Received(two.id, body), mesh.now))
@@ -676,18 +675,16 @@ def test_oversized_or_misnamed_entry_is_refused_at_once() -> None:
 
 
 def test_a_comparison_calls_no_function_for_each_log() -> None:
-    """A node can create 16,384 logs, and all are compared in one event loop step."""
+    """All logs are compared in one event loop step."""
     mesh = Mesh(2)
     one, two = mesh.nodes
     with one.database.transaction():
-        for number in range(500):
+        for number in range(4_000):
             one.store.create(LogName("notes", bytes(32), number.to_bytes(16)), None, None)
     one.start(mesh.now)
     mesh.connect_all()
     mesh.settle()
-    assert len(shown(one, two)) == 500
+    assert len(shown(one, two)) == 4_000
     with cProfile.Profile() as calls:
-        rows = shown(one, two)
-        digest(rows)
-        encode(Have(tuple(rows), None))
-    assert sum(call.callcount for call in calls.getstats()) < 250
+        shown(one, two).digest()
+    assert sum(call.callcount for call in calls.getstats()) < 2_000

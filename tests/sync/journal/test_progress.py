@@ -8,6 +8,7 @@ from sync.journal import engine
 from sync.journal.engine import RECONCILE_S
 from sync.journal.messages import PeerSupports, Received, Refuse, Row, encode
 from sync.journal.progress import REPORTED_MAX, Backlog, PeerProgress
+from sync.journal.summaries import Summary
 from tests.sync.journal_mesh import Mesh, Node
 
 
@@ -89,7 +90,7 @@ def test_reported_sizes_are_bounded() -> None:
     rows = [Row(number.to_bytes(16), 1, bytes(8)) for number in range(REPORTED_MAX + 5)]
     for row in rows:
         progress.confirm(row.log, row.size, 0)
-    assert progress.unconfirmed(rows) == 5
+    assert progress.unconfirmed(Summary.of(rows)) == 5
 
 
 def test_peer_that_refuses_own_entries_is_not_up_to_date(pair: tuple[Mesh, Node, Node]) -> None:

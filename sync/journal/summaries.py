@@ -1,0 +1,205 @@
+"""Keep one row per stored log in memory, so that a comparison costs little for unchanged logs.
+
+Each run of a writer adds a log, so an old journal has tens of thousands. They are divided into 256
+buckets by the first byte of their IDs. A `Bucket` is immutable, is shared by all links that carry
+the same writers, and is only rebuilt after one of its logs has changed.
+"""
+
+import hashlib
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass, field
+from itertools import chain, groupby
+from operator import attrgetter
+from typing import Final, NamedTuple, Self
+
+from sync.journal.entry import LOG_ID_BYTES
+from sync.journal.messages import TAG_BYTES, Row, pack_rows
+from sync.journal.store import JournalStore, Log, LogState
+
+FIRST_LOG: Final = bytes(LOG_ID_BYTES)
+LAST_LOG: Final = b"\xff" * LOG_ID_BYTES
+CACHED_COPIES_MAX: Final = 8  # cached rows per stored log, for links that carry different writers
+_LOG_ID: Final = attrgetter("log")
+
+
+class Source(NamedTuple):
+    """An author in one journal, and the node that runs it."""
+
+    journal: str
+    author: bytes
+    node: bytes
+
+
+class Bucket:
+    """The sorted rows of some logs whose IDs have the same first byte. Do not modify it."""
+
+    __slots__ = ("entries", "packed", "rows", "sizes")
+
+    def __init__(self, rows: Iterable[Row]) -> None:
+        self.rows = sorted(rows, key=_LOG_ID)
+        self.packed = pack_rows(self.rows)
+        self.sizes = {row.log: row.size for row in self.rows}
+        self.entries = sum(self.sizes.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """An immutable list of rows, sorted by log ID."""
+
+    buckets: Mapping[int, Bucket]  # nonempty, and ordered by their first byte
+
+    @classmethod
+    def of(cls, rows: Iterable[Row]) -> Self:
+        """Summarize `rows`, which must be sorted."""
+        return cls({byte: Bucket(group) for byte, group in groupby(rows, lambda row: row.log[0])})
+
+    def __iter__(self) -> Iterator[Row]:
+        return chain.from_iterable([bucket.rows for bucket in self.buckets.values()])
+
+    def __len__(self) -> int:
+        return sum(map(len, [bucket.rows for bucket in self.buckets.values()]))
+
+    @property
+    def entries(self) -> int:
+        return sum(bucket.entries for bucket in self.buckets.values())
+
+    def digest(self, salt: bytes = b"") -> bytes:
+        """Return the SHA-256 of `salt` and all rows."""
+        hasher = hashlib.sha256(salt)
+        for bucket in self.buckets.values():
+            hasher.update(bucket.packed)
+        return hasher.digest()
+
+    def get(self, log_id: bytes) -> Row | None:
+        bucket = self.buckets.get(log_id[0])
+        if bucket is None or log_id not in bucket.sizes:
+            return None
+        return bucket.rows[bisect_left(bucket.rows, log_id, key=_LOG_ID)]
+
+    def differing(self, rows: Iterable[Row]) -> list[Row]:
+        """Return those of `rows` that this summary does not contain."""
+        return [row for row in rows if self.get(row.log) != row]
+
+    def within(self, first: bytes, last: bytes) -> "Summary":
+        """Return the rows with log IDs from `first` to `last` inclusive."""
+        buckets = {
+            byte: bucket for byte, bucket in self.buckets.items() if first[0] <= byte <= last[0]
+        }
+        for byte in buckets.keys() & {first[0], last[0]}:
+            rows = buckets[byte].rows
+            kept = rows[
+                bisect_left(rows, first, key=_LOG_ID) : bisect_right(rows, last, key=_LOG_ID)
+            ]
+            if not kept:
+                del buckets[byte]
+            elif len(kept) < len(rows):
+                buckets[byte] = Bucket(kept)
+        return Summary(buckets)
+
+
+@dataclass(slots=True)
+class _Shard:
+    """All logs whose IDs have the same first byte, and the buckets that were built from them."""
+
+    rows: dict[Source, dict[bytes, Row]] = field(default_factory=dict)
+    source_of: dict[bytes, Source] = field(default_factory=dict)
+    cached: dict[frozenset[Source], Bucket] = field(default_factory=dict)
+    cached_rows: int = 0
+
+    def bucket(self, sources: frozenset[Source]) -> Bucket:
+        if sources not in self.cached:
+            if self.cached_rows > CACHED_COPIES_MAX * len(self.source_of):
+                self.clear_cache()
+            rows = [row for source in sources for row in self.rows[source].values()]
+            self.cached[sources] = Bucket(rows)
+            self.cached_rows += len(rows)
+        return self.cached[sources]
+
+    def clear_cache(self) -> None:
+        self.cached.clear()
+        self.cached_rows = 0
+
+
+class LogTable:
+    """The rows of all stored logs. Call `refresh` before reading it."""
+
+    def __init__(self, store: JournalStore) -> None:
+        self._store = store
+        self._shards: defaultdict[int, _Shard] = defaultdict(_Shard)
+        self._counts: defaultdict[tuple[str, bytes], Counter[Source]] = defaultdict(Counter)
+        self.count = 0
+        self.member_nodes: set[bytes] = set()  # nodes whose membership is stored
+        self.whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
+        for log_id, state in store.watch_states():
+            self._add(log_id, state)
+
+    def refresh(self, *, beyond: int = 0) -> None:
+        """Reload the logs that have changed, if there are more than `beyond`."""
+        if len(self._store.changed) > beyond:
+            for log_id, state in self._store.changed_states().items():
+                self._remove(log_id)
+                if state is not None:
+                    self._add(log_id, state)
+
+    def _add(self, log_id: bytes, state: LogState) -> None:
+        source = Source(state.journal, state.author, state.vouched_by or state.author)
+        shard = self._shards[log_id[0]]
+        rows = shard.rows.setdefault(source, {})
+        # Reuse an equal tuple, to save memory.
+        shard.source_of[log_id] = shard.source_of[next(iter(rows))] if rows else source
+        rows[log_id] = Row(log_id, state.size, tag(state))
+        self._counts[source.journal, source.node][source] += 1
+        self.count += 1
+        if state.whole_from:
+            self.whole_from[log_id] = state.whole_from
+        if state.is_of_member:
+            self.member_nodes.add(source.node)
+        else:
+            self.member_nodes.discard(source.node)
+
+    def _remove(self, log_id: bytes) -> None:
+        shard = self._shards[log_id[0]]
+        shard.clear_cache()
+        source = shard.source_of.pop(log_id, None)
+        if source is not None:
+            del shard.rows[source][log_id]
+            if not shard.rows[source]:
+                del shard.rows[source]
+            self._counts[source.journal, source.node][source] -= 1
+            self.count -= 1
+            self.whole_from.pop(log_id, None)
+
+    def sources(self, first: bytes = FIRST_LOG, last: bytes = LAST_LOG) -> set[Source]:
+        """Return at least the sources that have a log with an ID from `first` to `last`."""
+        found = [shard.rows for byte, shard in self._shards.items() if first[0] <= byte <= last[0]]
+        return set().union(*found)
+
+    def written_on(self, node: bytes, journals: Iterable[str]) -> dict[Source, int]:
+        """Return the number of logs that `node` and each of its agents have in `journals`."""
+        counts = [self._counts[name, node] for name in journals if (name, node) in self._counts]
+        return {source: logs for counter in counts for source, logs in counter.items() if logs}
+
+    def summary(
+        self, sources: Set[Source], first: bytes = FIRST_LOG, last: bytes = LAST_LOG
+    ) -> Summary:
+        """Return the rows of the logs of `sources` with IDs from `first` to `last` inclusive."""
+        buckets = {}
+        for byte in sorted(self._shards) if sources else ():
+            shard = self._shards[byte]
+            if first[0] <= byte <= last[0] and (present := shard.rows.keys() & sources):
+                buckets[byte] = shard.bucket(frozenset(present))
+        return Summary(buckets).within(first, last)
+
+
+def tag(log: Log | LogState) -> bytes:
+    """Return an 8-byte fingerprint of the log's content and fork state."""
+    previous = log.previous
+    if log.frozen_at is not None:
+        fork = b"disputed" if log.disputed else b"frozen"
+        return hashlib.sha256(fork + log.frozen_at.to_bytes(8) + log.root).digest()[:TAG_BYTES]
+    if previous is None:
+        return log.root[:TAG_BYTES]
+    before = previous.epoch + previous.size.to_bytes(8) + previous.root
+    return hashlib.sha256(log.root + before).digest()[:TAG_BYTES]
