@@ -127,6 +127,7 @@ class NodeServices(NodeContext):
         """Wire up the services' callbacks, and return their `run` functions in start order."""
         self.router.connect(self.mesh, self.links, self._agent_host.attempts)
         self.router.observe_links(*self.observers)
+        self.mesh.watch_transit(self.router.is_in_transit)
         self.mesh.request_flush.fill(self.flusher.request)
         self.flusher.on_flushed.fill(self.mesh.release_held)
         for start in self.starts:

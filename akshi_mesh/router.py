@@ -234,6 +234,8 @@ class MessageRouter:
     def link_up(self, peer: bytes) -> None:
         log.info("link.up", did=str(Did(peer)))
         self.is_linked.add(peer)
+        if link := self._links.link_to(peer):
+            link.start_slowly()
         self._deliver_or_defer(peer, partial(self._engine.link_up, peer))
         for observer in self._observers:
             observer.link_up(peer)
@@ -271,6 +273,10 @@ class MessageRouter:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(Malformed):
                 hello = unpack_hello(messages[0][1])
+                if link := self._links.link_to(peer):
+                    link.note_features(
+                        reads_fragments=Feature.FRAGMENTS.wire_name in hello.features
+                    )
                 if not self.on_hello(peer, hello):
                     return []
                 self._links.note_epoch(peer, hello.epoch)
@@ -361,6 +367,11 @@ class MessageRouter:
             self._local.append(body)
             self._work.notify()
         return True
+
+    def is_in_transit(self, peer: bytes, sent_at: float) -> bool:
+        """Return whether a message sent to `peer` at `sent_at`, or its answer, may still arrive."""
+        link = self._links.link_to(peer)
+        return link is not None and link.is_in_transit(sent_at)
 
     def start(self, attempt: StartAttempt) -> None:
         self._attempts.start(attempt)

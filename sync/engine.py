@@ -13,7 +13,6 @@ therefore never sees a result, receipt or entry that a power loss could undo.
 Each envelope costs one signature check (40 µs), and each batch one transaction (12 µs).
 """
 
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -35,7 +34,7 @@ from identity.errors import (
 )
 from sync.clock import Moment
 from sync.errors import MalformedTask
-from sync.held import HeldMessages, Send
+from sync.held import HeldMessages, Send, WaitingAnswers
 from sync.hook import Hook
 from sync.journal import messages as journal_events
 from sync.journal.engine import JournalEngine
@@ -44,6 +43,7 @@ from sync.messages import (
     HELLO,
     SYNC,
     Hello,
+    InTransit,
     LinkDown,
     LinkRoom,
     LinkUp,
@@ -74,8 +74,6 @@ _FOR_OPERATORS = {Kind.APPROVAL_REQUEST, Kind.APPROVAL, Kind.RECONCILE, Kind.REC
 _DIRECT = {Kind.RECEIPT, Kind.PROGRESS, Kind.PIECE} | _ACKNOWLEDGED | _FOR_OPERATORS
 _BY_MAIL = {Kind.RECEIPT} | _ACKNOWLEDGED
 _BLOB = SCHEME.encode()
-# Journal responses queued for a full link. This is 4 MiB, more than a peer requests at a time.
-ANSWERS_WAITING_MAX = 80
 
 
 class EngineOutput(Protocol):
@@ -215,7 +213,7 @@ class SyncEngine:
         self._is_flushing = False
         # Links that filled up while effects were performed. The next transaction handles them.
         self._full: list[task_events.LinkFull] = []
-        self._answers: dict[bytes, deque[bytes]] = {}  # by peer; dropped when over the limit
+        self._answers = WaitingAnswers()
         self._held = HeldMessages()
 
     # --- transactions ---------------------------------------------------------------------------
@@ -322,6 +320,11 @@ class SyncEngine:
 
     # --- links ----------------------------------------------------------------------------------
 
+    def watch_transit(self, is_in_transit: InTransit) -> None:
+        """Repeat no envelope or journal request for as long as `is_in_transit` returns True."""
+        self.tasks.watch_transit(is_in_transit)
+        self.journals.watch_transit(is_in_transit)
+
     def link_up(self, peer: bytes) -> None:
         """Greet a newly connected peer, and notify the task and journal engines."""
         self._greet(peer)
@@ -370,16 +373,14 @@ class SyncEngine:
     def link_down(self, peer: bytes) -> None:
         self.clocks.link_down(peer)
         self.write_failures.pop(peer, None)
-        self._answers.pop(peer, None)
+        self._answers.drop(peer)
         self._held.drop(peer)
         self.handle_task_event(LinkDown(peer))
         self.handle_journal_event(LinkDown(peer))
 
     def send_waiting(self, peer: bytes) -> None:
-        """Send the queued journal responses to `peer`, in order, until its send queue is full."""
-        answers = self._answers.get(peer)
-        while answers and self._output.send(peer, SYNC, answers[0]):
-            answers.popleft()
+        """Send the queued receipts and journal responses to `peer`, until its link is full."""
+        self._answers.send(peer, self._output.send)
 
     def link_room(self, peer: bytes) -> None:
         self.send_waiting(peer)
@@ -658,6 +659,9 @@ class SyncEngine:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
+            case task_events.SendEnvelope(peer, data, is_answer=True):
+                self._answers.add(peer, ENVELOPE, data)
+                self.send_waiting(peer)
             case task_events.SendEnvelope(peer, data, id):
                 if not self._output.send(peer, ENVELOPE, data):
                     self._full.append(task_events.LinkFull(peer, id))
@@ -670,9 +674,7 @@ class SyncEngine:
             case task_events.TaskRefusal(peer, why):
                 self._output.refused(peer, why)
             case journal_events.SendSync(peer, body, is_answer=True):
-                answers = self._answers.setdefault(peer, deque())
-                if len(answers) < ANSWERS_WAITING_MAX:
-                    answers.append(body)
+                self._answers.add(peer, SYNC, body)
                 self.send_waiting(peer)
             case journal_events.SendSync(peer, body):
                 # If this message is lost, the next reconciliation recovers.

@@ -1,6 +1,7 @@
-"""Outgoing messages that are held until the commit that caused them is fsynced."""
+"""Outgoing messages that wait: for the fsync of their commit, or for room on their link."""
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from sync.journal.messages import SendSync
@@ -9,6 +10,8 @@ from sync.tasks.events import SendEnvelope
 Send = SendEnvelope | SendSync
 # The limit per peer while the disk is stalled. It exceeds a full window of maximum-size envelopes.
 HELD_BYTES_MAX: Final = 8 << 20
+# Per peer and message type. This is 4 MiB of journal entries, more than a peer requests at a time.
+ANSWERS_WAITING_MAX: Final = 80
 
 
 class HeldMessages:
@@ -51,6 +54,32 @@ class HeldMessages:
         """Discard the messages for a peer whose link closed."""
         self._queues.pop(peer, None)
         self._bytes.pop(peer, None)
+
+
+class WaitingAnswers:
+    """Per-peer queues of the receipts and journal responses that a full link has refused.
+
+    Dropping an answer would make the peer wait, and then repeat a message that may be large.
+    """
+
+    def __init__(self) -> None:
+        self._queues: dict[bytes, dict[int, deque[bytes]]] = {}  # by peer and message type
+
+    def add(self, peer: bytes, message_type: int, body: bytes) -> None:
+        """Queue an answer, unless ANSWERS_WAITING_MAX are waiting already."""
+        queue = self._queues.setdefault(peer, {}).setdefault(message_type, deque())
+        if len(queue) < ANSWERS_WAITING_MAX:
+            queue.append(body)
+
+    def send(self, peer: bytes, send: Callable[[bytes, int, bytes], bool]) -> None:
+        """Pass the answers for `peer` to `send`, in order for each type, until it refuses them."""
+        for message_type, queue in self._queues.get(peer, {}).items():
+            while queue and send(peer, message_type, queue[0]):
+                queue.popleft()
+
+    def drop(self, peer: bytes) -> None:
+        """Discard the answers for a peer whose link closed."""
+        self._queues.pop(peer, None)
 
 
 def _size_of(message: Send) -> int:

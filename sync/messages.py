@@ -113,6 +113,20 @@ def _is_word(value: object) -> TypeGuard[str]:
     return type(value) is str and _WORD.fullmatch(value) is not None
 
 
+class InTransit(Protocol):
+    """Returns whether a message sent to `peer` at `sent_at`, or its answer, may still arrive.
+
+    A timeout alone cannot tell a slow link from a dropped message, so ask this before resending.
+    """
+
+    def __call__(self, peer: bytes, sent_at: float, /) -> bool: ...
+
+
+def nothing_in_transit(_peer: bytes, _sent_at: float) -> bool:
+    """The `InTransit` of a network that cannot tell, which leaves the decision to timeouts."""
+    return False
+
+
 class Randomness(Protocol):
     """The part of `random.Random` that the engines need."""
 

@@ -42,6 +42,7 @@ class Feature(Enum):
     LONG_TASKS = ("long-tasks", "accept a task that lasts more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")
     WIDE_CIRCUITS = ("wide-circuits", "relay large files quickly between two other nodes")
+    FRAGMENTS = ("fragments", "receive large messages over a slow link")
     QUESTIONS = ("questions", "reply to an agent's question")
     FLEETS = ("fleets", "belong to a fleet, or trust one")
     MEMBER_JOURNALS = ("member-journals", "exchange the journal entries of a fleet's members")

@@ -8,7 +8,9 @@ a NATS broker or iroh. Start with `base.py` for the interfaces, then read `links
       refusal_policy.py     decides when to refuse a trusted peer
       dialer.py             opens a connection directly, or through a peer or broker
       live_link.py          the network path and the use of one link
-      link.py               runs one link; wire.py has its format, pace.py its flow control
+      link.py               runs one link; wire.py has its format
+        lanes.py              its queues and flow control, which pace.py adapts to the path
+        transit.py            tells a late answer from a lost one
       stalls.py             detects links that stall repeatedly
       relay.py              links through another peer
       brokers.py            links through NATS servers; circuit.py has their format

@@ -23,9 +23,13 @@ import trio
 
 from akshi_mesh.transport.base import Connection, Messages
 from akshi_mesh.transport.errors import LinkLost, MalformedRecord
+from akshi_mesh.transport.lanes import ReceiveQueue, SendQueue
+from akshi_mesh.transport.pace import crossing_s
+from akshi_mesh.transport.transit import Transit
 from akshi_mesh.transport.wire import (
     BYE,
     CREDIT,
+    CREDIT_THRESHOLD_BYTES,
     FIRST_LANE,
     HELLO,
     LANES,
@@ -37,8 +41,6 @@ from akshi_mesh.transport.wire import (
     REASON_BYTES_MAX,
     SYNC_LANE,
     WIDEN,
-    ReceiveQueue,
-    SendQueue,
     pack,
     unpack_credit,
 )
@@ -50,9 +52,10 @@ PING_AFTER_S: Final = 20.0  # idle time before a ping is sent
 PINGS_KEPT: Final = 5
 MEASURE_S: Final = 20.0  # the age at which the round-trip time is measured again
 SILENT_S: Final = 30.0  # idle time before the link is closed, 10 s after the ping
+# A peer or broker passes on only whole frames, which share its path with other traffic.
+SILENT_WHILE_RELAYING_S: Final = 90.0
 AWAKE_S: Final = 5.0  # ping timeout after this machine resumes from suspend
-RECORD_S: Final = 10.0  # the time in which a record must arrive completely
-WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropped
+WRITE_S: Final = 10.0  # how long a write may block without credit, plus `crossing_s` of its record
 LIFE_S: Final = 24 * 3600.0
 LIFE_WITH_STREAMS_S: Final = 7 * LIFE_S  # streams end with their link, so its renewal waits
 HELLO_S: Final = 5.0  # as long as the answer in a handshake may take
@@ -81,7 +84,7 @@ class Link:
     Args:
         connection: the connection to the peer; `run` closes its stream.
         deliver: handles messages in order; they count as in flight until it returns. It may return
-            unhandled messages, which are then delivered again.
+            messages after the first as unhandled, which are then delivered again.
         on_room: called when a lane that refused a message has space again.
         share: this peer's share of the event loop.
 
@@ -98,6 +101,7 @@ class Link:
         self._share = share or LoopShare(share=SHARE)
         self._stream = stream = connection.stream
         self._send_now = stream.send_now if isinstance(stream, FastSocketStream) else None
+        self._is_direct = connection.is_direct
         self._writer = connection.writer
         self._reader = connection.reader
         self._deliver = deliver
@@ -116,7 +120,11 @@ class Link:
         self._sends_bye = False
         self._began = self._received_at = trio.current_time()
         self._write_began: float | None = None
+        self._write_s = WRITE_S  # the timeout of that write
+        self._credited_at = -math.inf
         self._partial_since: float | None = None
+        self._transit = Transit()
+        self._pings_unanswered = 0
         self._pinged = False
         self._pinged_at: float | None = None  # when the outstanding ping was sent
         self._bytes_at_ping = 0  # `bytes_received` at that time
@@ -142,6 +150,35 @@ class Link:
     @property
     def is_open(self) -> bool:
         return self._why is None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a message is known to be on its way, in either direction."""
+        return self._outbox.is_busy or self._inbox.is_busy or self._reader.is_partial
+
+    @property
+    def _silent_s_max(self) -> float:
+        return SILENT_WHILE_RELAYING_S if not self._is_direct and self.is_busy else SILENT_S
+
+    def is_in_transit(self, sent_at: float) -> bool:
+        """Return whether a message that was queued at `sent_at`, or its answer, may still arrive.
+
+        Ask before repeating a request. After True, ask again a second or more later.
+        """
+        moved_bytes = self.bytes_sent + self.bytes_received
+        now = trio.current_time()
+        return sent_at >= self._began and self._transit.is_pending(
+            sent_at, now, moved_bytes=moved_bytes
+        )
+
+    def start_slowly(self) -> None:
+        """Send little until the path has proven to be fast. Call `note_features` next."""
+        self._outbox.start_slowly()
+
+    def note_features(self, *, reads_fragments: bool) -> None:
+        """Release the large messages that have waited for the peer's HELLO."""
+        self._outbox.note_features(reads_fragments=reads_fragments)
+        self._queued.wake()
 
     def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
         """Queue a message for the peer. Return False if the queue is full or the link is closing.
@@ -182,12 +219,22 @@ class Link:
         Call this about once a second. With `has_streams`, a longer maximum age applies.
         """
         silent_s = now - self._received_at
-        if self._write_began is not None and now - self._write_began >= WRITE_S:
-            self._break(f"the peer read no data for {WRITE_S:.0f} s")
-        elif self._partial_since is not None and now - self._partial_since >= RECORD_S:
-            self._break(f"a record did not end within {RECORD_S:.0f} s", send_bye=True)
-        elif silent_s >= SILENT_S:
-            self._break(f"silent for {SILENT_S:.0f} s")
+        is_busy = self.is_busy
+        if self._outbox.awaits_features and now - self._began >= SILENT_S:
+            self.note_features(reads_fragments=False)
+        moved_bytes = self.bytes_sent + self.bytes_received
+        is_pinging = self._pings_unanswered > 0
+        if self._transit.tick(now, moved_bytes=moved_bytes, is_busy=is_busy, is_pinging=is_pinging):
+            self._ping(now)
+        silent_s_max = self._silent_s_max
+        record_s = silent_s_max + crossing_s(self._reader.buffered_bytes)
+        write_began = math.inf if self._write_began is None else self._write_began
+        if now - max(write_began, self._credited_at) >= self._write_s:
+            self._break(f"the peer read no data for {self._write_s:.0f} s")
+        elif self._partial_since is not None and now - self._partial_since >= record_s:
+            self._break("a record arrived too slowly; a link needs 8 kbit/s", send_bye=True)
+        elif silent_s >= silent_s_max:
+            self._break(f"silent for {silent_s_max:.0f} s")
         elif now - self._began >= (LIFE_WITH_STREAMS_S if has_streams else LIFE_S):
             self.close("closed after 24 h; reconnecting")
         elif not self._pinged and (silent_s >= PING_AFTER_S or now >= self._measure_at):
@@ -201,7 +248,7 @@ class Link:
 
     def probe(self, now: float) -> None:
         """Ping immediately with a short timeout, for use after a suspend or network change."""
-        self._received_at = min(self._received_at, now - SILENT_S + AWAKE_S)
+        self._received_at = min(self._received_at, now - self._silent_s_max + AWAKE_S)
         self._ping(now)
 
     async def measure(self) -> float | None:
@@ -224,6 +271,7 @@ class Link:
 
     def _note_ping(self, now: float) -> None:
         self._pinged = True
+        self._pings_unanswered += 1
         self._bytes_at_ping = self.bytes_received
         self._silence_s = 0.0
         self._pinged_at = now
@@ -263,7 +311,7 @@ class Link:
                     nursery.start_soon(self._until_lost, self._write)
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._until_lost, self._serve)
-                    nursery.start_soon(self._serve_sync)
+                    nursery.start_soon(self._until_lost, self._serve_sync)
             # After a partially written record, the peer could not parse a BYE.
             if self._sends_bye and self._write_began is None and not self._unsent:
                 await self._send_bye()
@@ -294,10 +342,12 @@ class Link:
             self._unsent = b""
             if record:
                 self._write_began = now
+                self._write_s = WRITE_S + crossing_s(len(record))
                 await self._stream.send_all(record)
                 self._write_began = None
             if self._outbox.has_room_again():
                 self._on_room()  # may queue more messages
+                await trio.lowlevel.checkpoint()  # `send_all` yields only if it has to wait
             elif not record:
                 await self._queued.wait()
 
@@ -319,7 +369,7 @@ class Link:
             self._note_ping(now)
             messages = _PING_MESSAGE
         else:
-            messages = self._outbox.take(PAYLOAD_BYTES_MAX)
+            messages = self._outbox.take(PAYLOAD_BYTES_MAX, now)
         if not messages:
             return b""
         record = self._writer.seal(messages, now)
@@ -401,19 +451,17 @@ class Link:
 
     def _handle_transport(self, message_type: int, body: bytes) -> None:
         if message_type == CREDIT:
-            self._outbox.granted(*unpack_credit(body), self._received_at)
+            lane, amount = unpack_credit(body)
+            self._outbox.granted(lane, amount, self._received_at)
+            if amount >= CREDIT_THRESHOLD_BYTES:  # tiny credits must not keep a write alive
+                self._credited_at = self._received_at
             # Usually credit arrives with an answer, and no message waits for it.
             if self._outbox.is_waiting or self._outbox.has_refused:
                 self._queued.wake()
         elif message_type == PING:
             self._send_transport(_PONG_MESSAGE)
-        elif message_type == PONG and self._pinged_at is not None:
-            self._round_trips.append(trip_s := self._received_at - self._pinged_at)
-            self._pinged_at = None
-            self._end_measuring()
-            if pace := self._outbox.pace:
-                behind = self.bytes_received - self._bytes_at_ping
-                pace.pong(trip_s, self._received_at, behind_bytes=behind, silence_s=self._silence_s)
+        elif message_type == PONG:
+            self._handle_pong()
         elif message_type == WIDEN:
             self._outbox.widen(self.round_trip_s)
             if self._measure_at == -math.inf:  # pacing needs a round-trip time
@@ -422,6 +470,17 @@ class Link:
             raise LinkLost(f"{CLOSED_THERE}{_readable(body)}")
         elif message_type == READY:
             raise MalformedRecord("unexpected second READY message")
+
+    def _handle_pong(self) -> None:
+        self._pings_unanswered = max(self._pings_unanswered - 1, 0)
+        if self._pinged_at is None:
+            return
+        self._round_trips.append(trip_s := self._received_at - self._pinged_at)
+        self._pinged_at = None
+        self._end_measuring()
+        if pace := self._outbox.pace:
+            behind = self.bytes_received - self._bytes_at_ping
+            pace.pong(trip_s, self._received_at, behind_bytes=behind, silence_s=self._silence_s)
 
     def _send_transport(self, message: bytes) -> None:
         self._outbox.put_transport(message)
@@ -436,8 +495,13 @@ class Link:
         while inbox.queues[lane]:
             if self._why is not None:  # deliver nothing after the end of the link
                 await trio.lowlevel.checkpoint()
+            began_s = time.perf_counter()
             messages, size = inbox.take(lane, self._turn_bytes[lane])
-            used_s, rest = await self._deliver_timed(messages, on_wait)
+            if messages:
+                used_s, rest = await self._deliver_timed(messages, on_wait)
+            else:  # there were only fragments
+                used_s = time.perf_counter() - began_s
+                rest = None
             self._share.charge(1_000 * used_s)
             if rest:
                 size -= inbox.put_back(lane, rest)

@@ -453,6 +453,10 @@ class Links:
         """Enable or disable relaying connections between peers."""
         self._relay.passes_on = allowed
 
+    def link_to(self, peer: bytes) -> Link | None:
+        live = self._current.get(peer)
+        return live.link if live else None
+
     def is_linked(self, peer: bytes) -> bool:
         return peer in self._current
 
@@ -718,7 +722,7 @@ class Links:
         ]
         among = len(on_demand)
         for live in sorted(on_demand, key=lambda link: link.used_at):
-            if self.demand.is_idle(
+            if not live.link.is_busy and self.demand.is_idle(
                 live.peer,
                 unused_s=now - live.used_at,
                 dialled_by_us=live.dialled_by_us,

@@ -1,4 +1,4 @@
-"""The wire format of a link: messages in encrypted records, with flow control. No I/O.
+"""The wire format of a link: messages in encrypted records. No I/O.
 
     message   type u8 ‖ length u16 ‖ body
     record    length u16 ‖ ChaCha20-Poly1305(messages)      each direction has a key and a counter
@@ -14,20 +14,14 @@ A record that cannot be decrypted or contains incomplete messages ends the link.
 after 2^20 records or ten minutes. REKEY is the last message under the old key, so both ends change
 the key at the same byte.
 
-Each lane has a window of 64 KiB. Sending uses up the window, and the receiver returns credit after
-it has handled the messages. So slow handling of sync never delays tasks. A full send queue refuses
-messages, and reports when it has space again.
-
-A receiver may widen the window of sync to 2 MiB. The sender uses only as much of that as the
-network path can hold (`pace.py`).
+`lanes.py` decides which messages go into the next record.
 
 Cost of a record of n bytes: 3 µs + n / 1.5 GB/s in each direction (measured).
 Spec: docs/spec/handshake.md §6.
 """
 
 import struct
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from nacl.bindings import (
@@ -37,7 +31,6 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from akshi_mesh.transport.errors import HandshakeFailed, MalformedRecord
-from akshi_mesh.transport.pace import Pace
 
 # Messages of the transport itself.
 READY: Final = 0x00  # the initiator's first message, which confirms the handshake
@@ -49,6 +42,7 @@ BYE: Final = 0x05  # the reason in UTF-8, before the sender closes the link
 WIDEN: Final = 0x06  # the window of the sync lane is WIDE_WINDOW_BYTES from here on
 # Messages of the node.
 HELLO: Final = 0x10  # deterministic CBOR map
+FRAGMENT: Final = 0x11  # type u8 ‖ a part of the next such message; internal to this package
 ENVELOPE: Final = 0x20  # one sealed envelope
 SYNC: Final = 0x30  # deterministic CBOR
 RELAY: Final = 0x31  # a part of a relayed connection; internal to this package
@@ -80,24 +74,17 @@ FIRST_LANE: Final = 0  # control and tasks
 SYNC_LANE: Final = 1
 WINDOW_BYTES: Final = 65_536
 WIDE_WINDOW_BYTES: Final = 2 << 20  # 20 MB/s at a round trip of 100 ms
-QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
-# Streams have their own quota in the sync lane's queue. Otherwise a download would keep that queue
-# full, and other messages would be rejected for as long as it lasts.
-STREAM_QUEUE_BYTES_MAX: Final = 66_000  # four full frames
 # Credit is piggybacked on other messages, and only sent alone once it reaches this size, because an
 # extra packet costs a tenth of a short task. The remaining window still fits the largest message,
 # so a sender cannot deadlock.
 CREDIT_THRESHOLD_BYTES: Final = 4_000
 SENT_BODY_BYTES_MAX: Final = 61_440  # the largest outgoing message body; fits any envelope
-TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
 
 _HEADER = struct.Struct(">BH")
 _CREDIT = struct.Struct(">BI")
 _TRANSPORT_SIZES: Final = {READY: 0, PING: 0, PONG: 0, CREDIT: CREDIT_BYTES, REKEY: 0, WIDEN: 0}
-_PONGS_MAX: Final = 64  # queued PONGs; more pings get no answer
 LAST_TRANSPORT_TYPE: Final = 0x0F
 _LAST_TYPE: Final = 0x3F
-_CREDIT_MESSAGE_BYTES: Final = HEADER_BYTES + CREDIT_BYTES
 _SEALED_BYTES_MIN: Final = HEADER_BYTES + TAG_BYTES
 
 
@@ -145,6 +132,13 @@ def lane_of(message_type: int) -> int:
     """Return which queue (lane) carries a message type: journal sync, or control and tasks."""
     assert LAST_TRANSPORT_TYPE < message_type <= _LAST_TYPE, "not a type the node sends"
     return SYNC_LANE if message_type >= SYNC else FIRST_LANE
+
+
+def fragmented_type(body: bytes) -> int:
+    """Return the type of the message that a FRAGMENT belongs to, or raise MalformedRecord."""
+    if not body or not ENVELOPE <= body[0] <= _LAST_TYPE:
+        raise MalformedRecord("a fragment does not belong to a task or sync message")
+    return body[0]
 
 
 def pack(message_type: int, body: bytes) -> bytes:
@@ -255,6 +249,10 @@ class RecordReader:
         return bool(self._buffer)
 
     @property
+    def buffered_bytes(self) -> int:
+        return len(self._buffer)
+
+    @property
     def has_record(self) -> bool:
         """Return whether a complete record is buffered, so that `feed` needs no more input."""
         length = int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
@@ -298,214 +296,3 @@ class RecordReader:
         if messages[-1][0] == REKEY:
             self._cipher.rekey()
         return messages
-
-
-class SendQueue:
-    """The outgoing messages of a peer connection, ordered by priority.
-
-    Transport messages, such as pings, go first. Two queues (lanes) with separate flow control
-    follow: one for control and task messages, then one for journal sync.
-
-    """
-
-    def __init__(self) -> None:
-        self.pace: Pace | None = None  # limits unacknowledged sync bytes, once the window is wide
-        self.wide_bytes_max = WIDE_WINDOW_BYTES  # the upper bound for that limit
-        self._is_draining = False  # sync is paused until the path has drained
-        self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
-        self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
-        self._queued = [0] * LANES  # bytes in each queue, not counting stream frames
-        self._stream_bytes = 0
-        self._refused_stream = False
-        self._in_flight = [0] * LANES  # sent bytes for which there is no credit yet
-        self._flight_max = [WINDOW_BYTES] * LANES
-        self._handled = [0] * LANES  # received bytes for which the peer has no new credit yet
-        self._refused = False
-
-    @property
-    def is_waiting(self) -> bool:
-        """Return whether any message is queued, even if flow control is holding it back."""
-        first, sync = self._queues
-        return (
-            bool(self._transport or first or sync) or max(self._handled) >= CREDIT_THRESHOLD_BYTES
-        )
-
-    @property
-    def is_unconfirmed(self) -> bool:
-        """Whether any application message is still queued or unacknowledged."""
-        return any(self._in_flight) or any(self._queues)
-
-    def put(self, message_type: int, body: bytes) -> bool:
-        """Queue an application message. Return False if the queue for its type is full."""
-        lane = lane_of(message_type)
-        message = pack(message_type, body)
-        if message_type == STREAM:
-            return self._put_stream_frame(message)
-        queued = self._queued[lane] + len(message)
-        if queued > QUEUE_BYTES_MAX:
-            self._refused = True
-            return False
-        self._queued[lane] = queued
-        self._queues[lane].append(message)
-        return True
-
-    def _put_stream_frame(self, message: bytes) -> bool:
-        if self._stream_bytes + len(message) > STREAM_QUEUE_BYTES_MAX:
-            self._refused_stream = True
-            return False
-        self._stream_bytes += len(message)
-        self._queues[SYNC_LANE].append(message)
-        return True
-
-    def put_transport(self, message: bytes) -> None:
-        """Queue a transport message before all others."""
-        self._transport.append(message)
-
-    def handled(self, lane: int, size: int) -> bool:
-        """Record that the node has processed `size` bytes from the receive queue `lane`.
-
-        Return whether to acknowledge them now, which lets the peer send more.
-        """
-        self._handled[lane] += size
-        return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
-
-    def widen(self, round_trip_s: float | None) -> None:
-        """Record that the peer enlarged its flow control window for journal sync messages."""
-        self.pace = self.pace or Pace(bytes_min=WINDOW_BYTES, round_trip_s=round_trip_s)
-
-    def wants_ping(self, now: float, *, is_pinging: bool) -> bool:
-        """Return whether to send a ping now, on its own, to measure the round-trip time.
-
-        Call this before each `take`. When a measurement is due, journal sync data is held back
-        until most of it is acknowledged, so that the ping does not wait behind it.
-        """
-        pace = self.pace
-        queue = self._queues[SYNC_LANE]
-        if pace is None or not queue:
-            return False
-        in_flight = self._in_flight[SYNC_LANE]
-        limit = self._flight_max[SYNC_LANE]
-        is_held = limit < min(in_flight + len(queue[0]), self.wide_bytes_max)
-        self._is_draining = not is_pinging and (self._is_draining or (is_held and pace.is_due(now)))
-        if not self._is_draining or in_flight >= CREDIT_THRESHOLD_BYTES:
-            return False
-        self._is_draining = False
-        self._flight_max[SYNC_LANE] = min(limit, pace.begin_measuring(now))
-        return True
-
-    def granted(self, lane: int, amount: int, now: float = 0) -> None:
-        """Record that the peer acknowledged `amount` bytes from the queue `lane`, allowing more.
-
-        Raises:
-            MalformedRecord: the peer acknowledged more bytes than were sent.
-        """
-        self._in_flight[lane] -= amount
-        if self._in_flight[lane] < 0:
-            raise MalformedRecord(
-                "the peer returned flow-control credit for data that was never sent"
-            )
-        if lane == SYNC_LANE and self.pace is not None:
-            paced = self.pace.flight_bytes_max(amount, now)
-            self._flight_max[lane] = min(paced, self.wide_bytes_max)
-
-    def take(self, budget: int) -> bytes:
-        """Dequeue up to `budget` bytes of messages to encrypt and send together, possibly none."""
-        if not self.is_waiting:
-            return b""
-        out: list[bytes] = []
-        while self._transport and len(self._transport[0]) <= budget:
-            budget -= len(self._transport[0])
-            out.append(self._transport.popleft())
-        first_of_node = len(out)
-        for lane, queue in enumerate(self._queues):
-            if lane == SYNC_LANE and self._is_draining:
-                break
-            room = limit = min(budget, self._flight_max[lane] - self._in_flight[lane])
-            while queue and len(queue[0]) <= room:
-                message = queue.popleft()
-                room -= len(message)
-                out.append(message)
-                if message[0] == STREAM:
-                    self._stream_bytes -= len(message)
-                else:
-                    self._queued[lane] -= len(message)
-            spent = limit - room
-            budget -= spent
-            self._in_flight[lane] += spent
-        # Add credit if a record is sent anyway, or if enough bytes were handled.
-        for lane, handled in enumerate(self._handled):
-            is_due = out or handled >= CREDIT_THRESHOLD_BYTES
-            if handled and is_due and budget >= _CREDIT_MESSAGE_BYTES:
-                budget -= _CREDIT_MESSAGE_BYTES
-                out.insert(first_of_node, pack_credit(lane, handled))
-                self._handled[lane] = 0
-        return b"".join(out)
-
-    @property
-    def has_refused(self) -> bool:
-        """Return whether `put` has rejected a message since `has_room_again` last returned True."""
-        return self._refused or self._refused_stream
-
-    def has_room_again(self) -> bool:
-        """Return whether senders can resume, after `put` rejected a message for lack of space.
-
-        This returns True once, when both send queues have drained to half of their capacity. Byte
-        stream frames have a separate limit, and resume when half of that limit is free.
-        """
-        has_room = False
-        if self._refused and max(self._queued) <= QUEUE_BYTES_MAX // 2:
-            self._refused = False
-            has_room = True
-        if self._refused_stream and self._stream_bytes <= STREAM_QUEUE_BYTES_MAX // 2:
-            self._refused_stream = False
-            has_room = True
-        return has_room
-
-
-class ReceiveQueue:
-    """A peer's received but unhandled messages, in one queue per traffic class (lane)."""
-
-    def __init__(self) -> None:
-        self.queues: tuple[deque[tuple[int, bytes]], ...] = tuple(deque() for _ in range(LANES))
-        self._unhandled = [0] * LANES  # bytes, queued or taken
-        self._windows = [WINDOW_BYTES] * LANES
-
-    def widen(self) -> bool:
-        """Enlarge the receive window for journal sync. Return False if it was already enlarged."""
-        before = self._windows[SYNC_LANE]
-        self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
-        return before < WIDE_WINDOW_BYTES
-
-    def arrived(self, message_type: int, body: bytes) -> None:
-        """Queue a received message in its lane.
-
-        Raises:
-            MalformedRecord: the peer sent more than its flow control window allows.
-        """
-        lane = lane_of(message_type)
-        self._unhandled[lane] += HEADER_BYTES + len(body)
-        if self._unhandled[lane] > self._windows[lane]:
-            raise MalformedRecord(
-                "the peer has more data in flight than its flow-control credit allows"
-            )
-        self.queues[lane].append((message_type, body))
-
-    def take(self, lane: int, budget: int) -> tuple[list[tuple[int, bytes]], int]:
-        """Dequeue about `budget` bytes from queue `lane`; return the messages and their size."""
-        queue = self.queues[lane]
-        size = 0
-        messages: list[tuple[int, bytes]] = []
-        while queue and size < budget and len(messages) < TURN_MESSAGES_MAX:
-            message = queue.popleft()
-            messages.append(message)
-            size += HEADER_BYTES + len(message[1])
-        return messages, size
-
-    def put_back(self, lane: int, messages: Sequence[tuple[int, bytes]]) -> int:
-        """Put unhandled messages back at the front of queue `lane`; return their size in bytes."""
-        self.queues[lane].extendleft(reversed(messages))
-        return sum(HEADER_BYTES + len(body) for _, body in messages)
-
-    def handled(self, lane: int, size: int) -> None:
-        """Free `size` bytes of a lane's receive window, after the node has handled them."""
-        self._unhandled[lane] -= size

@@ -66,7 +66,7 @@ from sync.journal.store import JournalStore, Log
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, tag
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
-from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
+from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 
 RECONCILE_S: Final = 10.0
 JITTER: Final = 0.2  # so that nodes do not all reconcile at the same moment
@@ -192,6 +192,10 @@ class JournalEngine(JournalWriter):
             if EntriesAppended(log.name.journal) not in effects:
                 effects.append(EntriesAppended(log.name.journal))
         return effects
+
+    def watch_transit(self, is_in_transit: InTransit) -> None:
+        """Keep waiting for requested entries for as long as `is_in_transit` returns True."""
+        self._wants.is_in_transit = is_in_transit
 
     def note_room(self) -> None:
         """Resume requesting the logs that a full quota blocked. Call this after freeing space."""

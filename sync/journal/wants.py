@@ -19,6 +19,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from sync.messages import InTransit, nothing_in_transit
+
 # The maximum number of logs being fetched. Others wait for the next reconciliation.
 WANTS_MAX: Final = 4_096
 # The same limit per peer, so that one peer cannot crowd out the others.
@@ -28,13 +30,15 @@ ASKED_MAX: Final = 8  # concurrent log requests per peer
 WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
 AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window
 RECENT_S: Final = 1.0
-RETRY_S: Final = 5.0  # estimated time for a 48 KiB response over a slow connection
+RETRY_S: Final = 5.0  # then another holder is asked, or the link is asked whether it is slow
+RECHECK_S: Final = 1.0
 
 
 @dataclass(slots=True)
 class _Want:
     holders: dict[bytes, int] = field(default_factory=dict)  # peer -> entries that it has
     asked: bytes | None = None  # the peer with the open request
+    asked_at: float = 0.0
     retry_at: float = math.inf  # when that request is considered lost
     until: int = 0  # the size of the log at that peer, when it was asked
     ahead: int = 0  # outstanding pipelined requests
@@ -44,6 +48,7 @@ class Wants:
     """Decides which logs to request from which peers. It does no I/O."""
 
     def __init__(self) -> None:
+        self.is_in_transit: InTransit = nothing_in_transit
         self._wants: dict[bytes, _Want] = {}  # by log
         self._idle: dict[bytes, None] = {}  # logs without an open request, the longest idle first
         self._in_flight: Counter[bytes] = Counter()  # the number of open requests, by peer
@@ -133,6 +138,7 @@ class Wants:
         want = self._wants.get(log)
         if want is None or want.asked != peer or peer not in self._recent or not count:
             return 0, 0
+        want.asked_at = now_s
         want.retry_at = now_s + RETRY_S
         needed = math.ceil((want.until - size) / count) - want.ahead
         room = min(2 * self._answers_of(peer, now_s), AHEAD_MAX) - self._ahead[peer]
@@ -186,12 +192,20 @@ class Wants:
         self._recent.pop(peer, None)
 
     def wake(self, now_s: float) -> None:
-        """Abandon requests that timed out, and mark their peers as unreliable."""
+        """Abandon requests that timed out, and mark their peers as unreliable.
+
+        A response that is still crossing a slow link is awaited, unless a peer that has not failed
+        yet has the log too.
+        """
         late = [(log, want) for log, want in self._wants.items() if want.retry_at <= now_s]
         for log, want in late:
             assert want.asked is not None
-            self._unreliable.add(want.asked)
-            self.failed(log, want.asked)
+            others = want.holders.keys() - self._unreliable - {want.asked}
+            if not others and self.is_in_transit(want.asked, want.asked_at):
+                want.retry_at = now_s + RECHECK_S
+            else:
+                self._unreliable.add(want.asked)
+                self.failed(log, want.asked)
 
     def asks(
         self, now_s: float, allowed: Callable[[bytes, bytes], bool]
@@ -216,6 +230,7 @@ class Wants:
                     self._remove_holder(want, peer)
                     continue
                 want.asked = peer
+                want.asked_at = now_s
                 want.retry_at = now_s + RETRY_S
                 want.until = want.holders[peer]
                 self._in_flight[peer] += 1

@@ -23,7 +23,7 @@ from typing import assert_never
 from identity.envelope import Author, Envelope, Kind, own_payload
 from sync.clock import DAY_MS, Moment, is_correction
 from sync.errors import MalformedTask
-from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
+from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.tasks import messages
 from sync.tasks.conversations import account_of_client
 from sync.tasks.events import (
@@ -390,6 +390,10 @@ class TaskEngine:
         peer.
         """
         self._outbox.need_link = need_link
+
+    def watch_transit(self, is_in_transit: InTransit) -> None:
+        """Postpone each retransmission for as long as `is_in_transit` returns True."""
+        self._outbox.delivery.is_in_transit = is_in_transit
 
     def clock_high_ms(self, now: Moment) -> int:
         """Return the latest wall-clock time seen, so that expired tasks stay expired."""

@@ -222,6 +222,7 @@ class SendEnvelope:
     peer: bytes
     data: bytes
     id: bytes | None = None  # set if the envelope is retransmitted until acknowledged
+    is_answer: bool = False  # receipts are queued if the link is full, not dropped
 
 
 class StartAttempt(NamedTuple):

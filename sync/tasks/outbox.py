@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 
 from identity.envelope import Author, Kind
 from sync.clock import Moment, is_correction, latest_ms
-from sync.messages import Randomness
+from sync.messages import InTransit, Randomness, nothing_in_transit
 from sync.tasks.events import Effect, SendEnvelope, TaskLimits, TaskObserver
 from sync.tasks.mail import OutgoingMail
 from sync.tasks.messages import (
@@ -204,7 +204,8 @@ class Outbox:
         effects: list[Effect] = []
         for peer, lines in self.receipts.take(now.mono_s):
             if self.delivery.is_up(peer):
-                effects.append(SendEnvelope(peer, self.seal_receipt(peer, lines, now)))
+                receipt = self.seal_receipt(peer, lines, now)
+                effects.append(SendEnvelope(peer, receipt, is_answer=True))
             else:
                 self.mail.add_receipts(peer, lines)
         return effects
@@ -222,6 +223,7 @@ class Outbox:
 @dataclass(slots=True)
 class _Attempt:
     number: int  # its row in the outbox
+    sent_at: float = 0.0
     retry_at: float = 0.0
     failures: int = 0
     in_flight: bool = True
@@ -250,6 +252,7 @@ class Delivery:
     """
 
     def __init__(self, limits: TaskLimits, random: Randomness) -> None:
+        self.is_in_transit: InTransit = nothing_in_transit
         self._limits = limits
         self._random = random
         self._links: dict[bytes, _Link] = {}
@@ -297,6 +300,7 @@ class Delivery:
         link.full = True
         if id_ is not None and (attempt := link.attempts.get(id_)) is not None:
             self._end_flight(link, attempt)
+            attempt.failures -= 1  # it was not sent
             link.refused.add(id_)
             self._retry_at(peer, id_, attempt, now + self._limits.retry_s)
 
@@ -379,6 +383,7 @@ class Delivery:
             if not attempt.in_flight:
                 attempt.in_flight = True
                 link.in_flight += 1
+        attempt.sent_at = now
         self._retry_at(peer, id_, attempt, now + self._pause_s(attempt.failures))
 
     def answered(self, peer: bytes, id_: bytes) -> None:
@@ -412,6 +417,11 @@ class Delivery:
         while self.deadline <= now:
             _, peer, number, id_ = heapq.heappop(self._heap)
             link = self._links[peer]
+            attempt = link.attempts[id_]
+            if attempt.in_flight and self.is_in_transit(peer, attempt.sent_at):
+                self._retry_at(peer, id_, attempt, now + self._limits.retry_s)
+                continue
+            attempt.retry_at = math.inf  # the heap can have a second entry with the same time
             link.full = False  # if it is still full, the link will report that again
             link.refused.discard(id_)
             found.append((peer, id_, number))

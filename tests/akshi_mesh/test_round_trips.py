@@ -97,6 +97,9 @@ class End:
     def widen(self, _peer: bytes, **_: bool) -> None:
         self.link.widen()
 
+    def link_to(self, _peer: bytes) -> Link:
+        return self.link
+
     def note_epoch(self, *_: object) -> None: ...
 
     def submit(self, parts: str) -> bytes:

@@ -6,12 +6,15 @@ Up to WINDOW requests can be in flight to a peer that supports the `windows` fea
 side queues only the requests, and reads each chunk when the link has capacity for it.
 
 The sender retransmits an envelope until it is acknowledged, so nothing here has to survive a crash.
+The chunks that have arrived are stored, and the next attempt continues after them.
+
 Spec: docs/spec/blobs.md.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
+from functools import partial
 from itertools import islice
 from typing import Annotated, ClassVar, Final
 
@@ -22,6 +25,7 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.blob.store import BlobStore, Upload
 from akshi_mesh.process.containment import contained
+from akshi_mesh.transport.transit import wait_for_answer
 from akshi_mesh.transport.wire import BLOB, SENT_BODY_BYTES_MAX
 from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, PIECE_BYTES, SCHEME, BlobRef, blobs_in
 from identity.cbor import Between, Length, Record
@@ -31,6 +35,7 @@ from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.background import Background
 from sandbox.pacing.rate import LoopShare, settle
 from sync.errors import MalformedTask
+from sync.messages import InTransit, nothing_in_transit
 from sync.tasks.messages import TaskBody, task_id_of
 from sync.tasks.store import TaskStore
 
@@ -62,6 +67,12 @@ class _Fetches:
     asked: dict[BlobPiece, bytes | None] = field(default_factory=dict)  # request -> response
     answered: trio.Event = field(default_factory=trio.Event)
     passing: bytes = b""  # the id of the envelope that is being handed to the engine
+    asked_at: float = 0.0  # when the open requests were last repeated
+
+    async def wait_answered(self, request: BlobPiece) -> None:
+        while self.asked[request] is None:
+            self.answered = trio.Event()
+            await self.answered.wait()
 
 
 @dataclass(eq=False, repr=False)
@@ -94,6 +105,7 @@ class BlobExchange:
     send: Callable[[bytes, int, bytes], bool]
     deliver: Callable[[bytes, bytes], Awaitable[None]]
     has_windows: Callable[[bytes], bool]
+    is_in_transit: InTransit = nothing_in_transit
 
     def __post_init__(self) -> None:
         self._fetches: dict[bytes, _Fetches] = {}
@@ -181,6 +193,7 @@ class BlobExchange:
             if task_id in fetches.waiting:
                 fetches.passing = opened.id
                 await self.deliver(peer, opened.raw)
+            self.store.end_fetch(task_id)
         finally:
             fetches.passing = b""
             fetches.asked.clear()
@@ -188,8 +201,8 @@ class BlobExchange:
                 self.store.release(upload.number)
 
     async def _fetch(self, peer: bytes, fetches: _Fetches, upload: Upload) -> None:
-        await self.store.begin(upload)
-        offsets = iter(range(0, upload.size, PIECE_BYTES))
+        await self.store.begin_fetch(upload)
+        offsets = iter(range(upload.offset, upload.size, PIECE_BYTES))
         window = WINDOW if self.has_windows(peer) else 1
         while left := upload.size - upload.offset:
             await settle()
@@ -210,17 +223,19 @@ class BlobExchange:
     async def _wait_next_piece(self, peer: bytes, fetches: _Fetches) -> bytes:
         """Wait for the oldest requested chunk, resending unanswered requests on timeout."""
         request = next(iter(fetches.asked))
+
+        def is_in_transit(since: float) -> bool:
+            return self.is_in_transit(peer, max(since, fetches.asked_at))
+
         for tries in range(TRIES):
             if request.task_id not in fetches.waiting:
+                self.store.end_fetch(request.task_id)
                 raise Unreachable("the task was cancelled")
             if tries:
                 self._ask_again(peer, fetches)
-            with trio.move_on_after(AGAIN_S):
-                while (data := fetches.asked[request]) is None:
-                    fetches.answered = trio.Event()
-                    await fetches.answered.wait()
-                del fetches.asked[request]
-                return data
+            answered = partial(fetches.wait_answered, request)
+            if await wait_for_answer(answered, is_in_transit, timeout_s=AGAIN_S):
+                return fetches.asked.pop(request) or b""
         raise Unreachable("the peer did not respond")
 
     def take(self, peer: bytes, body: bytes) -> None:
@@ -256,6 +271,7 @@ class BlobExchange:
         return replace(request, data=data).encode()
 
     def _ask_again(self, peer: bytes, fetches: _Fetches) -> None:
+        fetches.asked_at = trio.current_time()
         self._request(peer, [request for request, data in fetches.asked.items() if data is None])
 
     def _request(self, peer: bytes, requests: Iterable[BlobPiece]) -> None:

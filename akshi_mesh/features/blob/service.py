@@ -205,6 +205,7 @@ def build(node: NodeContext) -> BlobService:
         send=node.router.send,
         deliver=deliver,
         has_windows=lambda peer: node.mesh.support.supports(peer, Feature.WINDOWS),
+        is_in_transit=node.router.is_in_transit,
     )
     node.ports.blobs = service
     node.mesh.defer_until_blobs_arrive.fill(exchange.defer_until_blobs_arrive)

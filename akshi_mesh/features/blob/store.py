@@ -3,7 +3,7 @@
     begin ──▶ upload ── last chunk ──▶ blob with a CID and a holder ── no holder ──▶ removed
 
 A holder is a task or uploader with a reference to the blob. A blob without one is being written or
-deleted. It cannot be read, and is cleaned up after a crash.
+deleted. It cannot be read, and is cleaned up after a crash, unless its download can resume.
 """
 
 import hashlib
@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.features.blob.config import QUOTA_MB_DEFAULT
+from akshi_mesh.process.machine_clock import wall_ms
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, BlobRef
 from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
@@ -45,6 +46,15 @@ SCHEMA: Final = (
     ) STRICT, WITHOUT ROWID
     """,
     "CREATE INDEX IF NOT EXISTS blob_holders_blob ON blob_holders (blob)",
+    # The whole and partial blobs of envelopes that still wait for a download.
+    """
+    CREATE TABLE IF NOT EXISTS blob_fetches (
+        blob INTEGER PRIMARY KEY,
+        task BLOB NOT NULL,
+        cid TEXT NOT NULL,
+        tried_ms INTEGER NOT NULL
+    ) STRICT
+    """,
 )
 ACCOUNT_BYTES_MAX: Final = QUOTA_MB_DEFAULT << 20
 # Prefixes the account and the CID of a temporary blob, which is deleted once its task has finished.
@@ -54,6 +64,7 @@ NODE_BYTES_MAX: Final = 4 << 30
 COUNTED_BYTES_MIN: Final = 256 << 10  # limits a node to 16,384 blobs, which take 3 ms to sum
 HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
 FRESH_S: Final = 600.0  # how long an unreferenced blob is retained after its last chunk
+FETCH_KEPT_MS: Final = 24 * 3_600_000  # after the last attempt; the default lifetime of a task
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
 REMOVED_AT_ONCE: Final = 16  # chunks deleted per event loop step
 # NULL if no task references the blob. True if such a task, or its peer, still needs it.
@@ -121,6 +132,45 @@ class BlobStore:
             row = upload.number, upload.account, upload.size
             self._db.execute("INSERT INTO blobs VALUES (?, ?, ?)", row)
         self.keep(upload.number)
+
+    async def begin_fetch(self, upload: Upload) -> None:
+        """Like `begin`, but advance `upload` past the chunks that an earlier attempt has stored.
+
+        Until `end_fetch`, the chunks outlive a cut link or a restart, unless their space is needed.
+        """
+        earlier = self._db.value(
+            "SELECT number FROM blob_fetches JOIN blobs ON number = blob"
+            " WHERE task = ? AND cid = ? AND account = ? AND size = ?"
+            " AND size > ? * (SELECT count(*) FROM blob_pieces WHERE blob = number)",
+            (upload.holder, upload.cid, upload.account, upload.size, PIECE_BYTES),
+        )
+        if earlier is None:
+            await self.begin(upload)
+        else:
+            upload.number = earlier
+            self.keep(earlier)
+        with self._db.transaction():
+            row = upload.number, upload.holder, upload.cid
+            self._db.execute("REPLACE INTO blob_fetches VALUES (?, ?, ?, 0)", row)
+            sql = "UPDATE blob_fetches SET tried_ms = ? WHERE task = ?"
+            self._db.execute(sql, (wall_ms(), upload.holder))
+        while data := self.read(upload.number, offset=upload.offset):
+            upload.digest.update(data)
+            upload.offset += len(data)
+            upload.tail = data
+            await _give_turn()
+
+    def end_fetch(self, task_id: bytes) -> None:
+        """Stop keeping the blobs of a task for another attempt to download them."""
+        with self._db.joined():
+            self._db.execute("DELETE FROM blob_fetches WHERE task = ?", (task_id,))
+
+    def _is_kept(self, number: int) -> bool:
+        """Return whether a blob is pinned, or belongs to a download that may still resume."""
+        sql = "SELECT 1 FROM blob_fetches WHERE blob = ? AND abs(tried_ms - ?) < ?"
+        return self.is_fresh(number) or bool(
+            self._db.value(sql, (number, wall_ms(), FETCH_KEPT_MS))
+        )
 
     async def resize(self, upload: Upload, size: int) -> None:
         """Change the declared size of an unfinished upload. Raises PortRefused if it cannot fit."""
@@ -217,7 +267,11 @@ class BlobStore:
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
         """Drop a task's blob references, and delete the blobs that no other task refers to."""
-        held = self._db.rows("SELECT blob FROM blob_holders WHERE holder = ?", (task_id,))
+        held = self._db.rows(
+            "SELECT blob FROM blob_holders WHERE holder = ?1"
+            " UNION SELECT blob FROM blob_fetches WHERE task = ?1",
+            (task_id,),
+        )
         if not held:
             return
         self.forget(task_id)
@@ -228,7 +282,7 @@ class BlobStore:
         # orphaned the original.
         sql = "SELECT number FROM blobs WHERE number NOT IN (SELECT blob FROM blob_holders)"
         for (number,) in self._db.rows(sql):
-            if not self.is_fresh(number):
+            if not self._is_kept(number):
                 await self._remove(number)
 
     def is_fresh(self, number: int) -> bool:
@@ -258,11 +312,11 @@ class BlobStore:
     async def sweep(self) -> None:
         """Delete the blobs that no task refers to, and the temporary blobs of finished tasks.
 
-        Blobs that are pinned, such as uploads in progress, are kept.
+        Blobs that are pinned, such as uploads in progress, and interrupted downloads are kept.
         """
         for number, account in self._db.rows("SELECT number, account FROM blobs"):
             await trio.lowlevel.checkpoint()
-            if self.is_fresh(number):
+            if self._is_kept(number):
                 continue
             is_needed = self._db.value(_NEEDS, (number,))
             if is_needed is None or (account.startswith(TEMPORARY) and not is_needed):
@@ -317,6 +371,7 @@ class BlobStore:
         self.release(number)
         with self._db.transaction():
             self._db.execute("DELETE FROM blob_holders WHERE blob = ?", (number,))
+            self._db.execute("DELETE FROM blob_fetches WHERE blob = ?", (number,))
         while True:
             with self._db.transaction():
                 self._db.execute(

@@ -253,7 +253,7 @@ def build(node: NodeContext) -> DeployService:
     support = node.mesh.support
     is_linked = node.router.is_linked.__contains__
     rights = DeployRights(node.database, node.audit, node.trust)
-    fetcher = PackageFetcher(send)
+    fetcher = PackageFetcher(send, node.router.is_in_transit)
     receiver, exchange = _receiver(node, rights, fetcher)
     sender = DeploySender(
         node.database,

@@ -6,6 +6,7 @@ A file is identified by its SHA-256, and is not parsed until that hash is verifi
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,12 +14,15 @@ import trio
 
 from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.deploy.messages import DeployMessage, DeployOrder, PackagePiece
+from akshi_mesh.transport.pace import crossing_s
+from akshi_mesh.transport.transit import wait_for_answer
 from identity.blobs import PIECE_BYTES
+from sync.messages import InTransit, nothing_in_transit
 
 WINDOW_BYTES: Final = 40 * PIECE_BYTES  # roughly a link's flow control window
 AGAIN_S: Final = 5.0
 SILENCE_S: Final = 120.0
-FETCH_S: Final = 3_600.0  # enough for the largest package at 10 KB/s
+FETCH_S: Final = 3_600.0  # and each window that arrives adds its `crossing_s`
 Send = Callable[[bytes, DeployMessage], bool]  # returns False if the link is full or down
 
 
@@ -82,6 +86,7 @@ class PackageFetcher:
     """Fetches packages, one at a time from each peer."""
 
     send: Send
+    is_in_transit: InTransit = nothing_in_transit
     _windows: dict[bytes, _Window] = field(default_factory=dict)
     _turns: dict[bytes, trio.Lock] = field(default_factory=dict)
 
@@ -106,6 +111,7 @@ class PackageFetcher:
                     while size < order.size:
                         data = await self._window(peer, order, size)
                         size = await trio.to_thread.run_sync(_append, part, data)
+                        late.deadline += crossing_s(len(data))
         finally:
             if not lock.locked():
                 self._turns.pop(peer, None)
@@ -138,9 +144,9 @@ class PackageFetcher:
                         peer, PackagePiece(order.agent, order.digest, start + len(window.data))
                     )
                 window.has_event = trio.Event()
-                with trio.move_on_after(AGAIN_S) as waited:
-                    await window.has_event.wait()
-                must_ask = waited.cancelled_caught
+                must_ask = not await wait_for_answer(
+                    window.has_event.wait, partial(self.is_in_transit, peer), timeout_s=AGAIN_S
+                )
                 silent_s = silent_s + AGAIN_S if must_ask else 0.0
                 if window.is_denied:
                     raise Refused("the sender no longer has the package")

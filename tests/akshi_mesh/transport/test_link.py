@@ -296,8 +296,8 @@ async def test_incomplete_record_times_out_link(autojump_clock: MockClock) -> No
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dribble)
-        assert await ended(link) == "a record did not end within 10 s"
-        assert trio.current_time() == 10.0
+        assert await ended(link) == "a record arrived too slowly; a link needs 8 kbit/s"
+        assert trio.current_time() == 31.0
         nursery.cancel_scope.cancel()
 
 

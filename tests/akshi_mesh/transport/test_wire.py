@@ -11,16 +11,14 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from akshi_mesh.transport import wire
 from akshi_mesh.transport.errors import MalformedRecord
 from akshi_mesh.transport.handshake import Cipher, Initiator, Responder, Response, prologue
+from akshi_mesh.transport.lanes import QUEUE_BYTES_MAX, ReceiveQueue, SendQueue
 from akshi_mesh.transport.wire import (
     CREDIT_THRESHOLD_BYTES,
     PAYLOAD_BYTES_MAX,
-    QUEUE_BYTES_MAX,
     REKEY_S,
     WINDOW_BYTES,
-    ReceiveQueue,
     RecordReader,
     RecordWriter,
-    SendQueue,
 )
 from identity.envelope import ENVELOPE_BYTES_MAX
 from identity.keys import x25519_public
