@@ -9,7 +9,7 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 import trio
 
@@ -26,6 +26,7 @@ NO_ANSWER: Final = 408
 # nats-server disconnects on a longer line, and a space would inject another argument.
 _SUBJECT: Final = re.compile(r"[!-~]{1,1024}")
 
+ResultT = TypeVar("ResultT")
 BrokerHandler = Callable[[BrokerMessage], None]
 
 
@@ -104,11 +105,30 @@ class BrokerSession:
         self._requests[back] = request
         try:
             is_sent = not self._is_over and self.publish(subject, data, back)
-            with trio.move_on_after(within_s if is_sent else 0):
-                await request.ended.wait()
+            if is_sent:
+                await self.wait(request.ended.wait, within_s=within_s)
+            else:
+                await trio.lowlevel.checkpoint()
         finally:
             del self._requests[back]
         return request.answer
+
+    async def wait(
+        self, receive: Callable[[], Awaitable[ResultT]], *, within_s: float
+    ) -> ResultT | None:
+        """Return the result of `receive`, or None if the broker has not answered in `within_s`.
+
+        The time that messages spend on a slow link does not count. `receive` may be canceled and
+        called again.
+        """
+        began = trio.current_time()
+        deadline = began + within_s
+        while True:
+            with trio.move_on_at(deadline):
+                return await receive()
+            deadline = began + within_s + self._connection.lag_s
+            if deadline <= trio.current_time():
+                return None
 
     async def run(self, service: Callable[[Self], Awaitable[None]]) -> None:
         """Run `service` until it returns or the connection ends."""

@@ -61,6 +61,10 @@ class BrokerConnection(Protocol):
     refusal: str  # the broker's latest permission error, except for those about offline mail
     version: str  # the version that nats-server reported, or empty
 
+    @property
+    def lag_s(self) -> float:
+        """How long a round trip to the broker currently takes, behind the queued data."""
+
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
         """Queue `data` for publishing on a NATS subject, with `reply` as the reply subject."""
 

@@ -15,17 +15,20 @@ import re
 import socket
 import ssl
 import threading
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import trio
-from nats.aio.client import DEFAULT_MAX_PAYLOAD_SIZE, Client
+from nats.aio.client import DEFAULT_MAX_PAYLOAD_SIZE, PING_PROTO, Client
+from nats.errors import StaleConnectionError
 from nats.protocol.command import pub_cmd, sub_cmd, unsub_cmd
 from nats.protocol.parser import AWAITING_CONTROL_LINE
 
 from akshi_mesh.transport.broker_access import BrokerAccess
+from akshi_mesh.transport.broker_liveness import BrokerLiveness
 from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage
 from akshi_mesh.transport.errors import BrokerLost, LoginRefused
 from akshi_mesh.transport.nats_wire import INFO_S, LINE_BYTES_MAX, LateInfo, NatsWire
@@ -34,8 +37,7 @@ from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.signal import Signal
 
 CONNECT_S: Final = 10  # for the TCP connect, and again for login and subscription
-PING_S: Final = 2  # detects a frozen server within 8 s
-PINGS_UNANSWERED_MAX: Final = 3
+PING_S: Final = 2  # detects a frozen server within 8 s, unless data is still crossing
 PAYLOAD_BYTES_MIN: Final = 512
 PAYLOAD_BYTES_MAX: Final = 8 << 20  # the most that NATS recommends; others may send so much
 INBOX_BYTES_MAX: Final = 16 << 20
@@ -115,6 +117,11 @@ class NatsBridge:
         self._put_bytes = self._taken_bytes = 0  # each thread writes one of them
         self._outbox: deque[bytes] = deque()
         self._is_trio_called = self._is_thread_called = False
+        self._liveness = BrokerLiveness(time.monotonic())  # only the thread changes it
+
+    @property
+    def lag_s(self) -> float:
+        return self._liveness.lag_s
 
     async def start(self, connected: socket.socket) -> None:
         """Start the thread, and return once the subscription is active. Raises BrokerLost."""
@@ -187,7 +194,7 @@ class NatsBridge:
 
     async def _serve(self, connected: socket.socket) -> None:
         self._wire = wire = await NatsWire.over(connected)
-        client = _Client(wire, self._put, takes_large=self._access.takes_large)
+        client = _Client(wire, self._put, self._liveness, takes_large=self._access.takes_large)
         try:
             async with asyncio.timeout(CONNECT_S):
                 await wire.open(self._access, info_s=self._info_s)
@@ -206,8 +213,6 @@ class NatsBridge:
             f"nats://{url.address}",
             allow_reconnect=False,
             connect_timeout=CONNECT_S,
-            ping_interval=PING_S,
-            max_outstanding_pings=PINGS_UNANSWERED_MAX,
             error_cb=self._note_error,
             tls=self._access.tls() if url.has_tls else None,
             **_login_options(self._access.login),
@@ -254,7 +259,12 @@ class _Client(Client):
     """
 
     def __init__(
-        self, wire: NatsWire, put: Callable[[BrokerMessage], None], *, takes_large: bool
+        self,
+        wire: NatsWire,
+        put: Callable[[BrokerMessage], None],
+        liveness: BrokerLiveness,
+        *,
+        takes_large: bool,
     ) -> None:
         super().__init__()
         self.version = ""
@@ -262,6 +272,7 @@ class _Client(Client):
         self._message_bytes_max = PAYLOAD_BYTES_MAX if takes_large else FRAME_BYTES_MAX
         self._wire = wire
         self._put = put
+        self._liveness = liveness
         wire.check = self._check_buffer
 
     async def wait_lost(self) -> None:
@@ -276,6 +287,23 @@ class _Client(Client):
         size = len(self._ps.buf) if is_line else self._ps.needed
         if size > (LINE_BYTES_MAX if is_line else PAYLOAD_BYTES_MAX):
             raise ConnectionAbortedError("the broker sent a message that is too long")
+
+    async def _ping_interval(self) -> None:
+        """Ping like nats-py, which would count a ping behind slow data as unanswered."""
+        while not self.is_closed:
+            await asyncio.sleep(PING_S)
+            now = time.monotonic()
+            if self._liveness.is_stale(now, read_at=self._wire.read_at):
+                await self._process_op_err(StaleConnectionError())
+                return
+            self._liveness.pinged(now, written_bytes=self._wire.written_bytes)
+            self._wire.write(PING_PROTO)
+
+    async def _process_pong(self) -> None:
+        if self._pongs:  # the login's `flush`
+            await super()._process_pong()
+        else:
+            self._liveness.ponged(time.monotonic())
 
     async def _connect_to_server(self, _server: Any) -> None:
         self._transport = self._wire

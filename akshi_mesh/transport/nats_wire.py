@@ -42,6 +42,8 @@ class NatsWire(Transport):
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.check: Callable[[], None] = lambda: None  # before each read; may raise OSError
         self.is_encrypted = False  # whether `open` has established TLS with the broker
+        self.written_bytes = 0
+        self.read_at = time.monotonic()  # when bytes last arrived
         self._reader = reader
         self._writer = writer
         self._websocket: WSConnection | None = None
@@ -144,6 +146,7 @@ class NatsWire(Transport):
         transport = self._writer.transport
         if transport.is_closing():
             return
+        self.written_bytes += len(payload)
         if transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
             transport.abort()
         elif self._websocket is None:
@@ -163,6 +166,7 @@ class NatsWire(Transport):
             data = await self._reader.read(CHUNK_BYTES)
             if not data:
                 raise ConnectionResetError("the broker closed the connection")
+            self.read_at = time.monotonic()
             if self._websocket is not None:
                 data = self._unwrap(self._websocket, data)
         return data

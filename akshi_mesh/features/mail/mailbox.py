@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, NoReturn
 import trio
 
 from akshi_mesh.transport import jetstream
-from akshi_mesh.transport.broker_session import BrokerSession
+from akshi_mesh.transport.broker_session import REQUEST_S, BrokerSession
 from akshi_mesh.transport.circuit import DENIED, BrokerMessage, subject_name
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
@@ -240,9 +240,10 @@ class Mailbox:
         try:
             self.session.publish(subject, pull.encode(), self._inbox)
             for count in range(pull.batch):
-                with trio.move_on_after(pull.open_s + 2) as silence:
-                    message = await self._deliveries.receive()
-                if silence.cancelled_caught:
+                message = await self.session.wait(
+                    self._deliveries.receive, within_s=pull.open_s + REQUEST_S
+                )
+                if message is None:
                     return _Pulled(count)
                 if not message.reply.startswith(_ACK):
                     return _Pulled(count, message.status)
