@@ -17,7 +17,7 @@ from bench.figure import Promise, Sample
 from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
-RELEASE = "59b397eb"  # version 0.7
+RELEASE = "68c61b45"  # version 0.8
 STARTS = 15
 
 

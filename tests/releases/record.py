@@ -13,8 +13,9 @@
     devices.tar.xz, devices.json  since 0.5.0, the two homes of devices_home.py
     assistant.tar.xz, assistant.json  since 0.6.0, the home of assistant_home.py
     everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
+    copies.tar.xz, copies.json        since 0.8.0, the homes of copies_home.py
 
-With `--devices`, `--assistant` or `--everyday`, only those two files are written.
+With `--devices`, `--assistant`, `--everyday` or `--copies`, only those two files are written.
 With `--programs`, only defaults.txt and the programs are written; with `--home`, all but these.
 With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
@@ -37,6 +38,7 @@ from tests.releases import (
     assistant_home,
     belongings,
     chat_programs,
+    copies_home,
     devices_home,
     everyday_home,
     programs,
@@ -255,7 +257,7 @@ def live(work, commit, *, with_python):
 
 def _anonymous(member):
     is_left_out = (
-        re.match(r"\.(/home|/desktop|/laptop)?/(cache|run)/", member.name)
+        re.match(r"\.(/(home|desktop|laptop|server|replaced|guest))?/(cache|run)/", member.name)
         or "reserve" in member.name
     )
     member.uid = member.gid = 0
@@ -346,6 +348,16 @@ def record_everyday(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
+def record_copies(work, commit):
+    work.mkdir()
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    facts = copies_home.populate(work, commit) | {"ended_ms": time.time_ns() // 1_000_000}
+    (FIXTURES / commit / copies_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    with tarfile.open(FIXTURES / commit / copies_home.ARCHIVE, "w:xz") as archive:
+        for name in (*copies_home.HOMES, "drive"):
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
@@ -358,7 +370,10 @@ def main(commit, *flags):
         has_first_run = (installed(commit) / "akshi_mesh/features/chat/first_run.py").exists()
         if flags in ((), ("--everyday",)) and has_first_run:
             record_everyday(Path(work, "everyday"), commit)
-        if not {"--programs", "--devices", "--assistant", "--everyday"} & set(flags):
+        has_copies = (installed(commit) / "akshi_mesh/features/backups/sealed.py").exists()
+        if flags in ((), ("--copies",)) and has_copies:
+            record_copies(Path(work, "copies"), commit)
+        if not {"--programs", "--devices", "--assistant", "--everyday", "--copies"} & set(flags):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)
         if flags in ((), ("--home",)):

@@ -40,6 +40,7 @@ VERSIONS = {
     "62d9429b": "0.5.0",
     "6627d3b8": "0.6.0",
     "59b397eb": "0.7.0",
+    "68c61b45": "0.8.0",
 }
 WITH_FLEETS = [release for release in RELEASES if VERSIONS[release] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'

@@ -168,8 +168,8 @@ def test_assistant_makes_the_same_host_calls_apart_from_one_schema():
     assert new == old.replace('{"enum": ', '{"type": "string", "enum": ')
 
 
-def test_sdk_has_every_name_of_release_0_7(tmp_path):
-    release = "59b397eb"
+@pytest.mark.parametrize("release", ["59b397eb", "68c61b45"])
+def test_sdk_has_every_name_of_release(release, tmp_path):
     command = [
         python_of(release),
         "-I",
