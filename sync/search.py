@@ -130,6 +130,8 @@ class SearchIndex:
         self._db: Database | None = None
         self._logs: dict[int, _Log] = {}
         self._journals: set[int] = set()  # journals that have a full-text table
+        self._filled: dict[int, int] = {}  # the column `filled` of `holes`, by log
+        self._erased: dict[int, int] = {}  # each journal's removed bytes at the last `erase`
 
     @classmethod
     def at(cls, cache: Path | None, embedder: "Embedder", *, embeds: bool = True) -> Self:
@@ -169,6 +171,28 @@ class SearchIndex:
             return False
         finally:
             self._feeding.release()
+
+    def erase(self, source: Database) -> bool:
+        """Delete every trace of removed entries from the index's files.
+
+        Return False if a search is still reading the old pages. Raises StoreError.
+        """
+        sql = "SELECT journal, sum(removed_bytes) FROM journal_logs WHERE removed GROUP BY journal"
+        removed: dict[int, int] = dict(source.rows(sql))
+        if removed == self._erased:
+            return True
+        with self._feeding:
+            database = self._opened()
+            self._follow_holes(database, source, math.inf)
+            for journal, size_bytes in removed.items():
+                table = f"words_{journal}"
+                if size_bytes != self._erased.get(journal) and database.has_table(table):
+                    with database.transaction():  # only a merge drops the words of deleted rows
+                        database.execute(f"INSERT INTO {table} ({table}) VALUES ('optimize')")  # noqa: S608
+            if not database.empty_log():
+                return False
+        self._erased = removed
+        return True
 
     def _feed(self, source: Database, until_s: float, first: str, embeds: bool) -> bool:
         database = self._opened()
@@ -216,6 +240,9 @@ class SearchIndex:
                     self._logs[log].words = self._logs[log].vectors = 0
                     self._note(database, log, self._logs[log].key, 0, 0)
                 database.execute("INSERT OR REPLACE INTO holes VALUES (?, ?, ?)", (log, *now))
+            self._filled[log] = now[1]
+            if time.monotonic() >= until_s:
+                return False
         return True
 
     def _forget(
@@ -230,12 +257,12 @@ class SearchIndex:
         # FTS5 keeps a deleted row's words until it merges, and older tables cannot delete rows at
         # all. So drop the whole table if it is old or the journal is now empty.
         is_dropped = bool(seqs) and (is_empty or "contentless_delete" not in form)
-        others = source.rows("SELECT id FROM journal_logs WHERE journal = ?", (journal,))
         with database.transaction():
             if is_dropped:
                 database.execute(f"DROP TABLE IF EXISTS {table}")
                 self._journals.discard(journal)
-                for (other,) in others:
+                sql = "SELECT id FROM journal_logs WHERE journal = ?"
+                for (other,) in source.rows(sql, (journal,)):
                     database.execute("DELETE FROM ids WHERE log = ?", (other,))
                     database.execute("UPDATE logs SET words = 0 WHERE id = ?", (other,))
                     self._logs.get(other, _Log(b"")).words = 0
@@ -420,11 +447,14 @@ class SearchIndex:
         """Return the number of entries of a journal that are not indexed yet."""
         self._opened()
         sizes = source.rows(
-            "SELECT id, size, size - missing FROM journal_logs WHERE journal = ?",
+            "SELECT id, size, size - missing, filled FROM journal_logs WHERE journal = ?",
             (_number(source, journal),),
         )
-        known = ((size, held, self._logs.get(log, _Log(b""))) for log, size, held in sizes)
-        return sum(
+        known = ((size, held, self._logs.get(log, _Log(b""))) for log, size, held, _ in sizes)
+        late = sum(
+            min(held, max(0, filled - self._filled.get(log, 0))) for log, _, held, filled in sizes
+        )
+        return late + sum(
             min(held, max(0, size - (min(log.words, log.vectors) if embeds else log.words)))
             for size, held, log in known
         )
@@ -448,6 +478,7 @@ class SearchIndex:
                 self._db = Database.open(self._path, schemas=_SCHEMA, is_derived=True)
                 rows = self._db.rows("SELECT id, key, words, vectors FROM logs")
                 self._logs = {log: _Log(key, words, near) for log, key, words, near in rows}
+                self._filled = dict(self._db.rows("SELECT log, filled FROM holes"))
             return self._db
 
     def _reset(self) -> None:

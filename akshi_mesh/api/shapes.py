@@ -31,6 +31,13 @@ PeerCondition = Literal[
 ]
 
 
+class JournalGap(TypedDict):
+    """Describes journal entries that are missing or at risk. `hint` may suggest a fix."""
+
+    text: str
+    hint: str
+
+
 class PeerInfo(TypedDict):
     """A trusted or connected peer.
 
@@ -57,6 +64,7 @@ class PeerInfo(TypedDict):
         entries_behind: The entries of shared journals that the peer has not confirmed, as of
             `compared_ms`. Null if no journal has been compared since this node started.
         unaccepted: Journals that this node offers and the peer has not accepted.
+        gaps: What this node has lost, lacks or leaves out of the journals that both share.
     """
 
     did: str
@@ -88,6 +96,7 @@ class PeerInfo(TypedDict):
     compared_ms: NotRequired[int | None]
     unaccepted: NotRequired[list[str]]
     refused_journals: NotRequired[list[str]]
+    gaps: NotRequired[list[JournalGap]]
 
 
 class AgentInfo(TypedDict):
@@ -175,6 +184,7 @@ class JournalInfo(TypedDict):
     entries: int
     logs: int
     frozen: int
+    warnings: NotRequired[list[JournalGap]]
 
 
 class SandboxInfo(TypedDict):

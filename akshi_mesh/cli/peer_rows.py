@@ -47,6 +47,7 @@ def describe_peer(peer: "PeerInfo") -> str:
     if backlog and condition != "up_to_date":
         backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
     parts = [state, backlog] if backlog else [state]
+    parts += (gap["text"] for gap in peer.get("gaps", ()))
     if unaccepted := peer.get("unaccepted"):
         parts.append(f"has not accepted {', '.join(unaccepted)}")
     if refused := peer.get("refused_journals"):
@@ -59,7 +60,13 @@ def describe_backlog(peer: "PeerInfo") -> str:
     entries = peer.get("entries_behind")
     if entries is None:
         return ""
-    return f"behind by {output.plural(entries, 'entry')}" if entries else "up to date"
+    if entries:
+        return f"behind by {output.plural(entries, 'entry')}"
+    return "synced with gaps" if peer.get("gaps") else "up to date"
+
+
+def gap_hints(peer: "PeerInfo") -> list[str]:
+    return list(dict.fromkeys(gap["hint"] for gap in peer.get("gaps", ()) if gap["hint"]))
 
 
 def remedy_of(peer: "PeerInfo") -> str:
@@ -70,7 +77,7 @@ def print_remedies(peers: "Iterable[PeerInfo]") -> None:
     """Print each remedy once, with the peers that it applies to."""
     names: dict[str, list[str]] = {}
     for peer in peers:
-        if remedy := remedy_of(peer):
+        for remedy in filter(None, (remedy_of(peer), *gap_hints(peer))):
             names.setdefault(remedy, []).append(peer["name"] or peer["did"])
     for remedy, affected in names.items():
         output.print_lines(f"to fix {', '.join(affected)}: {output.with_home_options(remedy)}")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from akshi_mesh.api.readiness import Lack
-    from akshi_mesh.api.shapes import AgentInfo, Finding, LastCopy
+    from akshi_mesh.api.shapes import AgentInfo, Finding, JournalGap, LastCopy
     from akshi_mesh.config.model import Config
     from akshi_mesh.context.posts import NoticeSink, Posts
     from akshi_mesh.context.stopped_node import StoppedNode
@@ -383,6 +383,10 @@ class NodeHooks:
         self.undo_invitation: Hook[[str], object] = Hook()
         # This node's newest sealed copy on another machine, if there is one.
         self.last_copy: Hook[[], LastCopy | None] = Hook()
+        # What is missing from the journals that are shared with a peer.
+        self.journal_gaps: Hook[[bytes], list[JournalGap]] = Hook(lambda _peer: [])
+        # Called with a journal's name, in each transaction of `journal remove`.
+        self.journal_removed: Hook[[str], None] = Hook()
         # When a peer was last connected, or None.
         self.last_seen_ms: Hook[[bytes], int | None] = Hook()
 

@@ -9,6 +9,7 @@ them again from peers. If a database page is unreadable, the entries before it a
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,6 +26,7 @@ from sync.journal.store import (
     Log,
     complete_subtrees,
 )
+from sync.journal.unsynced import UnsyncedEntries
 from sync.merkle import Frontier, leaf_hash
 from sync.sql import SqlConnection
 
@@ -122,6 +124,9 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
     """
     source = JournalStore(damaged, network=network)
     target = JournalStore(fresh, network=network)
+    knows_unsynced = damaged.value(
+        "SELECT 1 FROM pragma_table_info('journal_logs') WHERE name = 'unsynced_from'"
+    )
     checks = []
     for log in _logs(damaged, source):
         check, edge = _check(damaged, source, log, network)
@@ -136,6 +141,10 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
             copy = target.extend(copy, batch, checkpoint)
         if check.membership is not None:
             target.keep_membership(check.membership.key, check.membership.raw)
+        with suppress(DatabaseDamaged):
+            first = UnsyncedEntries(damaged).first_of(log) if knows_unsynced else copy.size
+            if first < copy.size:
+                UnsyncedEntries(fresh).written(copy, first)
         try:
             proof = source.proof(log)
             if proof is not None:

@@ -15,6 +15,7 @@ per request. Only links, requests and searches are not persisted, and all are bo
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from itertools import islice
 from typing import Final, assert_never
 
 from identity.envelope import Author
@@ -39,7 +40,7 @@ from sync.journal.messages import (
     Received,
     Row,
 )
-from sync.journal.progress import Backlog
+from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
 from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import (
@@ -74,6 +75,7 @@ SOON_S: Final = 0.2  # delay before reconciling after a full link drains
 # With many logs, wait this long per row instead. Reading a row takes about 1% of that.
 SOON_ROW_S: Final = 0.001
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
+LEFT_OUT_MAX: Final = 64  # refused authors that `left_out` looks up for each peer
 ASK_AGAIN_S: Final = 1.0  # a comparison on request uses up the peer's work budget
 FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
 # The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
@@ -186,6 +188,7 @@ class JournalEngine(JournalWriter):
         """Sign the new entries and return the effects that send them to peers."""
         effects: list[Effect] = []
         for log, entries in self.seal(now):
+            self.retention.unsynced.written(log, entries.start)
             if any(log.name.journal in link.mine for link in self._sharing.links.values()):
                 self._deadline = None
                 effects += self._sharing.spread(log, entries, now.mono_s)
@@ -285,6 +288,42 @@ class JournalEngine(JournalWriter):
         links = self._sharing.links.values()
         return [link.peer for link in links if self._sharing.is_refused(link, journal)]
 
+    def accepting(self, journal: str) -> list[bytes]:
+        """Return the connected peers that sync `journal`, and accept this node's entries."""
+        links = (link for link in self._sharing.links.values() if journal in link.shared)
+        return [link.peer for link in links if not self._sharing.is_refused(link, journal)]
+
+    def shared_with(self, peer: bytes) -> frozenset[str]:
+        """Return the journals that `peer` syncs, or synced until its link closed."""
+        link = self._sharing.links.get(peer) or self._former.get(peer)
+        return link.shared if link else frozenset()
+
+    def progress_in(self, journal: str) -> list[PeerProgress]:
+        """Return what each peer that has synced `journal` in this run has confirmed."""
+        links = (*self._sharing.links.values(), *self._former.values())
+        return [link.progress for link in links if journal in link.shared]
+
+    def left_out(self, peer: bytes) -> list[tuple[str, bytes]]:
+        """Return (journal, node) for the authors that `peer` has, and this node never accepted."""
+        link = self._sharing.links.get(peer) or self._former.get(peer)
+        admission = self._sharing.admission
+        found = {
+            (journal, admission.claims.get(author, author))
+            for journal, author in islice(link.refusals_sent if link else (), LEFT_OUT_MAX)
+            if not self.store.has_log(journal, author)
+        }
+        return sorted(pair for pair in found if not admission.admits_node(*pair))
+
+    def ask_for_holes(self, journal: str, *, after: int) -> list[Effect]:
+        """Ask the peers that sync `journal` for the gaps with an ID above `after`, right now."""
+        effects: list[Effect] = []
+        for link in self._sharing.links.values():
+            if journal in link.shared:
+                link.asked_holes = after
+                link.has_filled = True  # so that the skipped gaps get their turn
+                effects += self._ask_for_holes(link)
+        return effects
+
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""
         mine, theirs = self.announced().get(peer, (frozenset(), frozenset()))
@@ -382,7 +421,9 @@ class JournalEngine(JournalWriter):
                 link.only_theirs = frozenset(only_own)
                 return self._on_names(link, names)
             case messages.Digest():
-                return self._on_digest(link, message, now) + self._ask_for_holes(link)
+                effects = self._on_digest(link, message, now)
+                self.retention.unsynced.confirm(link.shared, link.progress.size_of)
+                return effects + self._ask_for_holes(link)
             case messages.Have():
                 return self._on_have(link, message, now)
             case messages.Want():
@@ -648,12 +689,19 @@ class JournalEngine(JournalWriter):
     def _ask_for_holes(self, link: JournalLink) -> list[Effect]:
         """Ask the peer on `link` for the next ranges of entries that are missing from our logs.
 
-        Each gap is requested once per link.
+        Each gap is requested once per link. If the peer has filled any, the rest are requested once
+        more, because a busy link drops responses.
         """
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
+        if link.has_filled and not self.store.holes_to_fill(link.asked_holes, 1):
+            link.has_filled = False
+            link.asked_holes = 0
+        return self._next_holes(link, HOLES_ASKED_MAX)
+
+    def _next_holes(self, link: JournalLink, count: int) -> list[Effect]:
         effects: list[Effect] = []
-        for number, key, start in self.store.holes_to_fill(link.asked_holes, HOLES_ASKED_MAX):
+        for number, key, start in self.store.holes_to_fill(link.asked_holes, count):
             link.asked_holes = number
             log = self.store.log(key)
             if log is not None and self._sharing.is_shared(link, log.name):
@@ -674,6 +722,9 @@ class JournalEngine(JournalWriter):
                 effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:
                     effects.append(link.send_effect(messages.Want(log.id, message.end)))
+                else:
+                    effects += self._next_holes(link, 1)
+                link.has_filled = True
                 return effects
             case Full(why):
                 return [EntryNotKept(link.peer, why)]

@@ -3,13 +3,14 @@
 Each call removes a few entries in the caller's transaction, always from the beginning of a log.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
 from sync.journal.entry import due_until, time_at
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore, Log
+from sync.journal.unsynced import UnsyncedEntries
 from sync.keep import Keep
 
 REMOVED_MAX: Final = 256  # entries per call: 2 ms, or 20 ms at the maximum entry size
@@ -22,14 +23,50 @@ class JournalRetention:
     def __init__(self, store: JournalStore, quotas: NodeQuotas) -> None:
         self._store = store
         self._quotas = quotas
+        self.unsynced = UnsyncedEntries(store.database)
 
-    def trim(self, journal: str, keep: Keep, *, now_ms: int) -> int:
-        """Remove one batch of entries that exceed the retention limit `keep`, and return the
-        count.
+    def trim(
+        self,
+        journal: str,
+        keep: Keep,
+        *,
+        now_ms: int,
+        spare_unsynced: bool = False,
+        on_loss: Callable[[int], None] | None = None,
+    ) -> int:
+        """Remove one batch of entries that exceed the limit `keep`, and return the count.
+
+        Entries that no peer has confirmed stay if `spare_unsynced` is set. Otherwise, `on_loss` is
+        called with their number.
         """
+        ends = self._over(journal, keep, now_ms, spare_unsynced=spare_unsynced)
+        if not spare_unsynced:
+            return self._remove(ends, on_loss)
+        count = self._remove(self._synced_part(ends))
+        if count or keep.age_ms:
+            return count
+        # The oldest entries have to stay. That must not stop the limit from applying to other logs.
+        spared_bytes = self.unsynced.log_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+        if not spared_bytes:
+            return 0
+        return self._remove(self._too_many(journal, keep.size_bytes + spared_bytes, if_synced=True))
+
+    def is_over(self, journal: str, keep: Keep, *, now_ms: int) -> bool:
+        """Return whether any entry exceeds the limit `keep`."""
+        return any(self._over(journal, keep, now_ms, spare_unsynced=False))
+
+    def _over(
+        self, journal: str, keep: Keep, now_ms: int, *, spare_unsynced: bool
+    ) -> Iterator[tuple[Log, int]]:
         if keep.age_ms:
-            return self._remove(self._too_old(journal, now_ms - keep.age_ms, now_ms))
-        return self._remove(self._too_many(journal, keep.size_bytes))
+            return self._too_old(journal, now_ms - keep.age_ms, now_ms, if_synced=spare_unsynced)
+        return self._too_many(journal, keep.size_bytes)
+
+    def _synced_part(self, ends: Iterator[tuple[Log, int]]) -> Iterator[tuple[Log, int]]:
+        for log, end in ends:
+            synced_end = min(end, self.unsynced.first_of(log))
+            if synced_end > log.removed:
+                yield log, synced_end
 
     def drop(self, journal: str, sizes: dict[bytes, int]) -> int:
         """Remove one batch of entries from the start of the journal's logs, and return the count.
@@ -47,14 +84,16 @@ class JournalRetention:
                 del sizes[key]
         return count
 
-    def _too_old(self, journal: str, before_ms: int, now_ms: int) -> Iterator[tuple[Log, int]]:
+    def _too_old(
+        self, journal: str, before_ms: int, now_ms: int, *, if_synced: bool
+    ) -> Iterator[tuple[Log, int]]:
         """Yield (log, index of the first entry to keep) for logs with entries before `before_ms`.
 
         An entry dated in the future is removed only if a later entry in its log is too old.
         """
         before = time_at(before_ms)
         due = due_until(now_ms)
-        for log in self._store.logs_starting_outside(journal, before, due):
+        for log in self._old_logs(journal, before, due, if_synced=if_synced):
             end = 0
             for seq, time in self._store.first_times(log, REMOVED_MAX):
                 if time < before:
@@ -64,14 +103,29 @@ class JournalRetention:
             if end:
                 yield log, end
 
-    def _too_many(self, journal: str, size_bytes: int) -> Iterator[tuple[Log, int]]:
+    def _old_logs(self, journal: str, before: int, due: int, *, if_synced: bool) -> Iterator[Log]:
+        """Yield the logs that may start with old entries. Scanning all logs is the last resort."""
+        rows = self._store.database.rows(
+            "SELECT key FROM journal_logs WHERE id IN (SELECT log FROM journal_entries WHERE"
+            " journal = (SELECT id FROM journal_names WHERE name = ?) AND time < ? LIMIT ?)",
+            (journal, before, REMOVED_MAX),
+        )
+        yield from filter(None, (self._store.log(key) for (key,) in rows))
+        if rows:
+            yield from self._store.logs_starting_outside(journal, before, due, if_synced=if_synced)
+
+    def _too_many(
+        self, journal: str, size_bytes: int, *, if_synced: bool = False
+    ) -> Iterator[tuple[Log, int]]:
         """Select the oldest entries to remove so that `journal` shrinks toward `size_bytes`.
 
         Yield (log, index of the first entry to keep) pairs, for at most one batch of entries.
         """
         surplus = self._store.held_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES) - size_bytes
+        if surplus <= 0:
+            return
         ends: dict[bytes, int] = {}
-        for key, seq, length in self._store.oldest(journal, REMOVED_MAX) if surplus > 0 else ():
+        for key, seq, length in self._store.oldest(journal, REMOVED_MAX, if_synced=if_synced):
             ends[key] = max(seq + 1, ends.get(key, 0))
             surplus -= length + ENTRY_OVERHEAD_BYTES
             if surplus <= 0:
@@ -81,11 +135,16 @@ class JournalRetention:
             assert log is not None, "a log with entries exists"
             yield log, end
 
-    def _remove(self, ends: Iterator[tuple[Log, int]]) -> int:
+    def _remove(
+        self, ends: Iterator[tuple[Log, int]], on_loss: Callable[[int], None] | None = None
+    ) -> int:
         total = 0
         for log, end in islice(ends, LOGS_MAX):
             count, length = self._store.remove(log, min(end, log.size), REMOVED_MAX - total)
             self._quotas.release(log.name.author, length + count * ENTRY_OVERHEAD_BYTES)
+            lost = self.unsynced.note_removal(log)
+            if lost and on_loss:
+                on_loss(lost)
             total += count
             if total >= REMOVED_MAX:
                 break

@@ -57,8 +57,11 @@ JOURNALS_SCHEMA: Final = (
         whole_from INTEGER NOT NULL DEFAULT 0,      -- the end of the last hole
         removed INTEGER NOT NULL DEFAULT 0, -- the first entries, which this node does not want
         removed_bytes INTEGER NOT NULL DEFAULT 0,   -- of `total_bytes`
-        filled INTEGER NOT NULL DEFAULT 0   -- entries that came after later ones
+        filled INTEGER NOT NULL DEFAULT 0,  -- entries that came after later ones
+        unsynced_from INTEGER               -- see `unsynced.py`
     ) STRICT""",
+    "CREATE INDEX IF NOT EXISTS journal_logs_unsynced ON journal_logs (journal)"
+    " WHERE unsynced_from IS NOT NULL",
     """CREATE TABLE IF NOT EXISTS journal_holes (
         id INTEGER PRIMARY KEY, log INTEGER NOT NULL, start INTEGER NOT NULL,
         start_peaks BLOB NOT NULL, stop INTEGER NOT NULL, stop_peaks BLOB NOT NULL
@@ -282,6 +285,10 @@ class JournalStore:
                 (author, journal, run),
             )
         )
+
+    def has_log(self, journal: str, author: bytes) -> bool:
+        sql = f"SELECT 1 FROM journal_logs WHERE author = ? AND journal = {_NUMBER} LIMIT 1"
+        return bool(self._db.value(sql, (author, journal)))
 
     def last_head(self, journal: str, author: bytes) -> Previous | None:
         """Return the epoch, size and Merkle root of the author's latest nonempty log, or None."""
@@ -633,6 +640,16 @@ class JournalStore:
         self._replace_holes(log, holes, [Hole(Frontier(), base)])
         return len(rows), length
 
+    def want_again(self, log: Log) -> None:
+        """Turn a log's removed entries into an ordinary gap, and request all its gaps anew."""
+        holes = self.holes(log)
+        joined: list[Hole] = []
+        for hole in holes:  # a batch cannot fill two gaps
+            is_adjacent = joined and joined[-1].end == hole.start
+            joined.append(Hole(joined.pop().before, hole.after) if is_adjacent else hole)
+        self._db.execute("UPDATE journal_logs SET removed = 0 WHERE id = ?", (log.row,))
+        self._replace_holes(log, holes, joined)
+
     def _replace_holes(self, log: Log, old: Sequence[Hole], new: Sequence[Hole]) -> Log:
         """Replace the gaps (missing entry ranges) `old` with `new`, and return the updated log.
 
@@ -651,13 +668,16 @@ class JournalStore:
         self._db.execute(COUNT_HOLES, (log.row,))
         return self._written(log.id)
 
-    def logs_starting_outside(self, journal: str, first: int, last: int) -> Iterator[Log]:
+    def logs_starting_outside(
+        self, journal: str, first: int, last: int, *, if_synced: bool = False
+    ) -> Iterator[Log]:
         """Yield the journal's logs whose first entry has a timestamp outside `first` to `last`."""
         for (key,) in self._db.rows(
             f"SELECT key FROM journal_logs l WHERE journal = {_NUMBER} AND size > missing AND"
+            " NOT (? AND coalesce(unsynced_from, size) <= removed) AND"
             " (SELECT time FROM journal_entries WHERE log = l.id ORDER BY seq LIMIT 1)"
             " NOT BETWEEN ? AND ?",
-            (journal, first, last),
+            (journal, if_synced, first, last),
         ):
             if (log := self.log(key)) is not None:
                 yield log
@@ -667,13 +687,16 @@ class JournalStore:
         sql = "SELECT seq, time FROM journal_entries WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"
         return self._db.rows(sql, (log.row, log.size, limit))
 
-    def oldest(self, journal: str, limit: int) -> list[tuple[bytes, int, int]]:
+    def oldest(
+        self, journal: str, limit: int, *, if_synced: bool = False
+    ) -> list[tuple[bytes, int, int]]:
         """Return (log ID, sequence number, size) for the journal's oldest entries."""
         return self._db.rows(
             "SELECT l.key, e.seq, length(e.data) FROM journal_entries e"
             " INDEXED BY journal_entries_order CROSS JOIN journal_logs l ON l.id = e.log"
-            f" WHERE e.journal = {_NUMBER} AND e.seq < l.size ORDER BY e.time LIMIT ?",
-            (journal, limit),
+            f" WHERE e.journal = {_NUMBER} AND e.seq < l.size"
+            " AND NOT (? AND l.unsynced_from IS NOT NULL) ORDER BY e.time LIMIT ?",
+            (journal, if_synced, limit),
         )
 
     def has_entries(self, log: Log, start: int, entries: Sequence[bytes]) -> bool:

@@ -282,6 +282,7 @@ def _erasing(database: "Database") -> None:
 def _release_0_9(database: "Database") -> None:
     """Format 16: the changes of release 0.9."""
     _charge_journal_logs(database)
+    _unsynced_entries(database)
 
 
 def _charge_journal_logs(database: "Database") -> None:
@@ -299,6 +300,14 @@ def _charge_journal_logs(database: "Database") -> None:
             " WHERE true ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes"
         )
     database.execute("DROP TABLE journal_sponsors")
+
+
+def _unsynced_entries(database: "Database") -> None:
+    """Record that it is unknown which peers have the logs that this node wrote."""
+    _add_columns(database, "journal_logs", "unsynced_from INTEGER")
+    if _columns(database, "journal_logs"):
+        sql = "UPDATE journal_logs SET unsynced_from = -1 WHERE run IS NOT NULL AND size > missing"
+        database.execute(sql)
 
 
 def _mark_agents(database: "Database", kind: str) -> None:

@@ -49,6 +49,7 @@ def register(app: CommandGroup) -> None:
     derived_command(app, operations.share, _show_shared)
     derived_command(app, operations.accept, _show_shared)
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
+    derived_command(app, operations.refetch, _show_refetched)
     command(app, "proof")(proof)
     command(app, "drop")(drop)
     app.rename("drop", "remove")
@@ -100,7 +101,7 @@ def drop(
     *,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Permanently remove a journal's entries from this node. Peers keep theirs.
+    """Remove a journal's entries from this node. Peers keep theirs.
 
     Example: akshi-node journal remove notes --yes
     """
@@ -119,6 +120,17 @@ def drop(
         output.hint(f"akshi-node journal unshare {journal} --with {shlex.quote(peer)}")
 
 
+def _show_refetched(session: Session, result: operations.RefetchedJournal, _: Given) -> None:
+    text = f"{result.journal}: {output.plural(result.entries, 'entry')} fetched"
+    session.answer(result, text=text)
+    if result.missing:
+        missing = output.plural(result.missing, "entry")
+        output.note(f"{missing} still missing; the node will ask each peer that connects")
+        output.hint("akshi-node peers")
+    if result.keep:
+        output.note(f'keep = "{result.keep}" removes any entries over that limit again')
+
+
 def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     entries = output.plural(shared.entries, "entry")
     if given.get("devices"):
@@ -131,6 +143,9 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     if shared.state != "shared":
         text = f"{shared.journal} ({entries}) is offered to {shared.peer}"
     session.answer(shared, text=f"{text}, read-only" if shared.read_only else text)
+    if shared.state == "shared" and not shared.entries:
+        notes = session.call(operations.newest, shared.journal, limit=1)["notes"]
+        _print_notes(notes)  # for example, that this node has removed the entries
     if session.as_json or shared.state == "shared":
         return
     when = "" if shared.state == "offered" else " once it is connected"

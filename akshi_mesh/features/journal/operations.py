@@ -117,6 +117,22 @@ class DroppedJournal:
     shared_with: tuple[str, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class RefetchedJournal:
+    """The result of requesting a journal's missing entries.
+
+    Attributes:
+        entries: the number that have arrived.
+        missing: the number that have not. They arrive later if a peer has them.
+        keep: the journal's retention limit, which applies to these entries too, or empty.
+    """
+
+    journal: str
+    entries: int
+    missing: int
+    keep: str
+
+
 # Each entry can be 96 KB of JSON, and a page is serialized without yielding to the event loop.
 CLIENT_PAGE_MAX: Final = 50
 
@@ -207,8 +223,17 @@ async def unshare(
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
-    """Permanently remove a journal's entries from this node. Peers keep theirs."""
+    """Remove a journal's entries from this node. Peers keep theirs."""
     return await journals.drop(journal)
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def refetch(journals: "JournalService", journal: str) -> RefetchedJournal:
+    """Fetch removed or missing entries from peers again.
+
+    Example: akshi-node journal refetch notes
+    """
+    return await journals.refetch(journal)
 
 
 @operations.changes()

@@ -1,23 +1,40 @@
-"""Remove journal entries according to `[[journals]] keep` and `journal remove`."""
+"""Remove journal entries according to `[[journals]] keep` and `journal remove`.
+
+`journal refetch` undoes a removal, as far as peers still have the entries.
+"""
 
 from collections.abc import Callable, Sequence
-from dataclasses import KW_ONLY, dataclass
-from functools import partial
-from typing import Final, NoReturn
+from dataclasses import KW_ONLY, dataclass, field
+from functools import cache, partial
+from typing import Final, NamedTuple, NoReturn
 
 import structlog
 import trio
 
 from akshi_mesh.config.model import JournalConfig
+from akshi_mesh.process.machine_clock import now
 from sandbox.pacing.ticks import wait_tick
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
+from sync.journal.retention import LOGS_MAX
 from sync.journal.view import JournalView
 
 log = structlog.get_logger()
 
 POLL_S: Final = 5.0
 PAUSE_S: Final = 0.001  # between batches, to let other work run
+CONFIRM_S: Final = 5.0  # how long `keep` waits for a connected peer to confirm what is due
+STALLED_S: Final = 3.0  # `refetch` stops waiting after this long without a new entry
+REFETCH_S: Final = 60.0  # and after this long in any case
+CHECK_S: Final = 0.25  # the polling interval of these waits
+
+
+class Removals(NamedTuple):
+    """A row of `journal_removals`."""
+
+    lost: int = 0
+    lost_ms: int = 0
+    is_dropped: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -29,6 +46,17 @@ class JournalTrimmer:
     _: KW_ONLY
     journals: Callable[[], Sequence[JournalConfig]]
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
+    is_shared: Callable[[str], bool]
+    on_expiry: Callable[[], None]
+    on_drop: Callable[[str], None]
+    _compared_ms: dict[str, list[int | None]] = field(default_factory=dict, init=False)
+
+    def __post_init__(self) -> None:
+        self._db = self.mesh.journals.store.database
+
+    def removals(self, journal: str) -> Removals:
+        sql = "SELECT lost, lost_ms, is_dropped FROM journal_removals WHERE journal = ?"
+        return Removals(*self._db.row(sql, (journal,)) or ())
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -37,6 +65,8 @@ class JournalTrimmer:
         task_status.started()
         while True:
             try:
+                for name in self.view.journals():  # `keep` may be set later
+                    await self._store_confirmations(name)
                 for journal in self.journals():
                     await self._trim(journal)
             except StorageUnavailable as error:
@@ -46,22 +76,118 @@ class JournalTrimmer:
     async def _trim(self, journal: JournalConfig) -> None:
         if journal.keep is None:
             return
-        trim = partial(self.mesh.journals.retention.trim, journal.name, journal.keep)
-        total = 0
+        engine = self.mesh.journals
+        name = journal.name
         now_ms = self.settled_ms()
+        trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms)
+        if journal.keep_unsynced or engine.accepting(name):
+            await self._repeat(journal, partial(trim, spare_unsynced=True))
+            if journal.keep_unsynced or not engine.retention.unsynced.count(name):
+                return
+            if not engine.retention.is_over(name, journal.keep, now_ms=now_ms):
+                return
+            await self._await_confirmation(name)
+        is_shared = cache(partial(self.is_shared, name))
+
+        def count_loss(count: int) -> None:
+            if is_shared():
+                self._db.execute(
+                    "INSERT INTO journal_removals VALUES (?1, ?2, ?3, 0)"
+                    " ON CONFLICT DO UPDATE SET lost = lost + ?2, lost_ms = ?3",
+                    (name, count, now_ms),
+                )
+
+        await self._repeat(journal, partial(trim, on_loss=count_loss))
+
+    async def _repeat(self, journal: JournalConfig, trim: Callable[[], int]) -> None:
+        total = 0
         # Recheck the configuration for each batch, so that a reload can stop a mistaken limit.
-        while journal in self.journals() and (count := self._step(partial(trim, now_ms=now_ms))):
+        while journal in self.journals() and (count := self._step(trim)):
             total += count
             await trio.sleep(PAUSE_S)
         if total:
             log.debug("journal.trimmed", journal=journal.name, entries=total)
+            self.on_expiry()
+
+    async def _store_confirmations(self, journal: str) -> None:
+        """Store all that peers have confirmed. The engine stores only one batch for each digest."""
+        peers = self.mesh.journals.progress_in(journal)
+        compared_ms = [peer.compared_ms for peer in peers]
+        if not peers or compared_ms == self._compared_ms.get(journal):
+            return
+        after = 0 if self.mesh.journals.retention.unsynced.count(journal) else None
+        while after is not None:
+            with self.mesh.transaction():
+                after = self.mesh.journals.retention.unsynced.confirm(
+                    [journal], lambda key: max(peer.size_of(key) for peer in peers), after=after
+                )
+            await trio.sleep(PAUSE_S)
+        self._compared_ms[journal] = compared_ms
+
+    async def _await_confirmation(self, journal: str) -> None:
+        """Wait briefly, so that entries which a peer has just received do not count as lost."""
+        engine = self.mesh.journals
+        with trio.move_on_after(CONFIRM_S):
+            while engine.retention.unsynced.count(journal):
+                for peer in engine.accepting(journal):
+                    with self.mesh.transaction():
+                        self.mesh.after_commit(engine.ask_progress(peer, now()))
+                    await trio.lowlevel.checkpoint()
+                await trio.sleep(CHECK_S)
+                await self._store_confirmations(journal)
+
+    async def refetch(self, journal: str) -> tuple[int, int]:
+        """Request the entries that `journal` lacks, and wait while they arrive.
+
+        Return how many have arrived, and how many are still missing.
+        """
+        engine = self.mesh.journals
+        wanted = sum(self.view.absent(journal))
+        last_hole = self._db.value("SELECT coalesce(max(id), 0) FROM journal_holes")
+        # Peers are likeliest to still have the newest logs, so those are requested first.
+        keys = self._db.rows(
+            "SELECT key FROM journal_logs WHERE missing AND frozen_at IS NULL"
+            " AND journal = (SELECT id FROM journal_names WHERE name = ?) ORDER BY last_time DESC",
+            (journal,),
+        )
+        for start in range(0, len(keys), LOGS_MAX):
+            with self.mesh.transaction():
+                for (key,) in keys[start : start + LOGS_MAX]:
+                    if found := engine.store.log(key):
+                        engine.store.want_again(found)
+            await trio.sleep(PAUSE_S)
+        with self.mesh.transaction():
+            self._set_dropped(journal, is_dropped=False)
+            self.mesh.after_commit(engine.ask_for_holes(journal, after=last_hole))
+        missing = wanted
+        with trio.move_on_after(REFETCH_S), trio.move_on_after(STALLED_S) as stall:
+            while missing:
+                await trio.sleep(CHECK_S)
+                left = sum(self.view.absent(journal))
+                if left < missing:
+                    stall.deadline = trio.current_time() + STALLED_S
+                missing = left
+        return max(0, wanted - missing), missing
+
+    def _set_dropped(self, journal: str, *, is_dropped: bool) -> None:
+        self._db.execute(
+            "INSERT INTO journal_removals VALUES (?1, 0, 0, ?2)"
+            " ON CONFLICT DO UPDATE SET is_dropped = ?2",
+            (journal, is_dropped),
+        )
 
     async def drop(self, journal: str) -> int:
         """Remove all current entries of `journal`, and return how many there were."""
         sizes = {info.log: info.size for info in self.view.logs(journal)}
         total = 0
+
+        def drop_batch() -> int:
+            self._set_dropped(journal, is_dropped=True)
+            self.on_drop(journal)
+            return self.mesh.journals.retention.drop(journal, sizes)
+
         while sizes:
-            total += self._step(partial(self.mesh.journals.retention.drop, journal, sizes))
+            total += self._step(drop_batch)
             await trio.sleep(PAUSE_S)
         log.info("journal.dropped", journal=journal, entries=total)
         return total

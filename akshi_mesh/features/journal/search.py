@@ -79,6 +79,18 @@ class JournalSearch:
             if is_done:
                 await self._work.wait()
 
+    async def erase(self) -> bool:
+        """Erase removed entries from the index's files. Return False if that must be repeated."""
+
+        def erase() -> bool:
+            with closing(self._database.reader()) as source:
+                return self._index.erase(source)
+
+        try:
+            return await trio.to_thread.run_sync(erase, abandon_on_cancel=True)
+        finally:
+            self.wake()  # an old table is rebuilt instead of merged
+
     def configure(self, journals: Iterable[JournalConfig]) -> None:
         """Apply the `index` setting of each of `journals`. Other journals are indexed."""
         self._index.skipped = frozenset(journal.name for journal in journals if not journal.index)

@@ -21,6 +21,7 @@ from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
     Note,
+    RefetchedJournal,
     SharedJournal,
 )
 from akshi_mesh.features.journal.reader import JournalReader
@@ -46,6 +47,7 @@ from sync.support import Feature
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from sync.engine import SyncEngine
@@ -57,7 +59,13 @@ _HANDED_OVER: Final = """CREATE TABLE IF NOT EXISTS journal_handed_over (
     journal TEXT PRIMARY KEY,
     entries INTEGER NOT NULL    -- of this node and its agents that a keeper has (`keepers.py`)
 ) STRICT, WITHOUT ROWID"""
-TABLES: Final = (*JOURNALS_SCHEMA, _HANDED_OVER)
+_REMOVALS: Final = """CREATE TABLE IF NOT EXISTS journal_removals (
+    journal TEXT PRIMARY KEY,
+    lost INTEGER NOT NULL,      -- entries that `keep` deleted before any peer had confirmed them
+    lost_ms INTEGER NOT NULL,   -- when that last happened
+    is_dropped INTEGER NOT NULL -- by `journal remove`, and not refetched since
+) STRICT, WITHOUT ROWID"""
+TABLES: Final = (*JOURNALS_SCHEMA, _HANDED_OVER, _REMOVALS)
 
 
 @dataclass(eq=False, repr=False)
@@ -76,6 +84,7 @@ class JournalService:
     mesh: "SyncEngine | None" = None  # the engine of a running node, which writes entries
     trust: TrustedNodes | None = None  # None if the node is stopped
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
+    gaps: "JournalGaps | None" = None  # None if the node is stopped
     agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
     turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
     _last_search: tuple[object, SearchResult] = field(
@@ -135,7 +144,14 @@ class JournalService:
             for name in theirs:
                 info = found.setdefault(name, self._empty(name))
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
+        for config in self.journals:
+            if self.gaps and config.name in found and (warnings := [*self.gaps.warnings(config)]):
+                found[config.name]["warnings"] = warnings
         return [found[name] for name in sorted(found)]
+
+    def is_shared(self, journal: str) -> bool:
+        """Return whether `journal` is meant to reach other nodes, connected or not."""
+        return self._scopes.get(journal) == "mesh" or journal in self._shares()
 
     def _shares(self) -> dict[str, list[JournalShare]]:
         return shares_by_journal(
@@ -387,6 +403,19 @@ class JournalService:
         peers = (info["shared_with"] for info in self.listed() if info["name"] == journal)
         return DroppedJournal(journal, entries, tuple(next(peers, ())))
 
+    async def refetch(self, journal: str) -> RefetchedJournal:
+        """Fetch the entries that `journal` lacks. Raises NotFound, or Denied if it is local."""
+        assert self.trimmer is not None, "the node runs"
+        if journal not in JournalView(self.database).journals():
+            raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
+        if not self.is_shared(journal):
+            why = f"could not refetch {journal!r}: it is not shared with any peer"
+            raise Denied(why, hint=f"akshi-node journal accept {journal}")
+        await self._fetch(journal)  # connects to a keeper
+        entries, missing = await self.trimmer.refetch(journal)
+        keep = next((config.keep for config in self.journals if config.name == journal), None)
+        return RefetchedJournal(journal, entries, missing, str(keep or ""))
+
     def append(self, journal: str, text: str, *, tag: str) -> EntryInfo:
         """Write one entry as this node. The node must be running."""
         assert self.mesh is not None, "the node runs"
@@ -491,8 +520,10 @@ class JournalService:
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
         )
+        removed: list[Note] = list(self.gaps.removed(journal)) if self.gaps else []
         return (
-            upgrades
+            (removed if removed and self.is_shared(journal) else [])
+            + upgrades
             + read_only
             + shared_notes(
                 journal,
@@ -535,6 +566,8 @@ def quota_warnings(
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
+    from akshi_mesh.features.journal.erasing import JournalErasure
+    from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
     def author_name(public_key: bytes) -> str:
@@ -551,12 +584,22 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
     node.hooks.encoder.fill(lambda: embedder if isinstance(embedder, OnnxEmbedder) else None)
     search = JournalSearch(node.database, SearchIndex.at(node.home.cache_path, embedder))
+    erasure = JournalErasure(node.erasure, search)
+    node.erasure.steps.append(erasure.erase)
     trimmer = JournalTrimmer(
         node.mesh,
         JournalView(node.database),
         journals=lambda: service.journals,
         settled_ms=settled_ms,
+        is_shared=lambda journal: service.is_shared(journal),  # noqa: PLW0108 - defined below
+        on_expiry=erasure.note_expiry,
+        on_drop=node.hooks.journal_removed,
     )
+    gaps = JournalGaps(
+        node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
+    )
+    node.hooks.journal_gaps.fill(gaps.with_peer)
+    node.warnings.append(gaps.status_lines)
     reload = partial(node.call, node_operations.reload)
     service: JournalService = JournalService(
         node.database,
@@ -570,6 +613,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         mesh=node.mesh,
         trust=node.trust,
         trimmer=trimmer,
+        gaps=gaps,
         agents=node.agents,
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )

@@ -1,7 +1,8 @@
 """Delete the recordings in which an agent has read something that is now erased.
 
 A task's recording holds the results of its host calls. If the task read the memory, that includes
-facts and passages of other conversations, which would otherwise outlive their deletion.
+facts and passages of other conversations, which would otherwise outlive their deletion. The same
+goes for the entries of a removed journal.
 
 Searching the recordings takes too long for the transaction that erases the text. So the erasure
 only stores a request, which survives a crash. A request is a row of `agent_records`, whose value
@@ -18,11 +19,13 @@ from sync.tasks.running import RunningTasks
 
 _FACT_ERASED: Final = "fact-erased"
 _CONVERSATION_ERASED: Final = "conversation-erased"
+_JOURNAL_ERASED: Final = "journal-erased"
 # A recording has the names of its host calls, so it is searched for these names and prefixes.
 # A false match only costs a recording.
 _CALLS_BY_KIND: Final = {
     _FACT_ERASED: (b"memory.", b"inference.clean-prompt"),
     _CONVERSATION_ERASED: (b"memory.search",),
+    _JOURNAL_ERASED: (b"journal.",),
 }
 
 
@@ -39,6 +42,10 @@ class RecordedCopies:
 
     def conversation_erased(self, agent: str) -> None:
         self._request(agent, _CONVERSATION_ERASED)
+
+    def journal_erased(self, agent: str) -> None:
+        """Call this in the transaction that removes entries from the agent's journal."""
+        self._request(agent, _JOURNAL_ERASED)
 
     def is_pending(self) -> bool:
         return self._next_request() is not None
@@ -66,7 +73,7 @@ class RecordedCopies:
     def _next_request(self) -> Row | None:
         # The lowest count is first, so that an agent that keeps erasing cannot hold up the others.
         sql = (
-            "SELECT agent, kind, json FROM agent_records WHERE kind IN (?, ?)"
+            "SELECT agent, kind, json FROM agent_records WHERE kind IN (?, ?, ?)"
             " ORDER BY CAST(json AS INTEGER) LIMIT 1"
         )
         return self.database.row(sql, tuple(_CALLS_BY_KIND)) if self._has_node_run() else None

@@ -274,6 +274,7 @@ def build(node: "NodeContext") -> MemoryService:
     recall = node.ports.recall = RecallService(node)
     node.tasks.conversations.on_change.fill(recall.indexer.note_change)
     node.conversation_erased.append(conversation_erased)
+    node.hooks.journal_removed.fill(service.copies.journal_erased)
     node.erasure.steps += [service.copies.erase, offers.erase_old, recall.indexer.flush]
     if service.copies.is_pending():
         node.erasure.finish_soon()

@@ -17,7 +17,7 @@ from akshi_mesh.api.readiness import FAILING, describe_readiness, lacks_of, read
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
-from akshi_mesh.cli.peer_rows import describe_peer, older_release, remedy_of
+from akshi_mesh.cli.peer_rows import describe_peer, gap_hints, older_release, remedy_of
 from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import OperatorError, Refused
@@ -273,6 +273,11 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         if peer["did"] in unreachable_peers:
             finding["remedy"] = network_checks.opening(status)
         yield finding
+    for journal in status["journals"]:
+        for gap in journal.get("warnings", ()):
+            yield warned(
+                f"journal {journal['name']}", gap["text"], gap["hint"] or "akshi-node peers"
+            )
     for agent in status["agents"]:
         yield from _agent(agent)
 
@@ -286,7 +291,9 @@ def _peer(peer: "PeerInfo") -> "Finding":
     # A laptop is often off.
     if not peer["why"] or (is_absent_device and peer.get("condition") != "unreachable"):
         older = older_release(peer)
-        return passed(what, state + (older and f"; {older}: {peer['upgrade']}"))
+        state += older and f"; {older}: {peer['upgrade']}"
+        hints = gap_hints(peer)
+        return warned(what, state, "; ".join(hints)) if hints else passed(what, state)
     remedy = remedy_of(peer) or "akshi-node peers"
     if is_absent_device or peer.get("cause") == "disk":  # scripts rely on `doctor` passing then
         return warned(what, state, remedy)

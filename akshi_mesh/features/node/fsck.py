@@ -35,7 +35,7 @@ from sync.storage.database import Database
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
 # Release 0.1.0 did not have these tables, and journals can be verified without them.
-_OPTIONAL_TABLES = ("journal_handed_over", "journal_members")
+_OPTIONAL_TABLES = ("journal_handed_over", "journal_members", "journal_removals")
 
 
 def check_store(path: Path, *, network: str) -> CheckReport:
@@ -187,6 +187,7 @@ def _require_journal_columns(damaged: Database, fresh: Database) -> None:
     lacking = set(fresh.rows(columns)) - set(damaged.rows(columns))
     there = {table for table, _ in damaged.rows(columns)}
     lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
+    lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
     if lacking:
         table, column = min(lacking)
         raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")

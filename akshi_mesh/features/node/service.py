@@ -203,6 +203,7 @@ class Peers:
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),
+            "gaps": self._hooks.journal_gaps(key),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:

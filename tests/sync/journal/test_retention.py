@@ -243,3 +243,85 @@ def test_keep_parse_accepts_an_age_or_a_size() -> None:
     for wrong in ("", "90", "0d", "6m", "3 months", "-1d", "1e9s", "5ms"):
         with pytest.raises(ValueError, match="expected an age such as"):
             Keep.parse(wrong)
+
+
+def spare(mesh: Mesh, node: Node, keep: Keep) -> None:
+    retention = node.engine.retention
+    with node.database.transaction():
+        while retention.trim("notes", keep, now_ms=mesh.now.wall_ms, spare_unsynced=True):
+            pass
+
+
+@pytest.mark.parametrize("keep", [NEWEST, Keep(size_bytes=1)], ids=["age", "size"])
+def test_confirmations_survive_a_restart_and_a_salvage(keep: Keep) -> None:
+    mesh = Mesh(2)
+    ann, bob = mesh.nodes
+    write(mesh, ann, "synced", 300)
+    link(mesh, ann, bob)
+    mesh.cut_all()
+    unsynced = write(mesh, ann, "offline", 300)
+    fresh = Database.open(":memory:", schemas=JOURNALS_SCHEMA)
+    with fresh.transaction():
+        salvage_journals(ann.database, fresh, network=NETWORK)
+    ann.database = fresh
+    ann.start(mesh.now)
+    mesh.settle(5)
+    spare(mesh, ann, keep)
+    assert_has(mesh, ann, unsynced)
+    lost: list[int] = []
+    with ann.database.transaction():
+        while ann.engine.retention.trim(
+            "notes", keep, now_ms=mesh.now.wall_ms, on_loss=lost.append
+        ):
+            pass
+    assert sum(lost) == 300
+
+
+@pytest.mark.parametrize("keep", [NEWEST, Keep(size_bytes=1)], ids=["age", "size"])
+def test_refused_entries_are_spared_while_later_ones_expire(keep: Keep) -> None:
+    mesh = Mesh(2)
+    ann, bob = mesh.nodes
+    bob.policy.strangers.add(ann.id)
+    refused = write(mesh, ann, "refused", 300)
+    write(mesh, bob, "later", 20)
+    link(mesh, ann, bob)
+    assert len(ann.texts(mesh.now)) == 320
+    spare(mesh, ann, keep)
+    assert_has(mesh, ann, refused)
+
+
+def test_entries_of_an_older_release_are_spared_but_not_counted_as_lost() -> None:
+    mesh = Mesh(1)
+    (ann,) = mesh.nodes
+    texts = write(mesh, ann, "old", 3)
+    mesh.settle(5)
+    with ann.database.transaction():
+        migrations._unsynced_entries(ann.database)
+    spare(mesh, ann, NEWEST)
+    assert_has(mesh, ann, texts)
+    with ann.database.transaction():
+        retention = ann.engine.retention
+        assert retention.trim("notes", NEWEST, now_ms=mesh.now.wall_ms, on_loss=pytest.fail) == 3
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_removed_entries_of_many_logs_return_without_waiting_for_a_timer(seed: int) -> None:
+    chance = random.Random(seed)
+    mesh = Mesh(3)
+    ann, bob, eve = mesh.nodes
+    texts = write(mesh, ann, "long" * chance.randrange(1, 200), 400)
+    for run in range(80):
+        writer = chance.choice([ann, bob])
+        writer.start(mesh.now)
+        texts += write(mesh, writer, f"run {run}", chance.randint(1, 4))
+    link(mesh, ann, bob)
+    trim(mesh, bob, Keep(size_bytes=chance.choice([1, 60_000])))
+    with bob.database.transaction():
+        for info in bob.view.logs("notes"):
+            bob.store.want_again(bob.store.log(info.log))
+        mesh.perform(bob, bob.engine.ask_for_holes("notes", after=0))
+    mesh.settle()
+    assert_has(mesh, bob, texts)
+    link(mesh, bob, eve)
+    assert_has(mesh, eve, texts)
+    assert later_message_types(mesh) == {messages.Digest}

@@ -75,7 +75,10 @@ def test_journal_offered_by_peer_hints_accept_command() -> None:
 def test_empty_journal_explains_missing_peers_or_sharing() -> None:
     (unshared,) = said(is_empty=True, offering={ANN: False})
     assert "no linked peer shares 'notes' with this node" in unshared["text"]
-    assert unshared["hint"] == "akshi-node trust add did:key:me --allow journal:notes"
+    assert (
+        unshared["hint"]
+        == "on a peer that has it, run: akshi-node trust add did:key:me --allow journal:notes"
+    )
     (alone,) = said(is_empty=True)
     assert alone["text"] == "no peer is connected"
     assert said(is_empty=False) == said(is_empty=True, offering={BOB: True}) == []
