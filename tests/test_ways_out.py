@@ -104,7 +104,7 @@ WAYS = {
     "programs outside a jail": (
         "~agents/authoring/build.py ~agents/authoring/dev.py ~agents/commands/coding.py"
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
-        " ~service/commands.py ~service/lingering.py ~task/repository.py"
+        " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"
         " sandbox/runtimes/python/build.py sandbox/wasi/build.py akshi_mesh/cli/node_process.py"
     ),

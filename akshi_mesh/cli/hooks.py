@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.session import Session
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
+    from akshi_mesh.process.home import Home
     from identity.keys import SigningKey
 
 
@@ -93,6 +94,8 @@ class CommandHooks:
         self.offer_boot: Hook[[Session], str] = Hook()
         # Restarts the node, after a command changed a setting that cannot be reloaded.
         self.restart_node: Hook[[Session], None] = Hook()
+        # Does what `fsck --repair` does to a stopped node's database, and returns its findings.
+        self.repair_database: Hook[[Home], list[str]] = Hook()
 
 
 @cache

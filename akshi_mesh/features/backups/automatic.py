@@ -15,12 +15,14 @@ from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.features.backups import folders, operations, store
-from akshi_mesh.features.backups.health import TURN_ON
+from akshi_mesh.features.backups import folders, inventory, operations, store
+from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON
 from akshi_mesh.features.backups.operations import CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import did_of
 from identity.errors import IdentityError
+from identity.files import is_key_sealed
 from identity.keys import Did, SigningKey
 from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
 from identity.trust_entries import is_petname
@@ -71,6 +73,8 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     if new_code:
         output.note(f"recovery code: {new_code}")
         output.note("write it on paper now: it is shown only once, and nothing else opens a copy")
+    if is_key_sealed(home.path):
+        output.note(f"{SEALED_KEY_NOTE}; keep it as safe as the recovery code")
     _make_first_copy(session, holders)
 
 
@@ -163,7 +167,23 @@ def _copy(session: Session) -> bool:
             output.note(f"{delivery.holder} is on this machine, so its copy does not count")
     for warning in result.left_out:
         output.note(f"the copy is incomplete: {warning}")
+    last = inventory.Inventory.of(session.home)
+    for note in last.notes:
+        output.note(escape_text(note))
+    if last.missing:
+        output.note("the holders keep the last complete copy; for what to do: akshi-node status")
     return bool(holders)
+
+
+def accept_missing(session: Session) -> None:
+    """Let backups count as complete without what the last one lacked, and make such a copy."""
+    session.require_home()
+    accepted = inventory.accept_missing(session.home)
+    if accepted and session.home.is_held():
+        with output.progress("copying the node"):
+            session.call(operations.copy)
+    lines = [escape_text(f"accepted: {sentence}") for sentence in accepted]
+    session.answer({"accepted": accepted}, text=lines or "the last backup lacks nothing")
 
 
 def recovery_key_of_copies(session: Session) -> SigningKey | None:

@@ -24,13 +24,12 @@ KDF_MEMORY_BYTES: Final = 256 << 20
 _READERS: Final = {b"akshi backup 1\n": pieces.read_tar, MAGIC: pieces.read_pieces}
 
 
-def write_backup(target: IO[bytes], entries: Iterable[pieces.BackupEntry], passphrase: str) -> None:
-    """Write a backup of `entries` to `target`."""
+def write_backup(target: IO[bytes], content: Iterable[pieces.BackupPiece], passphrase: str) -> None:
+    """Write a backup of `content` to `target`."""
     salt = secrets.token_bytes(SALT_BYTES)
     target.write(MAGIC + salt)
-    with encryption.encrypting(target.write, _key(passphrase, salt)) as content:
-        for entry in entries:
-            pieces.write_pieces(content, pieces.pieces_of(entry))
+    with encryption.encrypting(target.write, _key(passphrase, salt)) as encrypted:
+        pieces.write_pieces(encrypted, content)
 
 
 @contextmanager

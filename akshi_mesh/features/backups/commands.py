@@ -32,6 +32,9 @@ def backup(
     delete: Annotated[
         str | None, Option(metavar="NAME", help="Delete the copies held for this device.")
     ] = None,
+    accept_missing: Annotated[
+        bool, Option(help="Accept what the last backup lacks, and stop warning.")
+    ] = False,
     take_over: Annotated[bool, Option(help="Revive this node after it has stood down.")] = False,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
@@ -55,6 +58,7 @@ def backup(
         "--off": off,
         "--list": list_,
         "--delete": delete is not None,
+        "--accept-missing": accept_missing,
         "--take-over": take_over,
     }
     _require_one(modes, hint="akshi-node backup --automatic")
@@ -68,6 +72,8 @@ def backup(
         copies.turn_off(session)
     elif delete is not None:
         listing.delete_copies(session, delete, yes=yes)
+    elif accept_missing:
+        copies.accept_missing(session)
     elif take_over:
         from akshi_mesh.features.backups.generations.take_over import take_over as revive
 
@@ -102,6 +108,9 @@ def restore(
     data_only: Annotated[
         bool, Option(help="Only add its facts, reminders and notes to this node's assistant.")
     ] = False,
+    files_to: Annotated[
+        Path | None, Option(metavar="FOLDER", help="Only write its notes and other folders here.")
+    ] = None,
     in_place: Annotated[
         bool, Option(help="Return a backup file's folders to their old paths.")
     ] = False,
@@ -125,7 +134,7 @@ def restore(
 
     sources = {"FILE": file is not None, "--from": from_ is not None}
     _require_one(sources, hint="akshi-node backup --list")
-    modes = {"--check": check, "--data-only": data_only}
+    modes = {"--check": check, "--data-only": data_only, "--files-to": files_to is not None}
     # --in-place and --keep-chats can be combined with each other, so they count as one mode.
     modes["--in-place" if in_place else "--keep-chats"] = in_place or keep_chats
     _refuse_combination(modes)
@@ -139,6 +148,9 @@ def restore(
         source = choosing.copy_at(session, file, ask_owner=data_only) if file.is_dir() else file
     if check:
         inspecting.check(session, source)
+    elif files_to is not None:
+        is_exact = isinstance(source, Path) or (file is not None and file.resolve() == source.path)
+        inspecting.extract_files(session, source, files_to, is_exact=is_exact)
     elif data_only:
         from akshi_mesh.features.backups.data_only import add_data
 

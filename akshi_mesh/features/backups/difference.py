@@ -27,6 +27,8 @@ class _IndexedFile(NamedTuple):
     modified_ns: int
     hashes_start: int
     hashes_end: int
+    changed_ns: int = 0  # the index of release 0.8 lacks these two, so its files are read again
+    inode: int = 0
 
 
 def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPiece]:
@@ -35,6 +37,7 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPi
     with (index / _HASHES).open("wb") as hashes:
         for entry in entries:
             start = hashes.tell()
+            identity = _identity(entry)
             for piece in pieces_of(entry):
                 hashes.writelines(map(_hash, _blocks(piece.data)))
                 if piece.kind is PieceKind.FOLDER:
@@ -42,7 +45,7 @@ def all_pieces(entries: Sequence[BackupEntry], index: Path) -> Iterator[BackupPi
                 elif piece.kind is PieceKind.END:
                     end = hashes.tell()
                     files[entry.name] = _IndexedFile(
-                        piece.file_bytes, piece.modified_ns, start, end
+                        piece.file_bytes, piece.modified_ns, start, end, *identity
                     )
                 yield piece
     (index / _FILES).write_text(json.dumps(files))
@@ -80,16 +83,26 @@ def _folders(names: set[str], files: set[str]) -> set[str]:
 
 
 def _may_differ(entry: BackupEntry, old: _IndexedFile, full_made_ms: int) -> bool:
-    """Return False if the file's size and mtime show that it need not be read."""
+    """Return False if the file's metadata shows that it need not be read."""
     # Two writes within one timestamp tick leave the same mtime. If the full copy may have read the
     # file between them, only the content can tell. Git calls such a file "racily clean".
-    if may_be_newer(old.modified_ns, full_made_ms):
+    if may_be_newer(max(old.modified_ns, old.changed_ns), full_made_ms):
         return True
     try:
         status = entry.path.lstat()
     except OSError:  # `_changes` handles a file that is missing or unreadable
         return True
-    return (status.st_size, status.st_mtime_ns) != (old.size_bytes, old.modified_ns)
+    found = (status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+    return found != (old.size_bytes, old.modified_ns, old.changed_ns, old.inode)
+
+
+def _identity(entry: BackupEntry) -> tuple[int, int]:
+    """Return the ctime and inode, which reveal a file that was replaced but kept its mtime."""
+    try:
+        status = entry.path.lstat()
+    except OSError:
+        return 0, 0
+    return status.st_ctime_ns, status.st_ino
 
 
 def _changes(entry: BackupEntry, old: _IndexedFile, hashes: IO[bytes]) -> Iterator[BackupPiece]:

@@ -1,9 +1,10 @@
-"""Keep a restore from filling the disk.
+"""Keep a backup or a restore from filling the disk.
 
 A backup is compressed and may be forged, so its size is only known once it has been unpacked.
 A restore therefore checks the free space before each write.
 """
 
+import errno
 import shutil
 from pathlib import Path
 from typing import Final
@@ -13,6 +14,7 @@ from akshi_mesh.errors import Refused
 
 # Covers the directories that one write may create, and the changes to the restored database.
 MARGIN_BYTES: Final = 4 << 20
+SPARE_BYTES: Final = 64 << 20  # the node must still be able to write while it is backed up
 
 
 def require_space(folder: Path, needed_bytes: int) -> None:
@@ -24,4 +26,15 @@ def require_space(folder: Path, needed_bytes: int) -> None:
             f"not enough disk space for the backup's files in {folder}: "
             f"only {size(usage.free)} were left",
             hint="free some space on that disk; if the node was much smaller, use another backup",
+        )
+
+
+def keep_reserve(folder: Path, needed_bytes: int, reserve_bytes: int = SPARE_BYTES) -> None:
+    """Raise OSError unless `reserve_bytes` stay free after `needed_bytes` more go into `folder`."""
+    usage = shutil.disk_usage(folder)
+    if usage.total > 0 and usage.free < needed_bytes + reserve_bytes:
+        raise OSError(
+            errno.ENOSPC,
+            f"the disk is nearly full, and a backup must leave {size(reserve_bytes)} for the node; "
+            "free some space, or move large files out of the agents' folders",
         )

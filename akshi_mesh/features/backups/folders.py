@@ -15,6 +15,8 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from akshi_mesh.features.backups.inventory import accepted_path
+
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
     from akshi_mesh.process.home import Home
@@ -28,6 +30,7 @@ _LEVELS_MAX: Final = 100  # `shutil.rmtree` recurses
 _PATH_BYTES_MAX: Final = 2_048  # half of PATH_MAX, so that the path also fits in a new parent
 _SKIPPED_NAMES: Final = frozenset({"__pycache__", "node_modules"})  # these can be regenerated
 _NOTE_SUFFIXES: Final = (".md", ".markdown", ".txt", ".org")
+_SIDECARS: Final = ("._", ".#")  # macOS and Emacs put these before the name of a note
 _EXAMPLES_MAX: Final = 3
 
 
@@ -38,6 +41,18 @@ class ListedFile(NamedTuple):
     size_bytes: int
     modified_ns: int
     is_directory: bool
+    changed_ns: int
+    inode: int
+
+    @classmethod
+    def of(cls, parts: tuple[str, ...], status: os.stat_result) -> "ListedFile":
+        is_directory = stat.S_ISDIR(status.st_mode)
+        identity = (status.st_ctime_ns, status.st_ino)
+        return cls(parts, status.st_size, status.st_mtime_ns, is_directory, *identity)
+
+    @property
+    def path(self) -> str:
+        return "/".join(self.parts)
 
 
 @dataclass(slots=True)
@@ -47,12 +62,16 @@ class FolderListing:
     Attributes:
         unreadable: The relative paths that could not be listed or read.
         too_long: The relative paths that are too long, or nested too deeply, to be restored.
+        skipped: The relative paths of hidden files, links and caches.
+        skipped_notes: Those of them that may hide notes: linked folders, and files named as notes.
         is_truncated: Whether the scan stopped at `NAMES_MAX`.
     """
 
     files: list[ListedFile] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
     too_long: list[str] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+    skipped_notes: list[str] = field(default_factory=list)
     is_truncated: bool = False
 
     def add(self, entry: os.DirEntry[str], parts: tuple[str, ...]) -> ListedFile | None:
@@ -65,8 +84,14 @@ class FolderListing:
         except OSError:
             self.unreadable.append(relative_path)
             return None
-        is_directory = stat.S_ISDIR(status.st_mode)
-        if not is_directory and not stat.S_ISREG(status.st_mode):
+        is_link = stat.S_ISLNK(status.st_mode)
+        if is_link or is_skipped(entry.name):
+            self.skipped.append(relative_path)
+            is_linked_folder = is_link and os.path.isdir(entry)  # noqa: PTH112 - it never raises
+            if is_linked_folder or (is_note(entry.name) and not entry.name.startswith(_SIDECARS)):
+                self.skipped_notes.append(relative_path)
+            return None
+        if not stat.S_ISDIR(status.st_mode) and not stat.S_ISREG(status.st_mode):
             return None
         if len(os.fsencode(relative_path)) > _PATH_BYTES_MAX or len(parts) > _LEVELS_MAX:
             self.too_long.append(relative_path)
@@ -74,7 +99,7 @@ class FolderListing:
         if not os.access(entry.path, os.R_OK):
             self.unreadable.append(relative_path)
             return None
-        self.files.append(ListedFile(parts, status.st_size, status.st_mtime_ns, is_directory))
+        self.files.append(ListedFile.of(parts, status))
         return self.files[-1]
 
 
@@ -88,6 +113,10 @@ def writable_folders(config: "Config") -> list[Path]:
 def is_skipped(name: str) -> bool:
     """Return whether backups ignore this file name, because it is hidden or a cache."""
     return name.startswith(".") or name in _SKIPPED_NAMES
+
+
+def is_note(name: str) -> bool:
+    return name.lower().endswith(_NOTE_SUFFIXES)
 
 
 def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
@@ -108,7 +137,7 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
         names_left -= len(children)
         listing.is_truncated = names_left < 0
         for child in children:
-            if is_skipped(child.name) or child.path == skipped_home:
+            if child.path == skipped_home:
                 continue
             file = listing.add(child, (*parent, child.name))
             if file and file.is_directory:
@@ -121,8 +150,7 @@ def choose_files(folder: Path, listing: FolderListing) -> tuple[list[ListedFile]
 
     def rank(file: ListedFile) -> tuple[bool, bool, int]:
         """Put notes first, then other files, then directories; each from the smallest up."""
-        is_note = file.parts[-1].lower().endswith(_NOTE_SUFFIXES)
-        return file.is_directory, not is_note, file.size_bytes
+        return file.is_directory, not is_note(file.parts[-1]), file.size_bytes
 
     chosen: list[ListedFile] = []
     omitted: list[ListedFile] = []
@@ -139,19 +167,19 @@ def choose_files(folder: Path, listing: FolderListing) -> tuple[list[ListedFile]
         omitted.sort(key=lambda file: -file.size_bytes)
         warnings.append(
             f"{folder} exceeds {FOLDER_BYTES_MAX >> 20} MiB or {FOLDER_FILES_MAX:,} files, so the "
-            f"backup leaves out {_examples(['/'.join(file.parts) for file in omitted])}"
+            f"backup leaves out {examples([file.path for file in omitted])}"
         )
     if listing.unreadable:
-        warnings.append(f"{folder}: the backup could not read {_examples(listing.unreadable)}")
+        warnings.append(f"{folder}: the backup could not read {examples(listing.unreadable)}")
     if listing.too_long:
-        paths = _examples(listing.too_long)
+        paths = examples(listing.too_long)
         warnings.append(f"{folder}: the backup leaves out paths that are too long: {paths}")
     if listing.is_truncated:
         warnings.append(f"{folder}: the backup considers only the first {NAMES_MAX:,} names")
     return sorted(chosen), warnings
 
 
-def _examples(paths: list[str]) -> str:
+def examples(paths: list[str]) -> str:
     named = ", ".join(repr(path[-100:]) for path in paths[:_EXAMPLES_MAX])
     more = len(paths) - _EXAMPLES_MAX
     return f"{named} and {more:,} more" if more > 0 else named
@@ -165,29 +193,33 @@ def may_be_newer(modified_ns: int, than_ms: int) -> bool:
 def fingerprint(home: "Home", config: "Config") -> bytes:
     """Return a hash that changes with the files of a backup, apart from the node's database."""
     digest = hashlib.blake2b(digest_size=16)
-    for path, file in _agent_files(home, config):
-        # A directory's size and mtime also change with its hidden files.
-        state = None if file.is_directory else (file.size_bytes, _change_stamp(file.modified_ns))
-        digest.update(ascii((str(path), file.parts, state)).encode())
+    for path, listing in _agent_files(home, config):
+        digest.update(ascii((str(path), listing.skipped_notes)).encode())
+        for file in listing.files:
+            state = (file.size_bytes, _change_stamp(file.modified_ns), file.changed_ns, file.inode)
+            # A directory's size and times also change with its hidden files.
+            digest.update(ascii((file.parts, None if file.is_directory else state)).encode())
     node_files = [*home.security.iterdir(), *home.databases_path.glob("*.db"), home.skills_path]
+    node_files.append(accepted_path(home))
     if config.source:
         node_files.append(Path(config.source))
     for path in sorted(node_files):
         with suppress(FileNotFoundError):
-            digest.update(b"%d," % _change_stamp(path.stat().st_mtime_ns))
+            status = path.stat()
+            digest.update(b"%d,%d," % (_change_stamp(status.st_mtime_ns), status.st_ino))
     return digest.digest()
 
 
-def _agent_files(home: "Home", config: "Config") -> Iterator[tuple[Path, ListedFile]]:
+def _agent_files(home: "Home", config: "Config") -> Iterator[tuple[Path, FolderListing]]:
     """Yield the agents' folders and sources, and the files in them, each with its root."""
     sources = [Path(spec.path) for spec in config.agents if not spec.ships_with_node]
     for root in dict.fromkeys((*writable_folders(config), *sources)):
         with suppress(OSError):  # a missing path differs from an empty folder by yielding nothing
             status = root.stat()
             is_directory = stat.S_ISDIR(status.st_mode)
-            yield root, ListedFile((), status.st_size, status.st_mtime_ns, is_directory)
+            yield root, FolderListing([ListedFile.of((), status)])
             if is_directory and not root.samefile(home.path):  # the node keeps writing to its home
-                yield from ((root, file) for file in list_folder(root, home.path).files)
+                yield root, list_folder(root, home.path)
 
 
 def _change_stamp(modified_ns: int) -> int:

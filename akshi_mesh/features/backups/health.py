@@ -1,10 +1,12 @@
 """Report problems with a node's backups, for `status`, `doctor` and the dashboard."""
 
+import shlex
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.cli.output import duration, when
+from akshi_mesh.features.backups.inventory import ACCEPT
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.process.home import Home
@@ -17,6 +19,9 @@ if TYPE_CHECKING:
 LAG_MS_MAX: Final = 3_600_000  # far longer than a change takes to reach an online holder
 MANUAL_AGE_MS_MAX: Final = 8 * DAY_MS  # a weekly `backup FILE` causes no warning
 TURN_ON: Final = "akshi-node backup --automatic"
+SEALED_KEY_NOTE: Final = (
+    "the node's key has a passphrase of its own, and a restored node cannot start without it"
+)
 
 
 class BackupProblem(NamedTuple):
@@ -83,6 +88,21 @@ class CopyHealth(NamedTuple):
                 )
         for warning in progress.left_out:
             yield BackupProblem(f"the copies are incomplete: {warning}")
+        if not progress.is_complete:
+            yield self._incomplete()
+
+    def _incomplete(self) -> BackupProblem:
+        """Say where the missing data still is, and how to end the warning."""
+        settings = self.progress.settings
+        source = (
+            shlex.quote(settings.folder) if settings.folder else f"--from {settings.permit.name}"
+        )
+        where = "" if settings.folder else " on a holder"
+        why = (
+            "the last complete copy is kept; to get its files, run "
+            f"`restore {source} --files-to FOLDER`{where}"
+        )
+        return BackupProblem(f"{why}; if they are gone on purpose", ACCEPT)
 
     def _no_copy(self) -> BackupProblem:
         why = "no other machine has a copy of this node"

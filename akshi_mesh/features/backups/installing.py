@@ -16,19 +16,24 @@ from itertools import product
 from pathlib import Path
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.hooks import command_hooks
+from akshi_mesh.cli.node_process import ended_by_signals
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import placing
 from akshi_mesh.features.backups.contents import FOLDERS, BackupContents, SavedFolder
+from akshi_mesh.features.backups.damage import find_damage
 from akshi_mesh.features.backups.folder_grants import repoint
+from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from identity.files import flush_path, make_private_directory, move_away
 from sandbox.audit import AuditEvent
+from sync.errors import DatabaseDamaged
 from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
 from sync.tasks.schema import SCHEMA as TASKS
@@ -72,6 +77,8 @@ class Restored:
         tasks_held: The number of unfinished tasks that are paused until the owner resumes them.
         without_database: The agents whose databases are missing from the backup.
         notes: Messages about anything else that the restore has paused, skipped or unpaired.
+        missing: Sentences about the folders and databases that only earlier backups have.
+        damage: What is corrupt in the backup, if anything.
     """
 
     did: str
@@ -81,6 +88,8 @@ class Restored:
     without_database: tuple[str, ...]
     notes: tuple[str, ...] = ()
     folders: tuple[RestoredFolder, ...] = ()
+    missing: tuple[str, ...] = ()
+    damage: str | None = None
 
 
 def refuse_node(home: Home) -> None:
@@ -97,7 +106,7 @@ def staging(home: Home) -> Iterator[Home]:
         Refused: `home` already contains a node.
     """
     made = home.make_lockable()
-    with home.lock():
+    with home.lock(), ended_by_signals():
         refuse_node(home)
         staged = home.staged_path
         shutil.rmtree(staged, ignore_errors=True)  # left over from a killed restore
@@ -129,7 +138,16 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
         for saved, folder in zip(contents.folders, folders, strict=True)
     }
     notes += _repoint_grants(home, staged, contents, moves)
-    tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
+    damage = find_damage(staged)
+    try:
+        tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
+    except DatabaseDamaged as failure:
+        # This cannot wait for the owner's repair, or old tasks and pairings would be active.
+        damage = damage or f"its database is damaged: {failure.why}"
+        notes.append("the database had to be repaired before it could be restored")
+        findings = command_hooks().repair_database(staged)
+        notes += (finding.replace(str(staged.path), str(home.path)) for finding in findings)
+        tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
     notes += database_notes
     _move_files(staged.path, home.path)
     return Restored(
@@ -140,6 +158,8 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
         without_database=contents.without_database,
         notes=tuple(notes),
         folders=tuple(folders),
+        missing=tuple(Inventory.of(home).missing),
+        damage=damage,
     )
 
 

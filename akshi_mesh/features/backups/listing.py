@@ -4,7 +4,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -41,6 +41,7 @@ class CopyInfo:
             made is known.
         size_bytes, path: The copy's size and folder, or None if it is on another device.
         is_frozen: Whether it never expires, because its device is no longer in the group.
+        is_incomplete, is_damaged: Whether it is known to lack a folder or database, or be corrupt.
     """
 
     device: str
@@ -50,6 +51,8 @@ class CopyInfo:
     size_bytes: int | None = None
     path: str | None = None
     is_frozen: bool = False
+    is_incomplete: bool = False
+    is_damaged: bool = False
 
 
 def list_copies(session: Session) -> None:
@@ -69,9 +72,12 @@ def _all_copies(home: Home) -> Iterator[CopyInfo]:
         yield from _stored(folder, group.name_of(device), device, SELF, is_frozen=is_frozen)
     if settings := CopySettings.load(home):
         me = did_of(home)
-        for holder in CopyProgress.load(home, settings).holders:
+        progress = CopyProgress.load(home, settings)
+        for holder in progress.holders:
             if holder.made_ms and holder.key != FOLDER_KEY:
-                yield CopyInfo(SELF, str(me), group.name_of(holder.key), holder.made_ms)
+                name = group.name_of(holder.key)
+                is_incomplete = holder.made_ms == progress.made_ms and not progress.is_complete
+                yield CopyInfo(SELF, str(me), name, holder.made_ms, is_incomplete=is_incomplete)
         if settings.folder:
             folder = store.folder_of(Path(settings.folder), me.public_key)
             yield from _stored(folder, SELF, me.public_key, settings.folder)
@@ -83,16 +89,19 @@ def _stored(
     for copy in store.copies_in(folder):
         size_bytes = sum(path.stat().st_size for path in copy.files())
         did = str(Did(device))
-        yield CopyInfo(name, did, holder, copy.received_ms, size_bytes, str(copy.path), is_frozen)
+        info = CopyInfo(name, did, holder, copy.received_ms, size_bytes, str(copy.path), is_frozen)
+        label = copy.label
+        yield replace(info, is_incomplete=not label.is_complete, is_damaged=label.is_damaged)
 
 
 def _row(copy: CopyInfo) -> Sequence[str]:
+    marks = {"frozen": copy.is_frozen, "incomplete": copy.is_incomplete, "damaged": copy.is_damaged}
     return (
         output.when(copy.at_ms),
         "this node" if copy.device == SELF else copy.device,
         "held here" if copy.holder == SELF else f"on {copy.holder}",
         "" if copy.size_bytes is None else output.size(copy.size_bytes),
-        "frozen" if copy.is_frozen else "",
+        ", ".join(mark for mark, applies in marks.items() if applies),
     )
 
 

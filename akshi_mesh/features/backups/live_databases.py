@@ -1,44 +1,77 @@
-"""Copy an untrusted SQLite database while its owner may be writing to it.
+"""Copy a file, which may be an untrusted SQLite database, while its owner may be writing to it.
 
-The node never opens these files with SQLite. A plain copy of a database and its WAL is consistent
-unless a checkpoint or a WAL reset happens during it, in which case the copy is retried.
+The node never opens these files with SQLite. A plain copy of a database and its WAL or rollback
+journal is consistent unless the database changes or the log restarts during it, in which case the
+copy is retried.
 """
 
+import fcntl
 import os
-from io import BytesIO
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.pieces import BackupEntry, pieces_of, write_piece
 
-ATTEMPTS_MAX: Final = 10
-_WAL_HEADER_BYTES: Final = 32
+ATTEMPTS_MAX: Final = 5
+LOG_SUFFIXES: Final = ("-wal", "-journal")
+# This covers a database's change counter, and the random values that identify a log.
+_HEADER_BYTES: Final = 32
+_READ_LOCK_0: Final = 123  # an offset in the -shm file: https://www.sqlite.org/walformat.html
+_LOCK_ATTEMPTS: Final = 500
+_LOCK_PAUSE_S: Final = 0.002
 
 
-def copy_database(database: BackupEntry, wal: BackupEntry, folder: Path) -> bool:
-    """Copy a database and its WAL, if it has one, to `folder` under the names of their entries.
+def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: int = 0) -> bool:
+    """Copy a database and those of its logs that exist to `folder`, under their entries' names.
 
-    Return False if the database is gone or kept changing. The copies are then unusable.
+    Return False if the database, which is the first entry, is gone or kept changing.
+
+    Raises:
+        OSError: A file is unreadable, or less than `reserve_bytes` would stay free.
     """
-    for _ in range(ATTEMPTS_MAX):
-        before = _state(database, wal)
-        for entry in (database, wal):
-            target = folder / entry.name
-            target.unlink(missing_ok=True)  # left over from the previous attempt
-            for piece in pieces_of(entry):
-                write_piece(piece, target)
-        if before is not None and _state(database, wal) == before:
-            return True
+    with _without_checkpoints(entries[0]):
+        for _ in range(ATTEMPTS_MAX):
+            before = _state(entries)
+            for entry in entries:
+                target = folder / entry.name
+                target.unlink(missing_ok=True)  # left over from the previous attempt
+                for piece in pieces_of(entry):
+                    keep_reserve(folder, len(piece.data), reserve_bytes)
+                    write_piece(piece, target)
+            if entries[0].name in before and _state(entries) == before:
+                return True
     return False
 
 
-def _state(database: BackupEntry, wal: BackupEntry) -> tuple[int, bytes] | None:
-    """Return the database's mtime, which a checkpoint changes, and the header of its WAL.
+@contextmanager
+def _without_checkpoints(database: BackupEntry) -> Iterator[None]:
+    """Try to hold the lock of a SQLite reader, so that writers only append to the WAL."""
+    index = None
+    with suppress(OSError):
+        index = database.sibling("-shm").open()
+    if index is None:
+        yield
+        return
+    with index:
+        for _ in range(_LOCK_ATTEMPTS):
+            try:
+                fcntl.lockf(index, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _READ_LOCK_0)
+                break
+            except OSError:  # a checkpoint is running
+                time.sleep(_LOCK_PAUSE_S)
+        yield
 
-    The header changes whenever SQLite resets the WAL. Return None if the database is gone.
-    """
-    database_file = database.open()
-    if database_file is None:
-        return None
-    with database_file, wal.open() or BytesIO() as wal_file:
-        return os.fstat(database_file.fileno()).st_mtime_ns, wal_file.read(_WAL_HEADER_BYTES)
+
+def _state(entries: Sequence[BackupEntry]) -> dict[str, tuple[int, bytes]]:
+    """Return the database's ctime and each existing file's header. A log may keep growing."""
+    state = {}
+    for entry in entries:
+        if file := entry.open():
+            with file:
+                changed_ns = os.fstat(file.fileno()).st_ctime_ns if entry is entries[0] else 0
+                state[entry.name] = (changed_ns, file.read(_HEADER_BYTES))
+    return state

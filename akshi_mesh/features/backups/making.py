@@ -3,7 +3,6 @@
 A subprocess (`packer.py`) reads and encrypts the files. The node then signs the result.
 """
 
-import shutil
 import sys
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -15,8 +14,10 @@ import trio
 
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.backups import sealed
+from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.progress import PART_FILE, MadePart, own_folder
 from akshi_mesh.features.backups.settings import CopyPermit
+from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.cbor import NULLABLE, Record
 from identity.files import make_private_directory
@@ -27,9 +28,13 @@ if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 PACK_TIMEOUT_S: Final = 3_600.0  # a ten-year-old home takes a minute on an idle machine
-SPARE_BYTES: Final = 64 << 20  # the node must still be able to write while the packer runs
 # -P keeps the current directory out of `sys.path`. -I would also hide `pip install --user`.
 _PACKER: Final = (sys.executable, "-P", "-m", "akshi_mesh.features.backups.packer")
+EXIT_DAMAGED: Final = 65  # the packer's exit code for `NodeDamaged`
+
+
+class NodeDamaged(CommandFailed):
+    """No copy was made, because a file that the node needs is corrupt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +66,7 @@ class PackResult(Record):
     id: bytes
     made_ms: int
     left_out: tuple[str, ...]
+    is_complete: bool
 
 
 async def make_part(
@@ -79,9 +85,9 @@ async def make_part(
     """
     home = node.home
     # A full part needs a copy of the database, and then the part itself.
-    needed_bytes = SPARE_BYTES + (0 if base else 2 * home.database_path.stat().st_size)
-    if shutil.disk_usage(home.path).free < needed_bytes:
-        raise OSError("the disk is nearly full")
+    keep_reserve(home.path, 0 if base else 2 * home.database_path.stat().st_size)
+    if did_of(home) != node.did:
+        raise NodeDamaged("the node's key file is damaged or was replaced; restore the last copy")
     make_private_directory(own_folder(home))
     folder = Path(mkdtemp(dir=own_folder(home), prefix="new-"))
     with ExitStack() as stack:
@@ -107,7 +113,9 @@ async def make_part(
 
 def _sign_and_store(node: "NodeContext", folder: Path, result: PackResult) -> MadePart:
     sealed.sign_part(folder / PART_FILE, result.id, node.key)
-    part = MadePart(result.id, (folder / PART_FILE).stat().st_size, result.made_ms)
+    part = MadePart(
+        result.id, (folder / PART_FILE).stat().st_size, result.made_ms, result.is_complete
+    )
     folder.rename(part.path_in(node.home).parent)
     return part
 
@@ -138,5 +146,6 @@ async def _run_packer(order: PackOrder) -> PackResult:
         if done.returncode == 0:
             return PackResult.decode(done.stdout)
         lines = done.stderr.decode(errors="replace").splitlines()
-        raise CommandFailed(lines[-1] if lines else f"the packer exited with {done.returncode}")
+        error = NodeDamaged if done.returncode == EXIT_DAMAGED else CommandFailed
+        raise error(lines[-1] if lines else f"the packer exited with {done.returncode}")
     raise CommandFailed(f"packing took more than {PACK_TIMEOUT_S / 60:g} minutes")

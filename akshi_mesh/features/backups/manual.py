@@ -1,5 +1,7 @@
 """The commands `backup FILE` and `restore FILE`. The file format is in `backup_file.py`."""
 
+import shutil
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,10 +11,15 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import installing, packing, pieces
 from akshi_mesh.features.backups.backup_file import open_backup, write_backup
-from akshi_mesh.features.backups.health import manual_backup_path
-from akshi_mesh.features.backups.report import report_restore
-from akshi_mesh.presentation.escape import escape_text
-from identity.files import make_private_directory, replacing
+from akshi_mesh.features.backups.damage import check_security_files
+from akshi_mesh.features.backups.disk_space import SPARE_BYTES
+from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, manual_backup_path
+from akshi_mesh.features.backups.inventory import ACCEPT
+from akshi_mesh.features.backups.report import fail_if_damaged, note_gaps, report_restore
+from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.features.backups.withheld import WithheldKey
+from identity.errors import Malformed
+from identity.files import is_key_sealed, make_private_directory, replacing
 
 
 def back_up_node(session: Session, file: Path) -> None:
@@ -27,14 +34,29 @@ def back_up_node(session: Session, file: Path) -> None:
         raise UsageError(f"{file} already exists; choose another name")
     config = session.last_config()
     passphrase = ask_new()
+    home = session.home
+    # A disk that is already short of space is a reason to make a backup, not to refuse one.
+    reserve_bytes = min(SPARE_BYTES, shutil.disk_usage(home.path).free // 2)
     with (
         replacing(file) as target,
         output.progress("copying the node"),
-        packing.take_snapshot(session.home, config) as snapshot,
+        packing.take_snapshot(home, config, reserve_bytes=reserve_bytes) as snapshot,
     ):
-        write_backup(target, snapshot.entries, passphrase)
-    for note in (*snapshot.notes, *snapshot.left_out):
-        output.note(escape_text(note))
+        try:
+            check_security_files(home)
+        except Malformed as damage:
+            snapshot.leave_out(f"the backup has a damaged file: {damage.why}")
+        content: Iterator[pieces.BackupPiece] = (
+            piece for entry in snapshot.entries for piece in pieces.pieces_of(entry)
+        )
+        if file.parent.stat().st_dev == home.path.stat().st_dev:
+            content = snapshot.keeping_reserve(content)
+        write_backup(target, content, passphrase)
+    note_gaps(snapshot.inventory, ())
+    if snapshot.inventory.missing:
+        output.note(f"keep your earlier backups; if that is gone on purpose: {ACCEPT}")
+    if is_key_sealed(home.path):
+        output.note(SEALED_KEY_NOTE)
     if busy := snapshot.without_database:
         raise Refused(
             f"wrote {file} without the database of {', '.join(busy)}, which kept changing",
@@ -44,6 +66,8 @@ def back_up_node(session: Session, file: Path) -> None:
     with suppress(OSError):
         make_private_directory(session.home.copies_path)
         manual_backup_path(session.home).touch(mode=0o600)
+        if not CopySettings.path_in(home).exists():  # otherwise, it describes the automatic copies
+            snapshot.inventory.save(home)
     size = file.stat().st_size
     session.answer({"file": str(file), "size_bytes": size}, text=f"{file}: {size:,} bytes")
 
@@ -55,6 +79,7 @@ def restore_node(session: Session, file: Path, *, in_place: bool, keeps_chats: b
         Refused: The home already contains a node, the original node is running on this machine, or
             the disk is too small.
         UsageError: The file is not a valid backup, or the passphrase is wrong.
+        CommandFailed: The backup was unpacked, but is damaged.
     """
     installing.refuse_node(session.home)
     options = installing.RestoreOptions(keeps_chats=keeps_chats, in_place=in_place)
@@ -65,10 +90,11 @@ def restore_node(session: Session, file: Path, *, in_place: bool, keeps_chats: b
         restored = installing.install(session.home, staged, options)
     report_restore(session, restored)
     output.note("never run the old home again: peers refuse two nodes with one key")
+    fail_if_damaged(restored)
     output.hint("akshi-node config check")
 
 
-def unpack_backup(file: Path, folder: Path) -> None:
+def unpack_backup(file: Path, folder: Path, key: WithheldKey) -> None:
     """Ask for the passphrase, and unpack `file` into `folder`. Raises UsageError or Refused."""
     with open_backup(file, ask_backup) as content, output.progress("opening the backup"):
-        pieces.unpack(content, folder, str(file))
+        pieces.unpack(key.without_secrets(content), folder, str(file))

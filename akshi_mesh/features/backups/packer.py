@@ -14,11 +14,15 @@ from typing import Final
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.backups import difference, folders, packing, sealed
-from akshi_mesh.features.backups.making import PackOrder, PackResult
-from akshi_mesh.features.backups.pieces import BackupEntry
+from akshi_mesh.features.backups.damage import check_pinned_file, check_security_files
+from akshi_mesh.features.backups.disk_space import SPARE_BYTES
+from akshi_mesh.features.backups.inventory import Inventory, accepted_path
+from akshi_mesh.features.backups.making import EXIT_DAMAGED, PackOrder, PackResult
 from akshi_mesh.features.backups.progress import PART_FILE
+from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
-from identity.errors import AkshiError
+from identity.errors import AkshiError, Malformed
+from sync.errors import DatabaseDamaged
 from sync.support import RELEASE
 
 NICENESS: Final = 5  # yields to the node, but is not starved on a busy machine
@@ -33,24 +37,34 @@ def pack(order: PackOrder) -> PackResult:
 
     Raises:
         Refused: The node runs another release than this process.
+        DatabaseDamaged, Malformed: The node would not start from this copy.
     """
     if order.release != RELEASE:  # opening the database would migrate it under the running node
         raise Refused("the program was upgraded since the node started: akshi-node restart")
+    home = Home(Path(order.home))
+    check_security_files(home)
     if order.pinned_ms is not None:
-        result, read_in_place = _pack(order, copies_databases=False)
+        part_id, snapshot = _pack(order, copies_databases=False)
+        read_in_place = snapshot.live_databases
         if not any(_may_have_changed(entry.path, order.pinned_ms) for entry in read_in_place):
-            return result
-    result, _ = _pack(order, copies_databases=True)
-    return result
+            if home.database_path.exists():
+                check_pinned_file(str(home.database_path))
+            return _finish(home, part_id, snapshot)
+        Path(order.folder, PART_FILE).unlink()
+    return _finish(home, *_pack(order, copies_databases=True))
 
 
-def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[PackResult, list[BackupEntry]]:
-    """Write the part. Return the result, and the unpinned databases that were read in place."""
+def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[bytes, HomeSnapshot]:
+    """Write the part. Return its ID, and the snapshot that it was made from."""
     home = Home(Path(order.home))
     folder = Path(order.folder)
     config = load_config(Path(order.config) if order.config else None, home=home.path)
     with packing.take_snapshot(
-        home, config, copies_databases=copies_databases, scratch_in=folder
+        home,
+        config,
+        copies_databases=copies_databases,
+        scratch_in=folder,
+        reserve_bytes=SPARE_BYTES,
     ) as snapshot:
         if order.base is None:
             base_id = sealed.NO_BASE
@@ -59,12 +73,22 @@ def _pack(order: PackOrder, *, copies_databases: bool) -> tuple[PackResult, list
             base_id = order.base.id
             index = order.base.path_in(home).parent
             content = difference.changed_pieces(snapshot.entries, index, order.base.made_ms)
+        content = snapshot.keeping_reserve(content)
         part_id = sealed.write_part(
             folder / PART_FILE, content, order.permit, made_ms=snapshot.made_ms, base=base_id
         )
+    return part_id, snapshot
+
+
+def _finish(home: Home, part_id: bytes, snapshot: HomeSnapshot) -> PackResult:
+    """Store the part's inventory for the next one, and return the result."""
+    inventory = snapshot.inventory
+    inventory.save(home)
+    accepted = Inventory.read(accepted_path(home)).left_out
+    warnings = [warning for warning in inventory.left_out if warning not in accepted]
     busy = [f"the database of {agent} kept changing" for agent in snapshot.without_database]
-    left_out = (*busy, *snapshot.left_out)[:LEFT_OUT_MAX]
-    return PackResult(part_id, snapshot.made_ms, left_out), snapshot.live_databases
+    left_out = (*inventory.missing, *busy, *warnings)[:LEFT_OUT_MAX]
+    return PackResult(part_id, snapshot.made_ms, left_out, is_complete=not inventory.missing)
 
 
 def _may_have_changed(path: Path, since_ms: int) -> bool:
@@ -81,6 +105,13 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the scratch files are deleted
     try:
         result = pack(PackOrder.decode(sys.stdin.buffer.read()))
+    except DatabaseDamaged as damage:
+        remedy = "restore the last copy, or stop the node and run: akshi-node fsck --repair"
+        sys.stderr.write(f"the node's database is damaged ({damage.why}); {remedy}\n")
+        sys.exit(EXIT_DAMAGED)
+    except Malformed as damage:
+        sys.stderr.write(f"one of the node's files is damaged: {damage}\n")
+        sys.exit(EXIT_DAMAGED)
     except (OperatorError, AkshiError, OSError) as failure:
         sys.exit(str(failure))
     sys.stdout.buffer.write(result.encode())

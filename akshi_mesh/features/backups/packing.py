@@ -7,20 +7,21 @@ and the folders that agents may write.
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
-from typing import IO, TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
+from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
-from akshi_mesh.features.backups.live_databases import copy_database
-from akshi_mesh.features.backups.pieces import BackupEntry, entries_of
+from akshi_mesh.features.backups.inventory import next_items
+from akshi_mesh.features.backups.pieces import BackupEntry
+from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from sync.storage.database import Database
@@ -31,99 +32,31 @@ if TYPE_CHECKING:
 
 PROGRAMS: Final = "programs"  # directory for agents that live outside runtime.toml's directory
 STALE_S: Final = 86_400.0  # age at which the leftovers of a killed backup are deleted
-LEFT_OUT_MAX: Final = 20  # warnings about missing files
 _ENCODER_KEY: Final = ("embeddings", "model_path")
-
-
-@dataclass(frozen=True, slots=True)
-class _OptionalEntry(BackupEntry):
-    """A file that an agent controls. If it has become unreadable, the backup skips it."""
-
-    warn: Callable[[str], None] = field(kw_only=True, compare=False)
-
-    def open(self) -> IO[bytes] | None:
-        try:
-            return BackupEntry.open(self)
-        except OSError as failure:
-            self.warn(f"the backup could not read {str(self.path)[-200:]!r}: {failure.strerror}")
-            return None
-
-
-@dataclass(slots=True)
-class HomeSnapshot:
-    """The files of a backup. They can be read until `take_snapshot` ends.
-
-    Attributes:
-        scratch: A temporary folder, for the copies of files that may change.
-        copies_databases: Whether databases are copied to `scratch`, instead of being read in place.
-        without_database: The agents whose databases kept changing, and are missing.
-        left_out: Warnings about files that the owner would expect in the backup.
-        notes: Reminders of the kinds of files that are never backed up.
-        live_databases: Without `copies_databases`, the entries of agents' and messengers' databases
-            and their WALs, which must not change while they are read.
-    """
-
-    scratch: Path
-    made_ms: int
-    copies_databases: bool = True
-    entries: list[BackupEntry] = field(default_factory=list)
-    without_database: list[str] = field(default_factory=list)
-    left_out: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    live_databases: list[BackupEntry] = field(default_factory=list)
-
-    def leave_out(self, warning: str) -> None:
-        """Add `warning` to `left_out`, unless the list is full."""
-        if len(self.left_out) < LEFT_OUT_MAX:
-            self.left_out.append(warning)
-        elif len(self.left_out) == LEFT_OUT_MAX:
-            self.left_out.append("more is missing from the backup than is listed here")
-
-    def add_limited(self, folder: Path, name: str, listing: folders.FolderListing) -> None:
-        """Add `folder` as `name`, with as many of the files in `listing` as fit."""
-        files, warnings = folders.choose_files(folder, listing)
-        root = folder.resolve()
-        self.entries.append(BackupEntry(name, root, is_folder=True))
-        for file in files:
-            stored = "/".join((name, *file.parts))
-            entry = _OptionalEntry(stored, root, file.parts, file.is_directory, warn=self.leave_out)
-            self.entries.append(entry)
-        for warning in warnings:
-            self.leave_out(warning)
-
-    def add(self, path: Path, name: str) -> None:
-        """Add the file or folder at `path` as `name`, if it exists."""
-        self.entries += entries_of(path, name, self.leave_out)
-
-    def add_database(self, database: BackupEntry, wal: BackupEntry) -> bool:
-        """Add an untrusted database and its WAL. Return False if they could not be copied."""
-        if not self.copies_databases:
-            self.entries += [database, wal]
-            self.live_databases += [database, wal]
-            return True
-        if not copy_database(database, wal, self.scratch):
-            return False
-        for entry in (database, wal):
-            self.add(self.scratch / entry.name, entry.name)
-        return True
 
 
 @contextmanager
 def take_snapshot(
-    home: Home, config: "Config", *, copies_databases: bool = True, scratch_in: Path | None = None
+    home: Home,
+    config: "Config",
+    *,
+    copies_databases: bool = True,
+    scratch_in: Path | None = None,
+    reserve_bytes: int = 0,
 ) -> Iterator[HomeSnapshot]:
     """Yield the files of a backup.
 
     Without `copies_databases`, the databases are listed where they are, which spares the disk. The
     caller must then make sure that they do not change until it has read them. Temporary files go
-    to `scratch_in`, or else to the home's cache.
+    to `scratch_in`, or else to the home's cache, and leave `reserve_bytes` free there.
     """
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=scratch_in or home.cache_path, prefix="backup-") as folder:
-        snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases)
+        snapshot = HomeSnapshot(Path(folder), wall_ms(), copies_databases, reserve_bytes)
         _add_databases(home, snapshot)
+        _record_databases(home, config, snapshot)
         spellings = _add_config(home, config, snapshot)
         for path in _packages(home, config):
             snapshot.add(path, str(path.relative_to(home.path)))
@@ -140,13 +73,33 @@ def take_snapshot(
             snapshot.notes.append("workspaces are not backed up; save any patches that you need")
         _add_deltachat_accounts(home, snapshot)
         saved = _add_folders(home, config, snapshot)
+        snapshot.items = next_items(home, snapshot.found, snapshot.made_ms)
+        # If the disk returns, a restore must not point the agents to a new, empty folder instead.
+        missing = {item.name for item in snapshot.items if item.is_missing}
+        empty = {name for name in missing if not snapshot.found.get(name)}
+        saved = tuple(folder for folder in saved if _item_name(folder) not in empty)
         without_database = tuple(snapshot.without_database)
         contents = BackupContents(
             str(home.path), snapshot.made_ms, without_database, saved, spellings
         )
         metadata_path = contents.write(snapshot.scratch)
         snapshot.add(metadata_path, metadata_path.name)
+        snapshot.add_inventory()
         yield snapshot
+
+
+def _item_name(folder: SavedFolder) -> str:
+    return f"the content of {folder.path}"
+
+
+def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> None:
+    """Record which of the databases that the node may have are in the backup."""
+    has_own = home.database_path.exists() and not home.has_lost_database
+    snapshot.found["the node's database"] = [home.database_path.name] if has_own else []
+    added = {entry.name for entry in snapshot.entries}
+    for agent in config.agents:
+        name = f"agents/{agent.name}.db"
+        snapshot.found[f"the database of {agent.name}"] = [name] if name in added else []
 
 
 def _add_security(home: Home, snapshot: HomeSnapshot) -> None:
@@ -167,6 +120,7 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
         folder = SavedFolder.of(str(path))
         outer = next((other.path for other in saved if path.is_relative_to(other.path)), None)
         warning = f"the backup leaves out {path}"
+        snapshot.found[_item_name(folder)] = []
         if not os.path.isdir(path):  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
             snapshot.leave_out(f"{warning}: it is missing, or is not a folder")
         elif path.resolve().is_relative_to(home.path.resolve()):
@@ -179,11 +133,23 @@ def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[
                 f"{warning}: a backup has up to {FOLDERS_MAX} folders, and never the root directory"
             )
         else:
-            snapshot.add_limited(path, folder.stored, folders.list_folder(path, home.path))
+            listing = folders.list_folder(path, home.path)
+            snapshot.found[_item_name(folder)] = snapshot.add_limited(path, folder.stored, listing)
+            _name_skipped(path, listing, snapshot)
             saved.append(folder)
-    if saved:
-        snapshot.notes.append("hidden files and links in agents' folders are not backed up")
+        if outer is not None:  # it may be on a disk of its own
+            files = folders.list_folder(path, home.path).files
+            snapshot.found[_item_name(folder)] = [file.path for file in files]
     return tuple(saved)
+
+
+def _name_skipped(folder: Path, listing: folders.FolderListing, snapshot: HomeSnapshot) -> None:
+    """Warn about skipped files that may be notes. The others, such as `.git`, only get a note."""
+    text = f"{folder}: hidden files, links and caches are not backed up"
+    if listing.skipped_notes:
+        snapshot.leave_out(f"{text}: {folders.examples(listing.skipped_notes)}")
+    if others := sorted(set(listing.skipped) - set(listing.skipped_notes)):
+        snapshot.notes.append(f"{text}: {folders.examples(others)}")
 
 
 def _is_skipped_below(folder: Path, path: Path) -> bool:
@@ -209,11 +175,11 @@ def _add_deltachat_accounts(home: Home, snapshot: HomeSnapshot) -> None:
             continue
         path = paths[databases[0]]  # each process has one account
         database = BackupEntry(f"{name}/{path}", folder.parent, path.parts)
-        wal = BackupEntry(f"{name}/{path}-wal", folder.parent, path.with_name("dc.db-wal").parts)
         try:
-            is_added = snapshot.add_database(database, wal)
+            is_added = snapshot.add_database(database)
         except PermissionError:  # the process controls the permissions of its files
             is_added = False
+        snapshot.found[f"the database of {name}"] = [path.name] if is_added else []
         if not is_added:
             snapshot.leave_out(f"the backup leaves out {folder}: its database kept changing")
 
@@ -228,6 +194,9 @@ def _add_databases(home: Home, snapshot: HomeSnapshot) -> None:
         with closing(Database.read_only(str(home.database_path))) as database:
             code = _code_of_tasks(home, database)
             if snapshot.copies_databases:
+                pages = database.value("PRAGMA page_count")
+                size_bytes = pages * database.value("PRAGMA page_size")
+                keep_reserve(snapshot.scratch, size_bytes, snapshot.reserve_bytes)
                 database.back_up(copy)
         for path in code:
             snapshot.add(path, f"{home.code_path.name}/{path.name}")
@@ -243,8 +212,7 @@ def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
     markers = sorted(home.databases_path.glob("*.kept"))
     for path in sorted(home.databases_path.glob("[!.]*.db")):
         database = BackupEntry(f"agents/{path.name}", path)
-        wal = BackupEntry(f"{database.name}-wal", Path(f"{path}-wal"))
-        if not snapshot.add_database(database, wal):
+        if not snapshot.add_database(database):
             snapshot.without_database.append(path.stem)
     for marker in markers:
         # A marker without its database would be reported as data loss.

@@ -25,6 +25,7 @@ DATA_BYTES_MAX: Final = 1 << 20  # in one piece; this bounds the memory of a bac
 LEVELS_MAX: Final = 128  # of a path in a new backup; `shutil.rmtree` recurses
 _LEVELS_READ_MAX: Final = 512  # early releases wrote deeper paths
 _OFFSET_MAX: Final = 1 << 40  # no home has a file of a terabyte
+_TIME_NS_MAX: Final = (1 << 63) - 1  # the format stores the years 1677 to 2262
 _HEADER: Final = struct.Struct(">BHQqI")  # kind, name size, offset, modified_ns, data size
 _READ_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # opening a FIFO would block
 
@@ -49,6 +50,7 @@ class BackupPiece:
     @classmethod
     def end(cls, name: str, file_bytes: int, modified_ns: int) -> Self:
         """Return a file's END piece. The format stores the file's size as the offset of its end."""
+        modified_ns = max(-_TIME_NS_MAX, min(modified_ns, _TIME_NS_MAX))
         return cls(PieceKind.END, name, file_bytes, modified_ns)
 
     @property
@@ -69,6 +71,13 @@ class BackupEntry:
     @property
     def path(self) -> Path:
         return self.root.joinpath(*self.parts)
+
+    def sibling(self, suffix: str) -> "BackupEntry":
+        """Return the entry of the file whose name is this file's, followed by `suffix`."""
+        if not self.parts:
+            return BackupEntry(self.name + suffix, Path(f"{self.root}{suffix}"))
+        parts = (*self.parts[:-1], self.parts[-1] + suffix)
+        return BackupEntry(self.name + suffix, self.root, parts)
 
     def open(self) -> IO[bytes] | None:
         """Open the file, or return None if it has been deleted or is no longer a regular file.

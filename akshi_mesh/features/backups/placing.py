@@ -89,6 +89,14 @@ def place_in_home(
     return plan
 
 
+def copy_into(folder: SavedFolder, unpacked: Path, parent: Path) -> Path:
+    """Copy `folder` to a new subfolder of `parent`, and return that."""
+    paths = (parent / name for name in _numbered(_safe_name(folder)))
+    destination = next(path for path in paths if not os.path.lexists(path))
+    copy_files(unpacked / folder.stored, destination)
+    return destination
+
+
 def place(
     folders: Sequence[SavedFolder], staged: Path, home: Path, device: str, confirm: ConfirmPlan
 ) -> list[FolderPlacement]:

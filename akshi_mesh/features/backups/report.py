@@ -1,14 +1,20 @@
 """Tell the owner what a restore has brought back, and what needs their attention."""
 
 import shlex
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.hooks import home_hooks
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
+from akshi_mesh.features.backups.choosing import ChosenCopy, point_to_better
+from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.installing import Restored, RestoredFolder
+from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.features.backups.lost_tasks import REPEAT_NOTE
+from akshi_mesh.features.backups.opening import first_faulty
 from akshi_mesh.features.backups.placing import why_occupied, why_unsafe
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
@@ -17,10 +23,53 @@ from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.machine_clock import wall_ms
+from identity.errors import AkshiError
+from identity.files import is_key_sealed
+from identity.keys import SigningKey
 
 
 def report_restore(session: Session, restored: Restored) -> None:
     """Print the result of a restore. `session` must belong to the restored home."""
+    try:
+        _report(session, restored)
+    except (OperatorError, AkshiError):
+        if not restored.damage:
+            raise
+        output.note("after a repair, check the node's trust entries, grants and tokens")
+    if is_key_sealed(session.home.path):
+        output.note(SEALED_KEY_NOTE)
+    note_gaps(Inventory.of(session.home), restored.without_database)
+
+
+def note_gaps(inventory: Inventory, without_database: Sequence[str]) -> None:
+    """Print what a backup lacks."""
+    for note in (*inventory.notes, *inventory.left_out):
+        output.note(escape_text(note))
+    for agent in without_database:
+        output.note(escape_text(f"the backup has no database for agent {agent}"))
+    for sentence in inventory.missing:
+        output.note(escape_text(f"the backup is incomplete: {sentence}"))
+
+
+def point_to_good_copy(session: Session, copy: ChosenCopy, recovery: SigningKey) -> None:
+    """Name the last good copy before the damaged or incomplete `copy`."""
+    faulty = first_faulty(session, copy, recovery)
+    point_to_better(session, replace(faulty, elsewhere=copy.elsewhere))
+    if better := next(faulty.better_copies(), None):
+        output.note("or take only the files of its folders, and leave the node as it is:")
+        output.hint(f"akshi-node restore {shlex.quote(str(better.path))} --files-to FOLDER")
+
+
+def fail_if_damaged(restored: Restored) -> None:
+    """Raise CommandFailed if the restored node may not start, or has lost data."""
+    if restored.damage:
+        raise CommandFailed(
+            f"unpacked the backup into {restored.home}, but {restored.damage}",
+            hint="restore an earlier one, or keep what is intact: akshi-node fsck --repair",
+        )
+
+
+def _report(session: Session, restored: Restored) -> None:
     session.answer(
         restored,
         text=(restored.did, f"home {restored.home}, as it was at {output.when(restored.made_ms)}"),
@@ -36,8 +85,6 @@ def report_restore(session: Session, restored: Restored) -> None:
     for folder in restored.folders:
         if folder.path != folder.granted_path:
             _explain_move(folder, Path(restored.home))
-    for agent in restored.without_database:
-        output.note(f"the backup has no database for agent {agent}, which starts with an empty one")
     output.note("secrets and budgets were also reset to their state at backup time")
     try:
         config = session.last_config()

@@ -13,59 +13,37 @@ from itertools import chain
 
 import click
 
+from akshi_mesh.api.errors import Damaged
 from akshi_mesh.cli import output
 from akshi_mesh.cli.background_node import start_node
 from akshi_mesh.cli.hooks import command_hooks
-from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
-from akshi_mesh.features.backups import installing, sealed
+from akshi_mesh.features.backups import installing
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.free_ports import LOOPBACK, choose_free_ports
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
 from akshi_mesh.features.backups.installing import RestoreOptions
+from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.features.backups.lost_tasks import offer_to_hold
-from akshi_mesh.features.backups.report import report_restore
-from akshi_mesh.features.backups.settings import CopySettings
+from akshi_mesh.features.backups.opening import ask_for_code, open_copy
+from akshi_mesh.features.backups.report import (
+    fail_if_damaged,
+    note_gaps,
+    point_to_good_copy,
+    report_restore,
+)
 from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.transport.address import Address
-from identity.errors import AkshiError, IdentityError
-from identity.keys import Did, SigningKey
-
-
-def ask_for_code(copy: ChosenCopy) -> SigningKey:
-    """Ask for the recovery code that `copy` is sealed to, and return its key."""
-    return read_recovery_key(str(Did(copy.parts[0].recovery)))
-
-
-def open_copy(copy: ChosenCopy, recovery: SigningKey, staged: Home) -> str:
-    """Unpack `copy` into `staged`, check that it is the owner's, and return its device's name.
-
-    Raises:
-        UsageError: The copy is corrupt, or `recovery` has not permitted its signer.
-        Refused: The files do not fit on the disk.
-    """
-    with output.progress("opening the copy"):
-        for part in copy.parts:
-            sealed.unpack_part(part, recovery, staged.path)
-    try:
-        settings = CopySettings.load(staged)
-        inner_key = did_of(staged).public_key
-    except (IdentityError, OSError):
-        raise sealed.InvalidCopy(copy.path, "its key or its permit is unreadable") from None
-    permit = settings.permit if settings else None
-    if not permit or (permit.recovery, permit.device) != (recovery.public_key, copy.device):
-        raise sealed.InvalidCopy(copy.path, "your recovery code has not permitted its signer")
-    if inner_key != copy.device:
-        raise sealed.InvalidCopy(copy.path, "the key in it is not the key that signed it")
-    output.note(f"it is a copy of {permit.name}, {Did(copy.device)}")
-    return permit.name
+from identity.errors import AkshiError
+from identity.keys import Did
+from sync.errors import DatabaseDamaged
 
 
 def restore_device(
@@ -76,6 +54,7 @@ def restore_device(
     Raises:
         Refused: The home is in use, or the device is still running, was removed or was stolen.
         UsageError: The copy is invalid, or there is neither a terminal nor `yes`.
+        CommandFailed: The copy was unpacked, but is damaged.
         Unreachable: The node was restored, but did not start.
     """
     home = _second_home(session.home, copy.device) if is_second_home else session.home
@@ -87,8 +66,14 @@ def restore_device(
     recovery = ask_for_code(copy)
     with installing.staging(home) as staged:
         name = open_copy(copy, recovery, staged)
+        output.note(f"it is a copy of {name}, {Did(copy.device)}")
+        if not yes and Inventory.of(staged).missing:
+            note_gaps(Inventory.of(staged), ())
+            point_to_good_copy(session, copy, recovery)
+            click.confirm("Restore the incomplete copy?", default=True, abort=True, err=True)
         if not keeps_chats and not yes:
-            keeps_chats = _still_has_phone(session, staged)
+            with suppress(DatabaseDamaged, Damaged):  # `install` reports it, and unpairs the chats
+                keeps_chats = _still_has_phone(session, staged)
         # A new generation record makes the old machine stop if it ever comes back.
         known = (known_generations(local, copy.device) for local in copy.local_homes)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))
@@ -106,6 +91,9 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
+    if result.damage or result.missing or result.without_database:
+        point_to_good_copy(session, copy, recovery)
+    fail_if_damaged(result)
     if not yes:
         offer_to_hold(home)
     _offer_start(restored, yes=yes)

@@ -170,6 +170,13 @@ class CopySender:
                     self._fail(OTHER_GROUP)
             except (OperatorError, AkshiError, OSError) as failure:
                 self._fail(str(failure))
+                if isinstance(failure, making.NodeDamaged) and not self.progress.notified_ms:
+                    message = (
+                        f"{self.settings.permit.name} has a damaged file, and makes no backups; "
+                        "to see which, run there: akshi-node doctor"
+                    )
+                    self._node.hooks.announce_problem("backup", message)
+                    self._set_progress(replace(self.progress, notified_ms=wall_ms()))
             if not self._scope.cancel_called:  # after `stop`, the other parts are a new sender's
                 await trio.to_thread.run_sync(self.progress.delete_other_parts, self._node.home)
 

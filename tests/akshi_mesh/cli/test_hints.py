@@ -341,6 +341,8 @@ ELSEWHERE = {  # other tests run these as printed
     "agents rollback X --everywhere": "tests/stories/test_deploy.py",
     "agents remove X --everywhere": "tests/stories/test_deploy.py",
     "backup --automatic": "tests/akshi_mesh/features/backups/test_copies.py",
+    "backup --accept-missing": "tests/akshi_mesh/features/backups/test_faults.py",
+    "restore X --files-to FOLDER": "tests/akshi_mesh/features/backups/test_faults.py",
     "backup --list": "tests/akshi_mesh/features/backups/test_copies.py",
     "backup --list --json": "tests/akshi_mesh/features/backups/test_copies.py",
     "backup --now": "tests/akshi_mesh/features/backups/test_copies.py",

@@ -13,7 +13,13 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.features.backups import backup_file, encryption, live_databases, packing, pieces
+from akshi_mesh.features.backups import (
+    backup_file,
+    encryption,
+    live_databases,
+    pieces,
+    snapshot,
+)
 from akshi_mesh.features.backups.health import manual_backup_path
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
@@ -392,10 +398,10 @@ def test_backup_includes_label_added_while_database_was_copied(tmp_path, run, mo
         labels("old", read)
         return copy(*arguments)
 
-    read, copy = Label.unknown("files:/notes"), packing.copy_database
+    read, copy = Label.unknown("files:/notes"), snapshot.copy_database
     (Home(tmp_path / "old").databases_path / "node.db").write_text("of an agent called node")
     labels("old", CLEAN)
-    monkeypatch.setattr(packing, "copy_database", copied)
+    monkeypatch.setattr(snapshot, "copy_database", copied)
     assert run("old", "backup", str(tmp_path / "second")) == 0
     assert run("new", "restore", str(tmp_path / "second")) == 0
     assert labels("new") == {"database": read}

@@ -17,6 +17,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import folders, installing, packing, pieces
 from akshi_mesh.features.backups.installing import RestoreOptions
+from akshi_mesh.features.backups.snapshot import LEFT_OUT_MAX
 from akshi_mesh.process.home import Home
 from identity.files import create_node_key
 from sync.storage.database import Database
@@ -173,7 +174,7 @@ def test_unreadable_files_are_named_and_do_not_fail_the_backup(machine, monkeypa
     monkeypatch.setattr(os, "open", refuse)
     left_out = machine.back_up().left_out
     assert "before.md" in left_out[0]
-    assert len(left_out) == packing.LEFT_OUT_MAX + 1
+    assert len(left_out) == LEFT_OUT_MAX + 1
 
 
 @pytest.mark.parametrize("copies_databases", [True, False])
@@ -207,17 +208,17 @@ def test_fingerprint_changes_only_with_saved_files(machine):
         seen.add(fingerprint())
 
 
-def test_fingerprint_changes_with_a_same_size_write_within_one_timestamp_tick(machine, monkeypatch):
+def test_fingerprint_changes_while_a_write_could_keep_the_timestamps(machine, monkeypatch):
     tick_s = 1_800_000_000
 
-    def fingerprint(text, age_s):
-        write(machine.notes / "lists/todo.md", text)
-        os.utime(machine.notes / "lists/todo.md", (tick_s, tick_s))
+    os.utime(machine.notes / "lists/todo.md", (tick_s, tick_s))
+
+    def fingerprint(age_s):
         monkeypatch.setattr(time, "time_ns", lambda: (tick_s + age_s) * 10**9)
         return folders.fingerprint(machine.old, machine.config)
 
-    assert fingerprint("milk", age_s=1) != fingerprint("eggs", age_s=300)
-    assert fingerprint("eggs", age_s=300) == fingerprint("eggs", age_s=600)
+    assert fingerprint(age_s=1) != fingerprint(age_s=300)
+    assert fingerprint(age_s=300) == fingerprint(age_s=600)
 
 
 @pytest.mark.parametrize("written", ["{}", "~/notes", "../user/notes"])

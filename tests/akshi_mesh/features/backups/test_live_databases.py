@@ -16,7 +16,8 @@ def copy_disturbed(folder, monkeypatch, disturb):
             disturb(wal.path)
 
     monkeypatch.setattr(live_databases, "pieces_of", read_and_disturb)
-    assert live_databases.copy_database(database, wal, folder / "copies")
+    (folder / "copies").mkdir()
+    assert live_databases.copy_database([database, wal], folder / "copies")
     return {path.name: path.read_text() for path in (folder / "copies").iterdir()}
 
 

@@ -84,8 +84,8 @@ def test_difference_has_only_the_changed_block(tmp_path):
     ]
 
 
-@pytest.mark.parametrize(("age_ms", "restored"), [(0, "eggs"), (1_999, "eggs"), (2_001, "milk")])
-def test_difference_trusts_only_an_mtime_from_before_the_full_copy(tmp_path, age_ms, restored):
+@pytest.mark.parametrize("age_ms", [0, 1_999, 2_001])
+def test_difference_has_a_write_that_kept_the_size_and_mtime(tmp_path, age_ms):
     def write(text):
         source.write_text(text)
         os.utime(source, ns=(0, (MADE_MS - age_ms) * 1_000_000))
@@ -95,7 +95,7 @@ def test_difference_trusts_only_an_mtime_from_before_the_full_copy(tmp_path, age
     transfer(difference.all_pieces(entries(source), tmp_path), target)
     write("eggs")
     transfer(difference.changed_pieces(entries(source), tmp_path, MADE_MS), target)
-    assert (target / "home").read_text() == restored
+    assert (target / "home").read_text() == "eggs"
     assert (target / "home").stat().st_mtime_ns == source.stat().st_mtime_ns
 
 

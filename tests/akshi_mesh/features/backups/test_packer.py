@@ -1,0 +1,201 @@
+"""A part has the files as they were at one moment, or names those that it does not have."""
+
+import os
+import random
+import shutil
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+from itertools import count
+from types import SimpleNamespace
+
+import apsw
+import pytest
+
+from akshi_mesh.features.backups import folders, inventory, making, packer, pieces, sealed, snapshot
+from akshi_mesh.features.backups.contents import SavedFolder
+from akshi_mesh.features.backups.progress import MadePart, own_folder
+from akshi_mesh.features.backups.settings import CopyPermit
+from sync.support import RELEASE
+from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
+from tests.akshi_mesh.features.backups.test_folders import LostMachine, write
+
+pytestmark = pytest.mark.slow("processes")
+
+MIB = 1 << 20
+# Updates all rows in one transaction for each line of input.
+WRITER = """
+import apsw, sys
+db = apsw.Connection(sys.argv[1])
+db.pragma("journal_mode", sys.argv[2])
+db.pragma("synchronous", 0)
+db.pragma("wal_autocheckpoint", 1)
+db.execute("CREATE TABLE t (n, padding)")
+db.executemany("INSERT INTO t VALUES (2, zeroblob(3000))", [()] * 400)
+for _ in sys.stdin:
+    db.execute("UPDATE t SET n = n + 1")
+    print(flush=True)
+"""
+
+
+class PackedMachine(LostMachine):
+    """Packs a full part and then differences, and unpacks the newest copy into `out`."""
+
+    full = None
+
+    def pack(self):
+        folder = own_folder(self.old) / "new"
+        folder.mkdir(parents=True)
+        permit = CopyPermit.sign(RECOVERY, DEVICE.public_key, "server")
+        where = (str(self.old.path), None, permit, str(folder))
+        result = packer.pack(making.PackOrder(RELEASE, *where, self.full, None))
+        # Date the part later, so that no file is read again only because it is recent.
+        part = MadePart(result.id, 0, result.made_ms + 60_000)
+        folder.rename(part.path_in(self.old).parent)
+        sealed.sign_part(part.path_in(self.old), part.id, DEVICE)
+        self.full = self.full or part
+        self.out = self.root / part.id.hex()
+        self.saved = self.out / SavedFolder.of(str(self.notes)).stored
+        for made in dict.fromkeys((self.full, part)):
+            sealed.unpack_part(sealed.verify_part(made.path_in(self.old)), RECOVERY, self.out)
+        return result
+
+
+@pytest.fixture
+def machine(tmp_path):
+    return PackedMachine(tmp_path)
+
+
+@contextmanager
+def busy_database(path, journal_mode, monkeypatch, commits=1_000):
+    """Have another process commit to the database whenever its first megabyte has been read."""
+    path.parent.mkdir(exist_ok=True)
+    argv = (sys.executable, "-c", WRITER, path, journal_mode)
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as writer:
+        reads = count()
+        init = pieces.BackupPiece.__init__
+
+        def commit():
+            writer.stdin.write(b"\n")
+            writer.stdout.readline()
+
+        def disturbing(piece, *arguments, **options):
+            init(piece, *arguments, **options)
+            if piece.name.endswith(path.name) and len(piece.data) == MIB and next(reads) < commits:
+                commit()
+
+        commit()
+        monkeypatch.setattr(pieces.BackupPiece, "__init__", disturbing)
+        yield
+
+
+def assert_consistent(path):
+    with closing(apsw.Connection(str(path))) as database:
+        assert database.pragma("integrity_check") == "ok"
+        assert database.execute("SELECT count(*), count(DISTINCT n) FROM t").get == (400, 1)
+
+
+def test_agents_database_is_consistent_although_it_never_holds_still(machine, monkeypatch):
+    with busy_database(machine.old.databases_path / "clerk0.db", "wal", monkeypatch):
+        assert machine.pack().left_out == ()
+    assert_consistent(machine.out / "agents/clerk0.db")
+
+
+@pytest.mark.parametrize(("journal_mode", "commits"), [("wal", 1_000), ("delete", 2)])
+def test_busy_database_in_a_folder_is_consistent(machine, monkeypatch, journal_mode, commits):
+    with busy_database(machine.notes / "books.db", journal_mode, monkeypatch, commits):
+        assert machine.pack().left_out == ()
+    assert_consistent(machine.saved / "books.db")
+
+
+def test_file_that_never_holds_still_is_named(machine, monkeypatch):
+    with busy_database(machine.notes / "books.db", "delete", monkeypatch):
+        (warning,) = machine.pack().left_out
+    assert "books.db' changed" in warning
+    assert inventory.Inventory.read(machine.out / inventory.FILE_NAME).left_out == (warning,)
+
+
+def test_links_and_hidden_files_are_named_until_they_are_accepted(machine):
+    (machine.notes / "work").symlink_to(machine.root)
+    for name in (".NET notes.md", ".git/HEAD", "._todo.md"):
+        write(machine.notes / name, "")
+    (warning,) = machine.pack().left_out
+    assert warning.endswith("'.NET notes.md', 'work'")
+    assert inventory.Inventory.of(machine.old).notes[0].endswith("'._todo.md', '.git'")
+    inventory.accept_missing(machine.old)
+    assert machine.pack().left_out == ()
+
+
+@pytest.mark.parametrize(("first", "second"), [("a/x.md", "b/x.md"), ("a", "b")])
+def test_swapped_files_with_equal_sizes_and_times_are_copied(machine, monkeypatch, first, second):
+    monkeypatch.setattr(snapshot, "IN_USE_MS", -60_000)
+    for name in "ab":
+        write(machine.notes / name / "x.md", name)
+        os.utime(machine.notes / name / "x.md", (1, 1))
+    machine.pack()
+    before = folders.fingerprint(machine.old, machine.config)
+    for source, target in ((first, "aside"), (second, first), ("aside", second)):
+        (machine.notes / source).rename(machine.notes / target)
+    machine.pack()
+    assert (machine.saved / "a/x.md").read_text() == "b"
+    assert folders.fingerprint(machine.old, machine.config) != before
+
+
+@pytest.mark.parametrize("large", ["user/notes/video", "old/agents/clerk0.db"])
+def test_packing_keeps_the_disks_reserve(machine, monkeypatch, large):
+    def disk_usage(_path):
+        used_bytes = sum(path.stat().st_size for path in own_folder(machine.old).rglob("*"))
+        free.append(67 * MIB - used_bytes)
+        return SimpleNamespace(total=1 << 30, free=free[-1])
+
+    free = []
+    write(machine.root / large, os.urandom(5 * MIB).hex())
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    with pytest.raises(OSError, match="nearly full"):
+        machine.pack()
+    assert min(free) >= 64 * MIB
+
+
+@pytest.mark.parametrize("lost", ["user/notes", "user/notes/lists", "old/agents"])
+@pytest.mark.parametrize("remedy", ["return", "accept", "revoke"])
+def test_copies_are_incomplete_until_a_loss_is_resolved(machine, lost, remedy):
+    write(machine.old.databases_path / "clerk0.db", "pages")
+    assert machine.pack().is_complete
+    inventory.accept_missing(machine.old)  # this does not cover a later loss
+    (machine.root / lost).rename(machine.root / "aside")
+    assert not machine.pack().is_complete
+    machine.full = None
+    assert not machine.pack().is_complete
+    if remedy == "return":
+        (machine.root / "aside").rename(machine.root / lost)
+    elif remedy == "accept":
+        inventory.accept_missing(machine.old)
+    else:
+        machine.grant()
+    assert machine.pack().is_complete
+
+
+def test_new_note_in_an_empty_mount_point_does_not_hide_the_loss(machine):
+    write(machine.notes / "plan.md", "")
+    machine.pack()
+    shutil.rmtree(machine.notes)
+    for name in ("new.md", "plan.md"):
+        write(machine.notes / name, "new")
+        assert not machine.pack().is_complete
+        assert (machine.saved / name).read_text() == "new"
+
+
+def test_reorganized_folder_is_complete(machine):
+    machine.pack()
+    (machine.notes / "lists").rename(machine.notes / os.fsdecode(b"caf\xe9"))
+    assert machine.pack().is_complete
+
+
+def test_any_inventory_file_is_read_or_ignored(tmp_path):
+    draw = random.Random(1)
+    item = inventory.InventoryItem("notes", 1 << 40, 2, (3, 4), is_missing=True)
+    for _ in range(500):
+        data = bytearray(inventory.Inventory(items=(item,), left_out=("a",)).encode())
+        data[draw.randrange(len(data))] = draw.randrange(256)
+        (tmp_path / "file").write_bytes(data)
+        assert len(inventory.Inventory.read(tmp_path / "file").missing) <= 1
