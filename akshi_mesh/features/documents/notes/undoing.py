@@ -11,9 +11,12 @@ Otherwise each passage has to be found again. Lines around it are compared by *n
 3. That place is under the same heading, and the lines that were nearby are still in its section.
 4. The undo would not move a line that the owner has added to another item or heading.
 
+Release 0.7 recorded too little for rules 1 and 3; see `_find_without_landmarks`.
+
 Everything here blocks.
 """
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -27,6 +30,7 @@ from sandbox.formats.note_outline import NoteSection, TooComplex
 from sandbox.formats.note_text import NoteText, Splice, indent_of, strip_endings
 
 _NEARBY_LINES: Final = 3  # recorded on each side, to tell the section from a replacement
+_HEADING: Final = re.compile("#{1,6} ")
 _CHANGED: Final = "that passage has changed since"
 
 
@@ -131,6 +135,10 @@ def undo_after_edits(note: NoteText, reversals: Sequence[Reversal]) -> NoteText:
     return note.spliced(*splices)
 
 
+def _names_of(lines: Sequence[str]) -> list[str]:
+    return [name_of(line) for line in strip_endings(lines)]
+
+
 class _Landmarks:
     """Recognizes a passage by its surroundings, even if other items were added or ticked off."""
 
@@ -163,6 +171,7 @@ class _Landmarks:
             start = self._find_with_landmarks(reversal)
         else:
             start = self._find_without_landmarks(reversal)
+            reversal = replace(reversal, following="".join(_names_of(reversal.below)))
         if start is None or self._would_move_new_lines(reversal, start):
             raise MalformedInput(_CHANGED)
         return start
@@ -185,23 +194,29 @@ class _Landmarks:
         return starts[0] if is_same_section and has_nearby_lines else None
 
     def _find_without_landmarks(self, reversal: Reversal) -> int | None:
-        """Apply stricter rules: the passage has no other namesakes, and both of its neighbors."""
-        named_lines = sum(1 for line in strip_endings(reversal.added) if name_of(line))
-        if reversal.is_repeated or self._namesakes(reversal) != named_lines:
-            return None
+        """Find a passage as release 0.7 did, unless the record shows that the place is wrong."""
+        added = [name for name in _names_of(reversal.added) if name]
         starts = self._starts(reversal, neighbors=2)
+        if not starts and not reversal.is_repeated:
+            starts = self._starts(reversal, neighbors=1)
+            if not starts and added and self._namesakes(reversal) == len(added):
+                starts = self._starts(reversal, neighbors=0)
         if len(starts) != 1:
             return None
-        # The old heading is only known if it is the line above, which has just been matched.
         section = self._section_above(starts[0])
-        is_under_unknown_heading = section.level > 0 and section.start != starts[0] - 1
-        return None if is_under_unknown_heading else starts[0]
+        lost = set(_names_of(reversal.removed)) - {"", *added}
+        if not lost.isdisjoint(self._names[section.start : section.end]):
+            return None  # the owner has restored a line
+        # The old heading is only known if it was the line above.
+        above = "".join(strip_endings(reversal.above))
+        is_heading_gone = _HEADING.match(above) and above not in self._lines
+        return None if reversal.removed and is_heading_gone else starts[0]
 
-    def _starts(self, reversal: Reversal, *, neighbors: Literal[1, 2]) -> list[int]:
+    def _starts(self, reversal: Reversal, *, neighbors: Literal[0, 1, 2]) -> list[int]:
         """Return the places that have the added lines, and that many of their old neighbors."""
         added = strip_endings(reversal.added)
-        above = "".join(map(name_of, strip_endings(reversal.above)))
-        below = "".join(map(name_of, strip_endings(reversal.below)))
+        above = "".join(_names_of(reversal.above))
+        below = "".join(_names_of(reversal.below))
         names = ["", *self._names, ""]  # padded, so that the first and last lines have neighbors
         starts = []
         for start in range(len(self._lines) - len(added) + 1):
@@ -217,7 +232,7 @@ class _Landmarks:
         return starts
 
     def _namesakes(self, reversal: Reversal) -> int:
-        names = set(map(name_of, strip_endings([*reversal.removed, *reversal.added])))
+        names = set(_names_of([*reversal.removed, *reversal.added]))
         return sum(self._counts[name] for name in names if name)
 
     def _section_above(self, start: int) -> NoteSection:

@@ -304,8 +304,6 @@ def store_as_release_0_7(desk):
         ("- a\n- b\n- c\n", "- b", "", "- a\n- c\n* B\n"),
         ("- a\n- b\n", "- b", "", "- a\n  - mine\n"),
         ("# Mon\n- [ ] gym\n", "[ ] gym", "[x] gym", "# Tue\n- [x] gym\n"),
-        ("# Mon\n- a\n- gym\n- b\n", "gym", "[x] gym", "# Tue\n- a\n- [x] gym\n- b\n"),
-        ("# Week\n- gym\n- b\n", "gym", "[x] gym", "# Week\n- [x] gym\n- c\n"),
         ("- a\n", "- a", "- a\n- b", "- a\n- b\n  - mine\n"),
         ("- a\n", "- a", "- a\n# B", "- a\n# B\n- mine\n"),
     ],
@@ -318,6 +316,41 @@ async def test_undo_leaves_the_owners_version_alone(desk, before, old, new, edit
     note.write_text(edited)
     assert (await desk.undo()).why_skipped == CHANGED
     assert note.read_text() == edited
+
+
+@pytest.mark.parametrize("is_old_record", [False, True])
+@pytest.mark.parametrize(
+    ("before", "edited"),
+    [
+        ("# Mon\n- a\n- gym\n- b\n", "# Tue\n- a\n- [x] gym\n- b\n"),
+        ("# Week\n- gym\n- b\n", "# Week\n- [x] gym\n- c\n"),
+    ],
+)
+async def test_only_a_record_with_landmarks_notices_a_changed_section(
+    desk, before, edited, is_old_record
+):
+    note = write(desk, before)
+    assert await desk.turn().edit("plan", "gym", "[x] gym") == "done"
+    note.write_text(edited)
+    if is_old_record:
+        store_as_release_0_7(desk)
+        await desk.undo()
+        assert note.read_text() == edited.replace("[x] ", "")
+    else:
+        assert (await desk.undo()).why_skipped == CHANGED
+        assert note.read_text() == edited
+
+
+@pytest.mark.parametrize("word", ["Plan", "rice", "tea", "jam"])
+@pytest.mark.parametrize("new", ["", "- [x] milk", "- oats", "- milk\n- eggs", "- milk\n- soap"])
+async def test_record_of_release_0_7_is_undone_after_an_edit_to_another_line(desk, new, word):
+    before = "# Plan\n\n- rice\n- tea\n- milk\n- jam\n\n# Bought\n\n- [x] soap\n"
+    note = write(desk, before)
+    assert await desk.turn().edit("plan", "- milk", new) == "done"
+    store_as_release_0_7(desk)
+    note.write_text(note.read_text().replace(word, "other"))
+    await desk.undo()
+    assert note.read_text() == before.replace(word, "other")
 
 
 @pytest.mark.parametrize("later", ["", "- d\n"])
