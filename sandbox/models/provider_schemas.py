@@ -1,7 +1,7 @@
 """Adapt a prompt's JSON schemas for the providers that accept only a subset of JSON Schema.
 
 Gemini and Kimi reject a whole request because of one keyword. Only those keywords are rewritten,
-and every other provider receives the schemas as the agent wrote them.
+and every other provider receives the schemas as the agent wrote them, unless it rejects them.
 """
 
 import re
@@ -27,11 +27,18 @@ def with_accepted_schemas(prompt: Prompt, model: str, host: str) -> Prompt:
     The model's name is checked as well as `host`, because a gateway may forward the request.
     """
     if host == _GEMINI_HOST or _GEMINI_MODEL.search(model.lower()):
-        rewrite = _for_gemini
-    elif _KIMI.search(f"{model.lower()} {host}"):
-        rewrite = _for_kimi
-    else:
-        return prompt
+        return _with_rewritten(prompt, _for_gemini)
+    if _KIMI.search(f"{model.lower()} {host}"):
+        return _with_rewritten(prompt, _for_kimi)
+    return prompt
+
+
+def with_simple_schemas(prompt: Prompt) -> Prompt:
+    """Return `prompt` with schemas that both Gemini and Kimi accept, for an unrecognized model."""
+    return _with_rewritten(prompt, _for_gemini)
+
+
+def _with_rewritten(prompt: Prompt, rewrite: Rewrite) -> Prompt:
     tools = tuple(replace(tool, schema=_rewritten(tool.schema, rewrite)) for tool in prompt.tools)
     return replace(prompt, tools=tools, schema=_rewritten(prompt.schema, rewrite))
 

@@ -1,8 +1,8 @@
 """Send one prompt to a model provider, and retry if it has certainly not charged for the request.
 
 A request is repeated as it is after a failed connection, or if the provider is busy. A rejected
-request is retried at once if a change may help: a workaround, a lower token limit, or another
-format. `failures.py` explains whatever cannot be retried.
+request is retried at once if a change may help: a workaround, a lower token limit, another
+format, or simpler schemas. `failures.py` explains whatever cannot be retried.
 """
 
 import math
@@ -30,11 +30,13 @@ from sandbox.models.provider_refusals import (
     ErrorBody,
     ProviderRefused,
 )
+from sandbox.models.provider_schemas import with_simple_schemas
 
 log = structlog.get_logger()
 
 PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
 LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
+SIMPLE_SCHEMAS: Final = "simple_schemas"  # the workaround for a renamed Gemini or Kimi model
 _BUSY: Final = {429, 503, 529}  # 529: Anthropic is overloaded
 
 
@@ -72,7 +74,10 @@ class RetryLoop:
     async def run(self) -> PartialAnswer:
         """Return the complete response, retrying where that is safe. Raises ActFailed."""
         while True:
-            exchange = Exchange(self._context, self._workarounds, self._side)
+            context = self._context
+            if SIMPLE_SCHEMAS in self._workarounds:
+                context = replace(context, prompt=with_simple_schemas(context.prompt))
+            exchange = Exchange(context, self._workarounds, self._side)
             try:
                 await exchange.run()
             except ProviderRefused as refused:
@@ -96,6 +101,8 @@ class RetryLoop:
             # The only server error that gets here is a free model's, so nothing is owed.
             self._sent.has_left = False
             record_limit(self._original, retry.route)
+        elif not may_be_billed and self._may_simplify_schemas(refusal):
+            self._workarounds.add(SIMPLE_SCHEMAS)
         elif (pause_s := self._pause_after(refusal)) is not None:
             await trio.sleep(pause_s)
         else:
@@ -127,6 +134,13 @@ class RetryLoop:
             return None
         log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
         return replace(context, passage=None, route=self._first_route)
+
+    def _may_simplify_schemas(self, refusal: ErrorBody) -> bool:
+        """Return whether simpler schemas may help. Gateways reword errors, so any text counts."""
+        if SIMPLE_SCHEMAS in self._workarounds or self._context.passage is not None:
+            return False
+        prompt = self._context.prompt
+        return may_rebuild_request(self._spec, refusal) and with_simple_schemas(prompt) != prompt
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
         """Return the response and remember its workarounds. Raises ActFailed if it is truncated."""
