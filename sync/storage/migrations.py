@@ -250,9 +250,9 @@ def _release_0_7(database: "Database") -> None:
 def _erasing(database: "Database") -> None:
     """Format 15: `dropped_turns` lists tasks to erase, which release 0.7 would never do.
 
-    This also deletes three kinds of copies that release 0.7 kept of text that the owner may have
-    erased since: the recordings of deleted tasks, which no command can read; the histories of
-    purged agents, which it only hid; and the results of the assistant's `recall` tool.
+    This also deletes two kinds of copies that release 0.7 kept of text that the owner may have
+    erased since: the recordings of deleted tasks, which no command can read, and the results of the
+    assistant's `recall` tool. Release 0.8 also dropped `recall_purges` here; format 16 has it.
     `turn_changes` quotes notes and schedules, which release 0.7 would not erase.
     Watchers gain `has_baseline`, which stays NULL for those that exist.
     `unshown_confirmations` lists changes to post, which release 0.7 would never do either.
@@ -265,14 +265,6 @@ def _erasing(database: "Database") -> None:
             "DELETE FROM task_traces WHERE task_id NOT IN"
             " (SELECT id FROM tasks_received UNION ALL SELECT id FROM tasks_sent)"
         )
-    if _columns(database, "recall_purges"):
-        purged = (
-            "SELECT key FROM conversations JOIN recall_purges USING (agent)"
-            " WHERE account GLOB 'from *' AND updated_ms <= until_ms"
-        )
-        for table in ("conversation_messages", "conversations"):
-            database.execute(f"DELETE FROM {table} WHERE key IN ({purged})")  # noqa: S608 - constant
-        database.execute("DROP TABLE recall_purges")
     if _columns(database, "tool_history"):
         rows = database.execute("SELECT number FROM tool_history WHERE instr(messages, 'recall')")
         for (number,) in rows.fetchall():

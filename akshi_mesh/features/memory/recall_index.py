@@ -190,7 +190,11 @@ class ConversationIndex:
 
 def shelf_of(source: Database, key: bytes, shelves: Collection[Shelf]) -> Shelf | None:
     """Return the shelf of a conversation, or None if it belongs on none of `shelves`."""
-    row = source.row("SELECT agent, peer, context_id FROM conversations WHERE key = ?", (key,))
+    row = source.row(
+        "SELECT agent, peer, context_id FROM conversations LEFT JOIN recall_purges USING (agent)"
+        " WHERE key = ? AND updated_ms > coalesce(until_ms, -1)",
+        (key,),
+    )
     if row is None:
         return None
     agent, device, name = row

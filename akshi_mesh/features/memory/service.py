@@ -21,6 +21,12 @@ if TYPE_CHECKING:
 
 FACT_CHARS_SHOWN: Final = 100  # one line of a removal's report
 TABLES: Final = (
+    # A purge on release 0.7 kept the agent's conversations, and only hid them from `recall`.
+    """
+CREATE TABLE IF NOT EXISTS recall_purges (
+    agent TEXT PRIMARY KEY, until_ms INTEGER NOT NULL
+) STRICT
+""",
     """
 CREATE TABLE IF NOT EXISTS memory_facts (
     id INTEGER PRIMARY KEY,

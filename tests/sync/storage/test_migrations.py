@@ -211,7 +211,6 @@ def test_format_15_deletes_only_the_copies_of_text_that_may_have_been_erased(tmp
     ]
     foreign = ["recall", '["recall", 1]', '{"recall": []}']  # other agents choose their own format
     with closing(Database.open(path, schemas=TABLES)) as old, old.transaction():
-        old.execute("CREATE TABLE recall_purges (agent TEXT, until_ms INTEGER)")
         old.execute("INSERT INTO recall_purges VALUES ('a', 5)")
         for key, account, at_ms in (
             (b"purged", "from 1", 5),
@@ -234,5 +233,6 @@ def test_format_15_deletes_only_the_copies_of_text_that_may_have_been_erased(tmp
         assert json.loads(first) == [calls[0], removed, removed, calls[3]]
         assert others == foreign
         for table in ("conversations", "conversation_messages"):
-            assert new.rows(f"SELECT key FROM {table} ORDER BY key") == [(b"new",), (b"own",)]
+            assert new.value(f"SELECT count(*) FROM {table}") == 3
+        assert new.rows("SELECT * FROM recall_purges") == [("a", 5)]
         assert new.rows("SELECT * FROM task_traces") == []
