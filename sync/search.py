@@ -451,13 +451,14 @@ class SearchIndex:
             (_number(source, journal),),
         )
         known = ((size, held, self._logs.get(log, _Log(b""))) for log, size, held, _ in sizes)
-        late = sum(
+        late: int = sum(
             min(held, max(0, filled - self._filled.get(log, 0))) for log, _, held, filled in sizes
         )
-        return late + sum(
+        new: int = sum(
             min(held, max(0, size - (min(log.words, log.vectors) if embeds else log.words)))
             for size, held, log in known
         )
+        return late + new
 
     @contextlib.contextmanager
     def _reading(self, source: Database) -> Iterator[Database]:

@@ -96,6 +96,14 @@ def test_hole_is_filled_by_a_peer_and_removed_entries_stay_removed(homes):
             assert homes.server.texts("readings") == [*AFTER_HOLE, "reading 7"]
 
 
+def test_entries_that_the_release_removed_are_refetched(homes):
+    laptop = homes.laptop
+    with laptop.running(*LISTEN), homes.server.running(*dialing(laptop)) as server:
+        wait_for(lambda: "journal refetch readings" in server.command("peers"))
+        server.command("journal", "refetch", "readings")
+        wait_for(lambda: sorted(server.texts("readings")) == [*BEFORE_HOLE, *IN_HOLE, *AFTER_HOLE])
+
+
 def test_journal_trigger_counts_only_entries_since_its_last_task(homes):
     with homes.server.running("--listen", "off") as server:
         assert triggered_task(server) == homes.facts["triggered_task"]

@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Annotated, Final, Literal, TextIO
 
 import click
@@ -76,9 +75,10 @@ def list_approvals(
     Example: akshi-node approvals list
     """
     state: Literal["all", "pending"] = "all" if everything or skip else "pending"
-    listed = partial(session.call, operations.list_, state=state)
-    matching = partial(listed, agent=agent, capability=capability)
-    infos = matching(skip=skip) if skip else matching()
+    paging = {"skip": skip} if skip else {}
+    infos = session.call(
+        operations.list_, state=state, agent=agent, capability=capability, **paging
+    )
     if not session.as_json:
         _note_unbound_rules(session, agent)
     if session.as_json or not infos:
@@ -89,7 +89,7 @@ def list_approvals(
             _print(brief(info, width))
     following = (skip or 0) + operations.CLOSED_MAX
     with suppress(OperatorError):  # a node of an older release cannot skip
-        if state == "all" and listed(skip=following):
+        if state == "all" and session.call(operations.list_, state=state, skip=following):
             rest = same_command(skip=following)
             note_shortened(len(infos), "request", rest, is_certain=not (agent or capability))
 

@@ -20,7 +20,7 @@ from sync.journal.view import JournalView
 from sync.storage.database import Database
 
 LOSS_SHOWN_MS: Final = 30 * DAY_MS  # long enough for a monthly look at an unattended node
-_SPARE: Final = "set keep_unsynced = true in its [[journals]] table, then: akshi-node reload"
+_SPARE: Final = "set keep_unsynced = true in [[journals]] on this node, then: akshi-node reload"
 
 
 @dataclass(eq=False, repr=False)

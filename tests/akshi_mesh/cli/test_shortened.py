@@ -2,11 +2,17 @@
 
 import random
 import shlex
+from contextlib import closing
 
 import pytest
 
 from akshi_mesh.cli.shortened import page_by_time
 from akshi_mesh.features.journal import operations as journal
+from akshi_mesh.storage.tables import TABLES
+from identity.keys import SigningKey
+from sync.journal.entry import LogName
+from sync.journal.store import JournalStore
+from sync.storage.database import Database
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -68,3 +74,29 @@ def test_page_by_time_keeps_rows_with_equal_times(seed: int) -> None:
         page, cursor = page_by_time(fetch, lambda row: row[0], before=cursor, limit=limit)
         found += page
     assert found == rows
+
+
+def test_schedule_list_leads_to_all_schedules(node) -> None:
+    for text in ("one", "two"):
+        node.must("schedule", "add", "echo", text, "--every", "1d")
+    assert list(map(len, pages(node, "schedule list --json --limit 1"))) == [1, 2]
+
+
+def test_logs_names_the_file_with_the_earlier_lines(node) -> None:
+    path = node.process.home.log_path
+    path.write_text("line\n" * 201)
+    said = node.must("logs")
+    assert said.out == "line\n" * 200
+    assert f"cat {path}" in said.err
+
+
+def test_writers_of_a_stopped_node_are_paged(tmp_path) -> None:
+    bob = world.node(tmp_path, "bob")
+    database = Database.open(str(bob.process.home.database_path), schemas=TABLES)
+    with closing(database), database.transaction():
+        for number in range(101):
+            author = SigningKey.from_seed(number.to_bytes(32)).public_key
+            JournalStore(database, network="akshi").create(
+                LogName("log", author, bytes(16)), None, None
+            )
+    assert list(map(len, pages(bob, "journal writers log --json"))) == [100, 1]

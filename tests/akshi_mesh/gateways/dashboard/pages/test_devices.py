@@ -60,6 +60,13 @@ async def test_device_shows_its_sync_state(state, fields, expected):
     assert ("up to date" in page) == (fields["condition"] == "up_to_date")
 
 
+async def test_device_with_gaps_is_not_up_to_date():
+    gaps = [{"text": f"the author {EVIL} is left out", "hint": "trust it"}]
+    page = await devices_page(state="online", condition="up_to_date", entries_behind=0, gaps=gaps)
+    assert "is left out" in page
+    assert "up to date" not in page
+
+
 async def test_each_device_shows_its_last_copy():
     last_copy = {"made_ms": 7_000, "holders": [EVIL]}
     page = await devices_page(held=[backups.HeldCopy(PEER, 9_000)], last_copy=last_copy)
