@@ -187,6 +187,13 @@ class MemoryService:
         return self.name_of(Did.parse(did).public_key) + slash + name
 
 
+def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
+    node.hooks.journal_removed.fill(copies.journal_erased)
+    node.erasure.steps.append(copies.erase)
+    if copies.is_pending():
+        node.erasure.finish_soon()
+
+
 def _inherit_facts(node: "NodeContext", device: RemovedDevice) -> None:
     """Pass a retired device's facts in each shared memory to this node's user, and hide none."""
     shared = [name for name, spec in node.agents.items() if spec.behaviors.shared_memory]
@@ -280,10 +287,8 @@ def build(node: "NodeContext") -> MemoryService:
     recall = node.ports.recall = RecallService(node)
     node.tasks.conversations.on_change.fill(recall.indexer.note_change)
     node.conversation_erased.append(conversation_erased)
-    node.hooks.journal_removed.fill(service.copies.journal_erased)
-    node.erasure.steps += [service.copies.erase, offers.erase_old, recall.indexer.flush]
-    if service.copies.is_pending():
-        node.erasure.finish_soon()
+    _erase_recordings(node, service.copies)
+    node.erasure.steps += [offers.erase_old, recall.indexer.flush]
     node.follow(recall.indexer.wake, after_agents=True)
     node.trust.listen(recall.indexer.wake)
     node.runs.append(recall.indexer.run)

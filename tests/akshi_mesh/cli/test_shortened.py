@@ -39,7 +39,12 @@ def pages(node, command: str) -> list[list[dict]]:
 
 @pytest.mark.parametrize(
     "command",
-    ["journal read log", "task list --state completed", "task conversations", "audit tail"],
+    [
+        "journal read log",
+        "task list --state completed",
+        "task conversations",
+        "audit tail --before 4",
+    ],
 )
 def test_hints_lead_to_each_item_once(node, command: str) -> None:
     (whole,) = pages(node, f"{command} --json --limit 100")
