@@ -6,7 +6,7 @@ A neighbour is a peer with a direct link. `reconnect_policy.py` decides when to 
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Final
 
@@ -31,6 +31,7 @@ from identity.keys import Did
 DIRECT_S: Final = 2.0  # timeout for all direct addresses, if a relayed path is available
 RELAYS_TRIED: Final = 3  # relaying peers tried per dial
 JOIN_RELAYS_MAX: Final = 8  # a peer that cannot relay fails fast, but a timeout takes 5 s
+REPLACING_S: Final = 60.0  # on a slow link, the notice of its replacement waits behind other data
 
 MakeTransport = Callable[[Authenticator], Transport]
 
@@ -42,7 +43,7 @@ def load_transports() -> dict[str, MakeTransport]:
 
 @dataclass(frozen=True, slots=True)
 class Dialer:
-    """Tries each network path to a peer in turn. It is stateless and does not check trust."""
+    """Tries each network path to a peer in turn. It does not check trust."""
 
     transports: Mapping[str, Transport]  # by the scheme of their addresses
     relay: Relay
@@ -50,6 +51,8 @@ class Dialer:
     neighbours: Callable[[], list[bytes]]
     random: JitterSource
     brokers: Brokers
+    # Until when each peer may report that the connection of `dial_once` has replaced its link.
+    _replacing_until: dict[bytes, float] = field(default_factory=dict, init=False)
 
     async def connect(
         self, peer: bytes, addresses: tuple[Address, ...], *, relays: Sequence[bytes] | None = None
@@ -104,7 +107,14 @@ class Dialer:
             DialFailed: the peer refuses for another reason, or another node answers.
         """
         relays = sorted(set(self.neighbours()) - {peer}, key=lambda key: key not in likely)
-        connection = await self.connect(peer, addresses, relays=relays[:JOIN_RELAYS_MAX])
+        self._replacing_until[peer] = math.inf
+        try:
+            connection = await self.connect(peer, addresses, relays=relays[:JOIN_RELAYS_MAX])
+        finally:
+            self._replacing_until[peer] = trio.current_time() + REPLACING_S
+            for known in list(self._replacing_until):
+                if not self.may_have_replaced_link(known):
+                    del self._replacing_until[known]
         is_accepted = False
         try:
             with trio.move_on_after(ANSWER_S):  # the peer only sends once it trusts this node
@@ -116,6 +126,10 @@ class Dialer:
         if not is_accepted:
             raise Unanswered(f"{Did(peer)} closed the connection")
         return connection.address
+
+    def may_have_replaced_link(self, peer: bytes) -> bool:
+        """Return whether `peer` may have just taken a connection of `dial_once` for a new link."""
+        return trio.current_time() < self._replacing_until.get(peer, -math.inf)
 
     async def connect_directly(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
         """Return a connection at the first address that works, or raise `DialFailed`."""

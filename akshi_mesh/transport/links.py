@@ -597,7 +597,8 @@ class Links:
         try:
             why = await link.run()
             is_current = self._current.get(peer) is live
-            if why == f"{CLOSED_THERE}{REPLACED}" and is_current and live.is_direct:
+            is_replaced = why == f"{CLOSED_THERE}{REPLACED}" and is_current and live.is_direct
+            if is_replaced and not self.dialer.may_have_replaced_link(peer):
                 self._note_key_shared(peer)  # we opened no newer link, so a duplicate did
             if link.is_broken and connection.on_broken:
                 connection.on_broken()

@@ -366,6 +366,26 @@ async def test_duplicate_key_report_is_attributed_to_peer(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("does_joiner_dial", [True, False])
+async def test_invitation_between_linked_peers_is_not_a_duplicate_key(
+    autojump_clock: MockClock, does_joiner_dial: bool
+) -> None:
+    joiner, inviter = trusting(1, 2)
+    caller, called = (joiner, inviter) if does_joiner_dial else (inviter, joiner)
+    async with trio.open_nursery() as nursery:
+        await start_virtual(nursery, [joiner, inviter])
+        caller.dial(called)
+        await trio.sleep(100)
+        await joiner.links.dialer.dial_once(inviter.pk, (at(inviter),))
+        await trio.sleep(100)
+        assert "key_shared" not in str(joiner.sink.notes + inviter.sink.notes)
+        assert joiner.links.info(inviter.pk).state == "up"
+
+        inviter.links.close(joiner.pk, REPLACED)  # a later report is still believed
+        await joiner.sink.wait_note("node.key_shared")
+        nursery.cancel_scope.cancel()
+
+
 async def test_removed_peer_is_disconnected_and_not_redialled(autojump_clock: MockClock) -> None:
     """After its trust is removed, the peer gets no reason and cannot reconnect."""
     alice, bob = trusting(1, 2)
