@@ -92,4 +92,24 @@ def _click_type(kind: Any, option: Argument | Option) -> Any:
         return click.Path(path_type=Path)
     if option.min is not None or option.max is not None:
         return click.IntRange(option.min, option.max)
+    if kind is str and _names_a_node(option):
+        return _NodeName()
     return kind
+
+
+def _names_a_node(option: Argument | Option) -> bool:
+    if option.metavar == "NAME":
+        return "name or DID" in (option.help or "")
+    return option.metavar in {"DID", "DID[@HOST:PORT]", "NODE", "PEER", "WHO"}
+
+
+class _NodeName(click.types.StringParamType):
+    """A node's name, or its DID, which may have been pasted with the text around it."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text: str = super().convert(value, param, ctx)
+        if "did:key:" not in text:
+            return text
+        from akshi_mesh.presentation.pasted import find_did
+
+        return find_did(text)

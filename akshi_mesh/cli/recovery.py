@@ -1,14 +1,12 @@
 """Read the recovery code. It exists only in the command's process, never in the node."""
 
 import sys
-from typing import Final
 
 from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.errors import UsageError
+from akshi_mesh.presentation.pasted import TEXT_CHARS_MAX, find_recovery_code
 from identity.keys import SigningKey
 from identity.recovery_code import recovery_key
-
-CODE_CHARS_MAX: Final = 256  # far longer than a code, however it is spaced
 
 
 def read_recovery_key(group: str | None) -> SigningKey:
@@ -20,7 +18,7 @@ def read_recovery_key(group: str | None) -> SigningKey:
         Malformed: The code is mistyped.
         UsageError: The code belongs to another group.
     """
-    key = recovery_key(_read_code())
+    key = recovery_key(find_recovery_code(_read_code()))
     if group is not None and str(key.did) != group:
         raise UsageError("that recovery code belongs to another group; nothing was changed")
     return key
@@ -28,8 +26,8 @@ def read_recovery_key(group: str | None) -> SigningKey:
 
 def _read_code() -> str:
     if sys.stdin.isatty():
-        return "".join(read_paste("recovery code: ", is_hidden=True))
+        return "\n".join(read_paste("recovery code: ", is_hidden=True))
     try:
-        return sys.stdin.read(CODE_CHARS_MAX)
+        return sys.stdin.read(TEXT_CHARS_MAX + 1)
     except UnicodeDecodeError:
         return ""  # reported as a mistyped code

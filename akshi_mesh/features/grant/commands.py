@@ -92,6 +92,7 @@ def use(
 
     Example: akshi-node grant use grant.txt
     """
+    from akshi_mesh.presentation.pasted import TEXT_CHARS_MAX, find_grant
     from identity.errors import Malformed
     from identity.grants import grant_bytes
 
@@ -99,10 +100,10 @@ def use(
         if file == "-" and sys.stdin.isatty():
             text = "\n".join(read_paste("grant: "))
         elif file == "-":
-            text = sys.stdin.read(TEXT_BYTES_MAX)
+            text = sys.stdin.read(TEXT_CHARS_MAX + 1)
         else:
-            text = given_file(Path(file), bytes_max=TEXT_BYTES_MAX).decode("ascii")
-        chain = grant_bytes(text)
+            text = given_file(Path(file), bytes_max=TEXT_BYTES_MAX).decode()
+        chain = grant_bytes(find_grant(text))
     except Malformed as malformed:
         raise UsageError(str(malformed)) from malformed
     except UnicodeDecodeError as failure:

@@ -29,7 +29,6 @@ from akshi_mesh.transport.limits import THROUGH
 from sandbox.formats.hints import run_on
 
 SHORT_DIGITS = 12
-LINE_CHARS_MAX = 4_096  # longer than any valid invitation
 DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere"
 Reachable = Annotated[
     bool, Option(help="Accept connections from your devices on other machines, without asking.")
@@ -257,13 +256,15 @@ def _offer_node(session: Session) -> None:
 
 
 def _read_invitation(typed: list[str] | None) -> str:
+    from akshi_mesh.presentation.pasted import TEXT_CHARS_MAX, find_invitation
+
     # Every local user can read command-line arguments, and whoever uses the invitation first wins.
     if typed:
         output.note(
             "other users of this machine could read the invitation; next time, paste it at "
             "the prompt: akshi-node join"
         )
-    return (" ".join(typed) if typed else _pasted()).strip()
+    return find_invitation(" ".join(typed) if typed else _pasted(TEXT_CHARS_MAX + 1)).strip()
 
 
 def _join_node(
@@ -320,13 +321,13 @@ def _broker_lines(joined: Joined) -> list[str]:
     ]
 
 
-def _pasted() -> str:
+def _pasted(chars_max: int) -> str:
     """Prompt for the invitation on a terminal, or else read it from standard input."""
     if sys.stdin.isatty():
         return "\n".join(read_paste("invitation from the other machine: "))
     if not hasattr(sys.stdin, "buffer"):  # a caller of `main` replaced stdin with a text stream
-        return sys.stdin.read(LINE_CHARS_MAX)
-    data = sys.stdin.buffer.read(2 * LINE_CHARS_MAX)
+        return sys.stdin.read(chars_max)
+    data = sys.stdin.buffer.read(4 * chars_max)  # a character has at most 4 bytes
     is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
 

@@ -20,6 +20,7 @@ from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
 from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
+from akshi_mesh.presentation.pasted import find_did, find_invitation
 from sandbox.formats.plain_text import truncate
 from sandbox.rules.budget import Money
 
@@ -223,7 +224,8 @@ async def trust(view: View) -> Response:
     """Handle the form that adds a trusted node by its DID."""
     name = view.typed("called") or None
     address = view.typed("address") or None
-    added = await view.call(trust_operations.add, view.typed("did"), name=name, address=address)
+    did = find_did(view.typed("did"))
+    added = await view.call(trust_operations.add, did, name=name, address=address)
     flash = "Trusted. The node may connect, but has no other permissions yet."
     return view.go(f"/peers/{added.did}", flash=flash)
 
@@ -336,7 +338,7 @@ async def join(view: View) -> Response:
     if not line:
         raise BadRequest("paste the invitation from the other machine")
     name = view.form.get("name", "").strip() or None
-    joined = await view.call(invite_operations.join, line, name=name)
+    joined = await view.call(invite_operations.join, find_invitation(line), name=name)
     flash = "Joined. Both machines trust each other now."
     if joined.brokers:
         flash += f" This machine uses the broker {', '.join(joined.brokers)}."
