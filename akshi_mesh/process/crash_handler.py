@@ -1,4 +1,4 @@
-"""Handle an exception that takes down a running node: log it, record it, and restart.
+"""Handle an exception or a hang that takes down a running node: log it, record it, and restart.
 
 A detached node restarts by re-executing itself, as `akshi-node restart` does. There is no
 supervisor process, so the pid in `status` and in the lock file stays the one to signal. Any other
@@ -15,15 +15,18 @@ import trio
 
 from akshi_mesh.api.shapes import CrashInfo
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.process.crash import save_crash
+from akshi_mesh.process.crash import crash_from_hang, fatal_hang, save_crash
+from akshi_mesh.process.hang_watchdog import HangWatchdog
 from akshi_mesh.process.home import Home, HomeBusy
 from akshi_mesh.process.logs import redact
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.process.restart import Restart
+from akshi_mesh.process.stacks import Stack
 from sync.errors import DatabaseDamaged
 
 STABLE_S: Final = 600.0  # after this much uptime, the restart backoff starts over
 REASON_CHARS_MAX: Final = 300
+REPORT_S: Final = 10.0  # to record a hang, whose cause may also block the disk or the log
 log = structlog.get_logger()
 
 
@@ -36,7 +39,7 @@ class NodeCrashed(OperatorError):
 class CrashHandler:
     """Reports the first unhandled exception of a running node, and decides whether it restarts."""
 
-    def __init__(self, home: Home, restart: Restart, arm_watchdog: Callable[[], None]) -> None:
+    def __init__(self, home: Home, restart: Restart, arm_watchdog: Callable[..., None]) -> None:
         self._arm_watchdog = arm_watchdog
         self._home = home
         self._restart = restart
@@ -47,6 +50,33 @@ class CrashHandler:
     def mark_ready(self) -> None:
         """Treat exceptions as crashes from now on, rather than as startup errors."""
         self._ready_at_s = time.monotonic()
+
+    def watch_for_hangs(self) -> HangWatchdog:
+        """Return a watchdog that turns a hang of the event loop into a crash.
+
+        Call this once the node is ready, because a start may take any time, as in a migration.
+        """
+        if hang := fatal_hang(self._home):
+            self._record_hang(*hang)
+        watchdog = HangWatchdog(self._end_hung_node)
+        watchdog.watch_c_code(self._home.hang_path)
+        return watchdog
+
+    def _end_hung_node(self, stack: Stack) -> None:
+        self._reset_backoff_if_stable()
+        self._restart.request_after_crash()
+        self._arm_watchdog(REPORT_S)
+        self._record_hang(crash_from_hang(stack, wall_ms()), stack)
+        self._arm_watchdog()
+
+    def _record_hang(self, crash: CrashInfo, stack: Stack) -> None:
+        save_crash(self._home, crash, stack)
+        restarts = self._restart.is_wanted
+        log.error("node.crashed", why=crash["why"], restarts=restarts, stack=" > ".join(stack))
+
+    def _reset_backoff_if_stable(self) -> None:
+        if self._ready_at_s is not None and time.monotonic() - self._ready_at_s > STABLE_S:
+            self._restart.crashes = 0
 
     def guard(self, service: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[None]]:
         """Wrap `service` so that an exception from it is reported as soon as it is raised.
@@ -99,13 +129,11 @@ class CrashHandler:
         is_home_taken = isinstance(cause, HomeBusy) and self._ready_at_s is not None
         if is_home_gone or is_home_taken:
             return  # The owner removed or replaced the home, so the node must stay stopped.
-        if self._ready_at_s is None:
+        if self._ready_at_s is None and not restart.crashes:
             # A user sees the errors of a first start. A restart is unattended, and the crash's
             # cause may persist for a while, so a failed start counts as another crash.
-            if not restart.crashes:
-                return
-        elif time.monotonic() - self._ready_at_s > STABLE_S:
-            restart.crashes = 0
+            return
+        self._reset_backoff_if_stable()
 
         if not isinstance(cause, DatabaseDamaged):  # only `fsck` helps, and it needs the lock
             restart.request_after_crash()

@@ -252,6 +252,7 @@ class Home:
     lock_path = _InHome("run/lock")
     last_config_path = _InHome("run/config")  # names the configuration file of the last `run`
     crash_path = _InHome("run/crash.json")
+    hang_path = _InHome("run/hang.txt")
 
     cache_path = _InHome("cache")
     exported_path = _InHome("cache/audit-exported")  # the audit log's checkpoint at the last export

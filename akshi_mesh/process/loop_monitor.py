@@ -25,22 +25,24 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from queue import SimpleQueue
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
 import trio
 
 from akshi_mesh.api.shapes import HeldInfo, LoopInfo
+from akshi_mesh.process.stacks import place_of, stack_of
 from sandbox.pacing.rate import LineLimit
+
+if TYPE_CHECKING:
+    from akshi_mesh.process.hang_watchdog import HangWatchdog
 
 HELD_S: Final = 0.05  # an event loop step (turn) this long is reported
 HANGS_S: Final = 2.0  # a turn this long is reported before it ends, since it may never end
 LINES_AT_ONCE: Final = 10
 LINES_PER_S: Final = 0.1
 SAMPLES_MAX: Final = 64
-FRAMES_MAX: Final = 64
 HANGING_FRAMES: Final = 12  # stack frames in the report of a turn that may never end
 BUCKETS: Final = 14  # histogram buckets: under 1 ms, 2 ms, 4 ms … 4,096 ms, and longer
 _BASELINE_WORK_S: Final = 0.002
@@ -51,8 +53,6 @@ TICK_CLOCK: Final = -4 if sys.platform == "linux" else time.CLOCK_THREAD_CPUTIME
 _TICKED_SHARE_MIN: Final = 2 / 3  # fraction of CPU time; tick counts are only approximate
 _CLOCK_MONOTONIC: Final = 1
 _TFD_CLOEXEC: Final = 0o2000000
-_ROOT: Final = f"{Path(__file__).parent.parent.parent}/"
-_OURS: Final = ("akshi_mesh/", "identity/", "sandbox/", "sync/")
 
 log = structlog.get_logger()
 
@@ -87,6 +87,7 @@ class LoopMonitor(trio.abc.Instrument):
         held_s: float = HELD_S,
     ) -> None:
         self.turns = [0] * BUCKETS
+        self.watchdog: HangWatchdog | None = None
         self._on_held = on_held
         self._hangs = hangs
         self._held_s = held_s
@@ -119,6 +120,8 @@ class LoopMonitor(trio.abc.Instrument):
             self._baseline = (time.thread_time(), _ticked_s(), self._wait.total_s())
             self._baseline_s = now_s
             self._work_s = 0.0
+            if self.watchdog is not None:
+                self.watchdog.note_progress(now_s)
         self._began_s = now_s
         if now_s - self._ended_s > _PAUSE_S:
             self._awake_since_s = now_s
@@ -154,9 +157,9 @@ class LoopMonitor(trio.abc.Instrument):
             waited_s = waited_s + cpu_s - ticked_s
             cpu_s = ticked_s
         stacks = [stack for began, stack in self._samples.copy() if began == began_s]
-        places = Counter(map(_place, stacks)).most_common(1)
+        places = Counter(map(place_of, stacks)).most_common(1)
         place = places[0][0] if places else "unknown"
-        stack = next((stack for stack in stacks if _place(stack) == place), ())
+        stack = next((stack for stack in stacks if place_of(stack) == place), ())
         return HeldTurn(took_s - waited_s, cpu_s, place, stack)
 
     def _watch(self) -> NoReturn:
@@ -174,11 +177,13 @@ class LoopMonitor(trio.abc.Instrument):
                 continue
             # Read the first stack without a sleep: a call that holds the GIL may have delayed this
             # thread, and the turn may end right after that call.
-            stack = _stack(self._thread)
+            stack = stack_of(sys._current_frames().get(self._thread))
             self._samples.append((began_s, stack))
             if took_s >= HANGS_S and reported_s != began_s:
                 reported_s = began_s
-                self._hangs(HeldTurn(took_s, 0.0, _place(stack), stack))
+                self._hangs(HeldTurn(took_s, 0.0, place_of(stack), stack))
+            if self.watchdog is not None:
+                self.watchdog.note_stall(began_s, began_s + took_s, stack)
             time.sleep(self._held_s / 2)
 
 
@@ -239,8 +244,9 @@ class HeldTurns:
         self._worst: HeldInfo | None = None
         self._last: HeldInfo | None = None
 
-    def begin(self) -> None:
-        """Start monitoring the current event loop."""
+    def begin(self, watchdog: "HangWatchdog | None" = None) -> None:
+        """Start monitoring the current event loop, and keep `watchdog` informed about it."""
+        self._monitor.watchdog = watchdog
         trio.lowlevel.add_instrument(self._monitor)
 
     def info(self) -> LoopInfo:
@@ -297,25 +303,3 @@ def _ticked_s() -> float:
         return time.clock_gettime(TICK_CLOCK)
     except OSError:
         return time.thread_time()
-
-
-def _stack(thread: int) -> tuple[str, ...]:
-    """Return the stack of `thread`, the innermost frame last."""
-    frame = sys._current_frames().get(thread)
-    frames: list[str] = []
-    while frame is not None and len(frames) < FRAMES_MAX:
-        code = frame.f_code
-        frames.append(f"{_short(code.co_filename)}:{frame.f_lineno} {code.co_name}")
-        frame = frame.f_back
-    return tuple(reversed(frames))
-
-
-def _short(path: str) -> str:
-    """Strip the site-packages or repository prefix from `path`."""
-    return path.rpartition("site-packages/")[2].removeprefix(_ROOT).rpartition("/_packages/")[2]
-
-
-def _place(stack: tuple[str, ...]) -> str:
-    """Return the innermost frame in the node's own code, else the innermost frame."""
-    ours = [frame for frame in stack if frame.startswith(_OURS)]
-    return (ours or stack or ("unknown",))[-1]

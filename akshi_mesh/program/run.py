@@ -2,10 +2,9 @@
 
 import gc
 import os
-import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -143,6 +142,7 @@ def _run_locked(
     with lean_imports("rich", "h2"):
         from akshi_mesh.node import Start, run_node
         from akshi_mesh.process.logs import configure_logs
+        from akshi_mesh.process.service_manager import notify_ready
 
         # Imports leave almost no garbage, and scanning their objects takes a tenth of the startup.
         gc.freeze()
@@ -156,7 +156,7 @@ def _run_locked(
             leave()
         if log is not None and not crashes:
             log.take_over()
-        _notify_systemd()
+        notify_ready()
 
     def refusal() -> str | None:
         is_stuck = has_prompted() and not sys.stdin.isatty()
@@ -187,14 +187,6 @@ def _run_locked(
             precompile=precompile,
         )
         run_node(start)
-
-
-def _notify_systemd() -> None:
-    """Notify the service manager, if any, that the node is ready. See sd_notify(3)."""
-    if address := os.environ.get("NOTIFY_SOCKET"):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, suppress(OSError):
-            manager.connect(address.replace("@", "\0", 1) if address[0] == "@" else address)
-            manager.send(b"READY=1")
 
 
 def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:

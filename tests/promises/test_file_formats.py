@@ -56,7 +56,7 @@ NUMBERED: dict[str, Callable[[Path], None]] = {
 COVERED_BY_HOME_FORMAT = (
     *(".gitignore", "runtime.toml", "reserve", "node.kept", "node.db-wal", "node.db-shm"),
     *("security/node_key.pem", "security/revocation.cbor", "security/api.token"),
-    *("security/secrets.key", "run/lock", "run/config", "cache/*"),
+    *("security/secrets.key", "run/lock", "run/config", "run/hang.txt", "cache/*"),
 )
 
 

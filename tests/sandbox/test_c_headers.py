@@ -46,6 +46,7 @@ KERNEL_MODULES = (
 # The only constants in other modules that reach the kernel.
 FURTHER_CONSTANTS = {
     "akshi_mesh.process.late_address": ("_IP_FREEBIND",),
+    "akshi_mesh.process.hang_watchdog": ("_SIGEV_THREAD_ID",),
     "akshi_mesh.process.loop_monitor": ("_CLOCK_MONOTONIC", "_TFD_CLOEXEC"),
     "sandbox.kernel.beneath": ("_RESOLVE",),
     "sandbox.microvm.guest": ("_SIOCGSKNS",),
