@@ -17,7 +17,7 @@ import base58
 from akshi_mesh.errors import UsageError
 from identity import cbor
 from identity.errors import Malformed
-from identity.grants import CHAIN_BYTES_MAX, TEXT_PREFIX, grant_bytes
+from identity.grants import CHAIN_BYTES_MAX, grant_bytes
 from identity.recovery_code import recovery_key
 
 TEXT_CHARS_MAX: Final = 1 << 16  # a long mail thread
@@ -25,12 +25,14 @@ _INVITATION_CHARS_MAX: Final = 3_000  # decoding Base58 takes quadratic time
 _PIECES_MAX: Final = 200  # the longest grant, wrapped at 30 columns
 _MENTIONS_MAX: Final = 32  # each can take `_PIECES_MAX` attempts to decode
 _WORD_CHARS_MAX: Final = 20  # after a prefix, anything longer is a code and not prose
+_RECOVERY_CODE_CHARS: Final = 32
 
-_GAP: Final = r"[\s>|]"  # what wrapping and quoting insert
-_INVITATION_PREFIX: Final = "akshi(?:-fleet)?:"
-# The lookahead lets matches overlap, because a word before the code can look like a part of it.
-_RECOVERY_CODE: Final = rf"\b(?=((?:\w(?:-|{_GAP})*){{31}}\w)\b)"
-_DID: Final = r"(?<![\w@/])did:key:\w+(?:[@/#]\S*[\w*])?"  # an address or a path stays attached
+_INVITATION_PREFIX: Final = re.compile(r"(akshi:|akshi-fleet:)")
+_GRANT_PREFIX: Final = re.compile(r"(akshi-grant:)")
+_END_OF_CODE: Final = re.compile(r"[^\w\s>|+/-]", re.ASCII)  # mail quotes lines with > or |
+_PIECE: Final = re.compile(r"[\w+/-]+", re.ASCII)
+# An address or a path stays attached, and so does the member's name in NAME@FLEET.
+_DID: Final = re.compile(r"(?<![\w@/])did:key:\w+(?:[@/#]\S{0,300}[\w*])?", re.ASCII)
 
 
 def find_did(text: str) -> str:
@@ -39,44 +41,46 @@ def find_did(text: str) -> str:
     >>> find_did("My key is <did:key:z6Mk>.")
     'did:key:z6Mk'
     """
-    return _only("DID", re.findall(_DID, _plain(text), re.ASCII)) or text
+    return _only("DID", _DID.findall(_plain(text))) or text
 
 
 def find_recovery_code(text: str) -> str:
-    """Return the recovery code in `text`, which is recognized by its checksum."""
+    """Return the recovery code in `text`, without hyphens. Its checksum identifies it."""
     codes = {}
-    for candidate in re.findall(_RECOVERY_CODE, _plain(text), re.ASCII):
-        code = re.sub(_GAP, "", candidate)
-        with suppress(Malformed):
-            codes[recovery_key(code).public_key] = code
+    words = re.findall(r"[A-Za-z0-9]+", _plain(text))
+    for first in range(len(words)):
+        for code in accumulate(words[first : first + _RECOVERY_CODE_CHARS]):
+            if len(code) == _RECOVERY_CODE_CHARS:
+                with suppress(Malformed):
+                    codes[recovery_key(code).public_key] = code
     return _only("recovery code", codes.values()) or text
 
 
 def find_invitation(text: str) -> str:
     """Return the invitation to a node, a device group or a fleet in `text`."""
-    found = _wrapped_codes(text, _INVITATION_PREFIX, "[A-Za-z0-9]", _is_whole_invitation)
+    found = _wrapped_codes(text, _INVITATION_PREFIX, _is_whole_invitation)
     return _only("invitation", found) or text
 
 
 def find_grant(text: str) -> str:
     """Return the grant in `text`."""
-    found = _wrapped_codes(text, TEXT_PREFIX, "[A-Za-z0-9_+/-]", _is_whole_grant)
+    found = _wrapped_codes(text, _GRANT_PREFIX, _is_whole_grant)
     return _only("grant", found) or text
 
 
 def _wrapped_codes(
-    text: str, prefix: str, alphabet: str, is_whole: Callable[[str], bool]
+    text: str, prefix: re.Pattern[str], is_whole: Callable[[str], bool]
 ) -> Iterator[str]:
     """Yield the code after each `prefix`, joining its lines until `is_whole` accepts it.
 
     A damaged code is yielded too, so that an older one in the same mail never takes its place.
     """
-    pattern = f"({prefix})((?:(?!{prefix})(?:{alphabet}|{_GAP}))*)"
-    mentions = set(re.findall(pattern, _plain(text)))
+    _, *parts = prefix.split(_plain(text))
+    mentions = set(zip(parts[::2], parts[1::2], strict=True))
     if len(mentions) > _MENTIONS_MAX:
         raise UsageError("the text contains too many codes", hint="paste only the code itself")
     for start, rest in mentions:
-        pieces = re.findall(f"{alphabet}+", rest)
+        pieces = _PIECE.findall(_END_OF_CODE.split(rest, maxsplit=1)[0])
         candidates = islice(accumulate(pieces, initial=start), _PIECES_MAX)
         if whole := next(filter(is_whole, candidates), None):
             yield whole

@@ -35,6 +35,11 @@ def recovery_code(number):
     return format_recovery_code(bytes([number]) * 16)
 
 
+def find_recovery_code(text):
+    found = pasted.find_recovery_code(text)
+    return text if found == text else "-".join(textwrap.wrap(found, 4))
+
+
 def invitation(number):
     addresses = (Address.parse("127.0.0.1:4820"),)
     return str(Invitation(key_of(number).public_key, bytes(16), "default", addresses, ()))
@@ -57,7 +62,7 @@ def quoted_mail(code, width=60):
 
 
 WRAPPED_KINDS = [
-    (pasted.find_recovery_code, recovery_code),
+    (find_recovery_code, recovery_code),
     (pasted.find_invitation, invitation),
     (pasted.find_invitation, fleet_invitation),
     (pasted.find_grant, grant),
