@@ -10,6 +10,7 @@ Stack = tuple[str, ...]  # frames as ``file:line function``, innermost last
 FRAMES_MAX: Final = 64
 _ROOT: Final = f"{Path(__file__).parent.parent.parent}/"
 _OURS: Final = ("akshi_mesh/", "identity/", "sandbox/", "sync/")
+_DUMPED_FRAME: Final = re.compile(r'  File "([^"]*)", line (\d+) in (.*)')
 
 
 def stack_of(frame: FrameType | None) -> Stack:
@@ -24,7 +25,8 @@ def stack_of(frame: FrameType | None) -> Stack:
 
 def stack_in_dump(dump: str) -> Stack:
     """Return the stack that `faulthandler` wrote for one thread."""
-    frames = re.findall(r'^  File "(.*)", line (\d+) in (.*)$', dump, re.MULTILINE)[:FRAMES_MAX]
+    matches = map(_DUMPED_FRAME.fullmatch, dump.splitlines())
+    frames = [match.groups() for match in matches if match][:FRAMES_MAX]
     return tuple(f"{_short(path)}:{line} {name}" for path, line, name in reversed(frames))
 
 
