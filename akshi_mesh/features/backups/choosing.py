@@ -73,7 +73,8 @@ class ChosenCopy:
         if copies and copies[0].received_ms > self._received_ms:
             newest = copies[0]
             output.note(f"a newer copy arrived at {output.when(newest.received_ms)}: {newest.path}")
-        for later, copy in pairwise(store.copies_in(self.path.parent)):
+        good = (copy for copy in store.copies_in(self.path.parent) if copy.label.is_good)
+        for later, copy in pairwise(good):
             if copy.label.machine != later.label.machine and copy.path != self.path:
                 output.note(
                     "the last copy from before the device was restored or set up again arrived at "

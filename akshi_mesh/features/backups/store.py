@@ -277,7 +277,8 @@ class IncomingCopy:
         if is_damaged != label.is_damaged:
             self._check_all()
         elif not label.parts and list(self._held) == self._offers:  # release 0.8 stored it
-            self._label.save(newest.path)
+            with suppress(OSError):  # on a full disk, the next offer tries again
+                self._label.save(newest.path)
 
     def _repair_from(self, stored: Path) -> None:
         """Give the parts that were just received to the damaged copies that share them."""

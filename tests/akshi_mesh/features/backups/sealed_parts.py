@@ -1,5 +1,8 @@
 """Make the parts of copies without a node."""
 
+import itertools
+import os
+
 from akshi_mesh.features.backups import pieces, sealed, store
 from akshi_mesh.features.backups.settings import CopyPermit
 from identity.keys import SigningKey
@@ -24,13 +27,29 @@ def make_part(path, content, *, base=sealed.NO_BASE, key=DEVICE, recovery=RECOVE
     return sealed.verify_part(path)
 
 
+def part_maker(folder):
+    """Return a function that makes a part with `size` random bytes in `folder`."""
+    numbers = itertools.count()
+
+    def make(size=100, **options):
+        return make_part(folder / str(next(numbers)), file_pieces("a", os.urandom(size)), **options)
+
+    return make
+
+
+def flip_bit(path):
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
 def offers_of(parts):
     return [store.PartOffer(part.id, part.size_bytes) for part in parts]
 
 
-def deliver(root, parts, now_ms, *, quota_bytes=None, **options):
-    """Store `parts` as a copy of DEVICE, and return the number of bytes that had to be sent."""
-    incoming = store.IncomingCopy(root, DEVICE.public_key, offers_of(parts), **options)
+def deliver(root, parts, now_ms, *, quota_bytes=None, device=DEVICE, **options):
+    """Store `parts` as a copy of `device`, and return the number of bytes that had to be sent."""
+    incoming = store.IncomingCopy(root, device.public_key, offers_of(parts), **options)
     offsets = incoming.begin(now_ms, quota_bytes)
     missing = [part.path.read_bytes()[at:] for part, at in zip(parts, offsets, strict=True)]
     for offer, data in zip(offers_of(parts), missing, strict=True):

@@ -27,7 +27,7 @@ from bench.local_node import local_node, wait_until
 from sync.storage.database import Database
 from sync.support import RELEASE
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
+from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, flip_bit
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -216,6 +216,24 @@ async def test_owner_is_told_once_after_three_days_of_failure(tmp_path, skip):
         (tmp_path / "unmounted").rename(tmp_path / "usb")
         await settled(node, before_ms)
         assert node.status()["warnings"] == []
+
+
+@pytest.mark.usefixtures("made")
+async def test_idle_node_replaces_a_damaged_copy_within_a_day(tmp_path, skip):
+    async with copying(tmp_path) as (_, copies):
+        damaged = copies()[0]
+        flip_bit(damaged.files()[0])
+        skip(DAY_MS)
+        await wait_until(lambda: copies()[0] != damaged, poll_s=POLL_S)
+        assert diary_of(copies()[0], tmp_path / "out") == []
+
+
+def test_progress_of_format_1_is_read():
+    settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
+    stored = [1, settings.to_value(), [[b"f", 9, 5]], [], [[b"pi", 5, False, ""]], "", 3, 4]
+    parts = (MadePart(b"f", 9, 5),)
+    expected = CopyProgress(2, settings, parts, (), (HolderState(b"pi", 5),), "", 3, 4)
+    assert CopyProgress.from_value(stored) == expected
 
 
 async def test_copy_reports_that_copies_were_turned_off_while_it_ran(tmp_path, monkeypatch):

@@ -22,9 +22,8 @@ from tests.akshi_mesh.features.backups.sealed_parts import (
     DEVICE,
     THIEF,
     deliver,
-    file_pieces,
-    make_part,
     offers_of,
+    part_maker,
     stored,
 )
 
@@ -38,13 +37,7 @@ def root(tmp_path):
 
 @pytest.fixture
 def part(tmp_path):
-    numbers = itertools.count()
-
-    def make(size=100, **options):
-        content = file_pieces("a", os.urandom(size))
-        return make_part(tmp_path / "made" / str(next(numbers)), content, **options)
-
-    return make
+    return part_maker(tmp_path / "made")
 
 
 def ids_of(copy):
