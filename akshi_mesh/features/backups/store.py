@@ -150,11 +150,12 @@ class _Inventory:
     def delete_except(self, times: Collection[int]) -> None:
         needed = self._needed_by(times)
         expired = self._folder / "expired"
-        shutil.rmtree(expired, ignore_errors=True)
+        with suppress(OSError):
+            _delete(expired)
         for copy in self._copies:  # newest first, so no difference outlives its full part
             if copy.path not in needed:
                 # Rename it first. Half deleted, it would look like a valid older copy.
-                shutil.rmtree(copy.path.rename(expired))
+                _delete(copy.path.rename(expired))
 
     def _needed_by(self, times: Collection[int]) -> set[Path]:
         """Return the folders of these copies, and those that have their full parts."""
@@ -374,6 +375,16 @@ class IncomingCopy:
         except Exception:
             shutil.rmtree(self._incoming, ignore_errors=True)
             raise
+
+
+def _delete(path: Path) -> None:
+    """Delete a tree. `shutil.rmtree` refuses on rclone, where a renamed folder's inode changes."""
+    if path.is_dir() and not path.is_symlink():
+        for child in path.iterdir():
+            _delete(child)
+        path.rmdir()
+    else:
+        path.unlink()
 
 
 def _name_at(at_ms: int) -> str:

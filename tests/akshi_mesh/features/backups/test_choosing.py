@@ -1,17 +1,21 @@
 """A restore names the copy that the owner should use, wherever it is."""
 
+import re
+import shlex
 import shutil
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from akshi_mesh.cli.session import Session
-from akshi_mesh.features.backups import choosing, sealed, store, survey, transfer
+from akshi_mesh.features.backups import choosing, sealed, store, survey
 from akshi_mesh.features.backups.retention import DAY_MS
-from akshi_mesh.process.home import Home, did_of
+from akshi_mesh.process.home import Home
 from akshi_mesh.transport.streams.errors import StreamRefused
 from bench.local_node import local_node
 from identity.keys import Did
-from tests.akshi_mesh.features.backups.sealed_parts import deliver, part_maker, stored
+from tests.akshi_mesh.features.backups.sealed_parts import THIEF, deliver, part_maker, stored
 from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
@@ -40,7 +44,7 @@ def test_partly_synced_copy_points_to_the_newest_whole_one(directory, is_folder,
     part = part_maker(directory / "made")
     full = part()
     for number, base in enumerate([full, full, part() if "full" in absent else full]):
-        deliver(root, [base, part(base=base.id)], DAY_MS + number, is_owners_folder=is_folder)
+        deliver(root, [base, part(base=base.id)], number * DAY_MS, is_owners_folder=is_folder)
     newest, whole, _ = stored(root)
     for name in absent:
         (newest.path / name).unlink()
@@ -92,6 +96,32 @@ def test_restore_names_the_newer_copy_of_a_linked_device_which_keeps_it(director
 
 
 @pytest.mark.slow("processes")
+def test_printed_command_restores_the_last_complete_copy_on_its_holder(directory):
+    notes = directory / "notes"
+    notes.mkdir()
+    server = world.node(directory, "server", world.agent("echo", "echo"))
+    laptop = world.node(directory, "laptop")
+    with world.running(server, laptop):
+        server.must("agents", "allow", "echo", f"filesystem:{notes}", "--write")
+        code = add_device(laptop, server).encode()
+        server.wait_linked(laptop)
+        assert server.type("backup", "--automatic", "--yes", stdin=code).code == 0
+        (notes / "note.md").write_text("the afternoon's edit")
+        server.must("backup", "--now")
+        (notes / "note.md").unlink()
+        server.type("backup", "--now")
+        server.process.kill()
+        world.wait_until(lambda: not laptop.is_linked(server.did), "the end of the link")
+        newest = store.held_copies(Home(laptop.home), Did.parse(server.did).public_key)[0]
+        store.prune(newest.path.parent, newest.received_ms + 365 * DAY_MS)
+
+        told = laptop.type("restore", "--from", "server", "--yes", stdin=code).err
+        home, *words = shlex.split(re.search(r"hint: akshi-node --home (.* restore .*)", told)[1])
+        assert world.typed(home, *words, "--yes", stdin=code).code == 0
+        assert (notes / "note.md").read_text() == "the afternoon's edit"
+
+
+@pytest.mark.slow("processes")
 def test_dialog_pauses_a_task_that_was_sent_before_the_restore(directory):
     server = world.node(directory, "server", world.agent("echo", "echo"))
     laptop = world.node(directory, "laptop")
@@ -120,14 +150,10 @@ def test_dialog_pauses_a_task_that_was_sent_before_the_restore(directory):
 
 @pytest.mark.slow("processes")
 async def test_peer_outside_the_group_is_not_told_about_copies(directory):
-    holder, friend = (world.node(directory, name) for name in ("holder", "friend"))
-    did = str(did_of(friend.process.home))
-    with world.running(holder):
-        holder.must("trust", "add", did, "--name", "friend", "--allow", "a2a:*")
-        friend.must("trust", "add", holder.did, "--name", "holder", "--address", holder.address)
-        async with local_node(friend.process) as node:
-            key = Did.parse(holder.did).public_key
-            stream = await node.links.streams.open(key, survey.SERVICE, {"device": did})
-            async with stream:
-                with pytest.raises(StreamRefused, match="devices of its group"):
-                    await transfer.receive_exactly(stream, 1)
+    holder = world.node(directory, "holder")
+    trust = ("trust", "add", str(Did(THIEF.public_key)), "--name", "friend", "--allow", "a2a:*")
+    await trio.to_thread.run_sync(holder.must, *trust)
+    async with local_node(holder.process) as node:
+        service = node.links.streams._services[survey.SERVICE]
+        with pytest.raises(StreamRefused, match="devices of its group"):
+            service.check(SimpleNamespace(peer=THIEF.public_key))

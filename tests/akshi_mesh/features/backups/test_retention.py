@@ -1,6 +1,7 @@
 """A worse copy never deletes a better one, on a holder or in the owner's folder."""
 
 import errno
+import os
 import random
 import shutil
 from contextlib import ExitStack, suppress
@@ -142,6 +143,7 @@ def test_folder_gets_each_part_once_and_in_one_pass(root, part, monkeypatch):
 
     real_open = Path.open
     monkeypatch.setattr(Path, "open", open_without_append)
+    monkeypatch.setattr(os.path, "samestat", lambda *_: False)  # rclone's inodes change
     root.mkdir()
     (root / store.MARKER).touch()
     copies = [[part()]]
@@ -153,6 +155,7 @@ def test_folder_gets_each_part_once_and_in_one_pass(root, part, monkeypatch):
             transfer.OutgoingCopy(stack, files).store_in(root, DEVICE.public_key)
     assert len(list(root.rglob("full"))) == 2
     assert len(stored(root)) < len(copies)
+    monkeypatch.undo()
     assert {sealed.verify_copy(copy.path)[0].id for copy in stored(root)[:-1]} == {full.id}
 
 

@@ -58,7 +58,8 @@ class Scenario:
         self.notes.mkdir()
         node = world.node(directory, "server", world.agent("echo", "echo"))
         node.must("agents", "allow", "echo", f"filesystem:{self.notes}", "--write")
-        node.must("journal", "append", "diary", "creates the database")
+        with world.running(node):
+            node.must("journal", "append", "diary", "an entry")
         self.home = Home(node.home)
         self.key = load_node_key(node.home)
         self.permit = CopyPermit.sign(recovery_key(CODE), self.key.public_key, "server")
