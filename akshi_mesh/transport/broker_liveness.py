@@ -24,28 +24,26 @@ class _Ping:
 
 
 class BrokerLiveness:
-    """Tracks the pings of one broker connection.
-
-    Attributes:
-        lag_s: how long a round trip currently takes, as of the last ping or pong.
-    """
+    """Tracks the pings of one broker connection."""
 
     def __init__(self, now: float) -> None:
-        self.lag_s = 0.0
         self._pings: deque[_Ping] = deque()
         self._answered = _Ping(now, 0)
         self._bytes_per_s = 0.0  # the highest rate that the connection has proven
 
+    @property
+    def confirmed_at(self) -> float:
+        """The broker has read everything that was written before this time."""
+        return self._answered.sent_at
+
     def pinged(self, now: float, *, written_bytes: int) -> None:
         self._pings.append(_Ping(now, written_bytes))
-        self.lag_s = max(self.lag_s, now - self._pings[0].sent_at)
 
     def ponged(self, now: float) -> None:
         if not self._pings:
             return
         previous = self._answered
         self._answered = ping = self._pings.popleft()
-        self.lag_s = now - ping.sent_at
         crossed_bytes = ping.written_bytes - previous.written_bytes
         self._bytes_per_s = max(self._bytes_per_s, crossed_bytes / (now - previous.sent_at))
 

@@ -22,6 +22,7 @@ from akshi_mesh.transport.circuit import (
 )
 
 REQUEST_S: Final = 5.0
+SLOW_S: Final = 1.0  # a ping that takes longer is waiting behind data
 NO_ANSWER: Final = 408
 # nats-server disconnects on a longer line, and a space would inject another argument.
 _SUBJECT: Final = re.compile(r"[!-~]{1,1024}")
@@ -122,12 +123,17 @@ class BrokerSession:
         called again.
         """
         began = trio.current_time()
-        deadline = began + within_s
+        with trio.move_on_after(within_s):
+            return await receive()
+        if self._connection.lag_s < SLOW_S:
+            return None
         while True:
-            with trio.move_on_at(deadline):
+            # JetStream can answer a request later than the pings that were queued behind it, so the
+            # broker gets a whole timeout after it has read the request.
+            has_crossed = trio.current_time() >= began + within_s + self._connection.lag_s
+            with trio.move_on_after(max(within_s, SLOW_S)):
                 return await receive()
-            deadline = began + within_s + self._connection.lag_s
-            if deadline <= trio.current_time():
+            if has_crossed:
                 return None
 
     async def run(self, service: Callable[[Self], Awaitable[None]]) -> None:

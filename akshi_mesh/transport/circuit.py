@@ -63,7 +63,7 @@ class BrokerConnection(Protocol):
 
     @property
     def lag_s(self) -> float:
-        """How long a round trip to the broker currently takes, behind the queued data."""
+        """How long the oldest unanswered ping has waited, usually behind queued data."""
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
         """Queue `data` for publishing on a NATS subject, with `reply` as the reply subject."""

@@ -121,7 +121,7 @@ class NatsBridge:
 
     @property
     def lag_s(self) -> float:
-        return self._liveness.lag_s
+        return max(0.0, time.monotonic() - self._liveness.confirmed_at - PING_S)
 
     async def start(self, connected: socket.socket) -> None:
         """Start the thread, and return once the subscription is active. Raises BrokerLost."""

@@ -193,6 +193,7 @@ class HostileBroker:
     """Answers each request with `info`, and each pull with what was passed to `deliver`."""
 
     url, payload_bytes_max, refusal = URL, 1 << 20, ""
+    lag_s = 0.0
 
     def __init__(self, info: bytes = b"{}", status: int = 0) -> None:
         self.session = BrokerSession(self, subject_name(ME))
