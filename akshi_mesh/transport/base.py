@@ -40,6 +40,7 @@ class Connection:
     # This end's IP address, if it could disappear when the network changes. None for loopback.
     own_host: str | None = None
     on_broken: Callable[[], None] | None = None  # called after a network error or timeout
+    on_slow: Callable[[], None] | None = None  # called once, if the path turns out to be slow
 
     @property
     def is_direct(self) -> bool:

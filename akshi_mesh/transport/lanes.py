@@ -158,6 +158,11 @@ class SendQueue:
         return is_queued or max(self._handled) >= CREDIT_THRESHOLD_BYTES
 
     @property
+    def in_flight(self) -> int:
+        """The sent bytes for which there is no credit yet, in both lanes."""
+        return sum(lane.in_flight for lane in self._lanes)
+
+    @property
     def is_unconfirmed(self) -> bool:
         """Whether any application message is still queued or unacknowledged."""
         return any(lane.next_queue or lane.in_flight for lane in self._lanes)

@@ -24,7 +24,7 @@ import trio
 from akshi_mesh.transport.base import Connection, Messages
 from akshi_mesh.transport.errors import LinkLost, MalformedRecord
 from akshi_mesh.transport.lanes import ReceiveQueue, SendQueue
-from akshi_mesh.transport.pace import crossing_s
+from akshi_mesh.transport.pace import DELAY_S, crossing_s
 from akshi_mesh.transport.transit import Transit
 from akshi_mesh.transport.wire import (
     BYE,
@@ -41,6 +41,7 @@ from akshi_mesh.transport.wire import (
     REASON_BYTES_MAX,
     SYNC_LANE,
     WIDEN,
+    WINDOW_BYTES,
     pack,
     unpack_credit,
 )
@@ -102,6 +103,7 @@ class Link:
         self._stream = stream = connection.stream
         self._send_now = stream.send_now if isinstance(stream, FastSocketStream) else None
         self._is_direct = connection.is_direct
+        self._on_slow = connection.on_slow
         self._writer = connection.writer
         self._reader = connection.reader
         self._deliver = deliver
@@ -165,7 +167,9 @@ class Link:
 
         Ask before repeating a request. After True, ask again a second or more later.
         """
-        moved_bytes = self.bytes_sent + self.bytes_received
+        # Bytes in flight count as sent, but still need time to cross.
+        crossing_bytes = min(self._outbox.in_flight, LANES * WINDOW_BYTES)
+        moved_bytes = self.bytes_sent + self.bytes_received - crossing_bytes
         now = trio.current_time()
         return sent_at >= self._began and self._transit.is_pending(
             sent_at, now, moved_bytes=moved_bytes
@@ -432,12 +436,19 @@ class Link:
         # half for dispatching.
         until_s = time.perf_counter() + _TURN_S / 2
         messages = reader.feed(data, is_late=lambda: time.perf_counter() >= until_s)
+        if self._partial_since is not None:
+            self._note_delay(now - self._partial_since)
         if not reader.is_partial:
             self._partial_since = None
         elif messages or self._partial_since is None:
             self._partial_since = now
         self._dispatch(messages)
         self._share.charge(1_000 * (time.thread_time() - began_s))
+
+    def _note_delay(self, delay_s: float) -> None:
+        if delay_s >= DELAY_S and self._on_slow is not None:
+            self._on_slow()
+            self._on_slow = None
 
     def _dispatch(self, messages: list[tuple[int, bytes]]) -> None:
         arrived = self._inbox.arrived
@@ -476,6 +487,7 @@ class Link:
         if self._pinged_at is None:
             return
         self._round_trips.append(trip_s := self._received_at - self._pinged_at)
+        self._note_delay(trip_s)
         self._pinged_at = None
         self._end_measuring()
         if pace := self._outbox.pace:

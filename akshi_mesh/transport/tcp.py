@@ -77,7 +77,9 @@ class TcpTransport:
                 return
             connection = await self._authenticator.admit(caller, source)
             if connection is not None:
-                await accept(replace(connection, own_host=caller.own_host))
+                await accept(
+                    replace(connection, own_host=caller.own_host, on_slow=caller.note_slow)
+                )
 
         try:
             listeners = await _open_listeners(address)
@@ -97,7 +99,9 @@ class TcpTransport:
         assert isinstance(connection.stream, TcpStream), "it is the result of `connect`"
         own_host = connection.stream.own_host
         on_broken = partial(self._note_broken, address) if own_host else None
-        return replace(connection, own_host=own_host, on_broken=on_broken)
+        return replace(
+            connection, own_host=own_host, on_broken=on_broken, on_slow=connection.stream.note_slow
+        )
 
     def _note_broken(self, address: Address) -> None:
         now = trio.current_time()
@@ -154,6 +158,11 @@ class TcpStream(FastSocketStream):
         if not own.is_loopback and hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1_000 * UNACKNOWLEDGED_S)
         super().__init__(socket.socket(fileno=stream.socket.detach()))
+
+    def note_slow(self) -> None:
+        """Leave timeouts to the link, because ACKs can wait long behind the peer's data."""
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
 
 
 async def _open_listeners(address: Address) -> list[trio.SocketListener]:

@@ -23,7 +23,7 @@ QUIET_PINGS: Final = 2
 # A busy link is never empty. This is twice what can be queued ahead of a request and its answer, in
 # both lanes and both directions.
 AHEAD_BYTES_MAX: Final = 2 << 20
-PATIENCE_S: Final = 30.0  # the length of a check during which nothing moves
+STALLED_S: Final = 30.0  # the length of a check during which nothing moves
 RECHECK_S: Final = 1.0
 
 
@@ -60,7 +60,7 @@ class Transit:
             check.pings = 0
         moved_since = moved_bytes - check.moved_bytes
         is_empty = check.pings >= QUIET_PINGS and not is_pinging
-        is_stalling = now - check.began_at >= PATIENCE_S + crossing_s(moved_since)
+        is_stalling = now - check.began_at >= STALLED_S + crossing_s(moved_since)
         if is_empty or is_stalling or moved_since >= AHEAD_BYTES_MAX:
             self._settled_at = check.began_at
             self._check = None

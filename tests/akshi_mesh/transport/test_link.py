@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
 
 import pytest
 import trio
@@ -298,6 +299,26 @@ async def test_incomplete_record_times_out_link(autojump_clock: MockClock) -> No
         nursery.start_soon(dribble)
         assert await ended(link) == "a record arrived too slowly; a link needs 8 kbit/s"
         assert trio.current_time() == 31.0
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("bytes_per_s", "is_slow"), [(1_000, True), (40_000, False)])
+async def test_slow_record_arrives_and_transport_is_told(
+    autojump_clock: MockClock, bytes_per_s: int, is_slow: bool
+) -> None:
+    left, other = memory_stream_pair()
+    told = []
+    connection = replace(met(left, ONE, TWO), on_slow=lambda: told.append("slow"))
+    link = Link(connection, deliver=drop, on_room=lambda: None)
+    record = RecordWriter(Cipher(TWO), 0.0).seal(wire.pack(wire.ENVELOPE, bytes(60_000)), 0.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        for at in range(0, len(record), bytes_per_s):
+            await other.send_all(record[at : at + bytes_per_s])
+            await trio.sleep(1)
+            link.tick(trio.current_time())
+        assert link.is_open
+        assert told == (["slow"] if is_slow else [])
         nursery.cancel_scope.cancel()
 
 
