@@ -597,7 +597,7 @@ class JournalEngine(JournalWriter):
         entries = self._sharing.vouched(link, log.name.author, bare, again=want.needs_attestation)
         if stretch.base is not None:
             entries = replace(entries, start=stretch.base.size, peaks=bytes(stretch.base))
-        return [link.answer_effect(entries)]
+        return [link.answer_effect(entries, has_more=entries.end < log.size)]
 
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment

@@ -316,6 +316,9 @@ class Sharing:
             if link.peer not in eager:
                 lazy.append(link.peer)
                 continue
+            if log.id in link.catching_up:  # it would have to discard entries that follow a gap
+                link.announce(log.id, now_s)
+                continue
             link.note_size(log.id, message.end)
             link.pushed[log.id] = message.end
             effects.append(link.send_effect(self.vouched(link, author, message)))
@@ -428,6 +431,7 @@ class JournalLink:
     pushed: dict[bytes, int] = field(default_factory=dict)  # the size after our last push
     news: set[bytes] = field(default_factory=set)  # logs to announce at `announce_at`
     announce_at: float = math.inf
+    catching_up: set[bytes] = field(default_factory=set)  # logs that it has fetched only in part
     announced: set[bytes] = field(default_factory=set)  # announced logs, not yet requested
 
     @property
@@ -439,14 +443,19 @@ class JournalLink:
         """Return an instruction to send `message` to this peer. Nothing is sent yet."""
         return SendSync(self.peer, messages.encode(message))
 
-    def answer_effect(self, answer: messages.Entries) -> SendSync:
+    def answer_effect(self, answer: messages.Entries, *, has_more: bool) -> SendSync:
         """Return an instruction to send `answer`, the entries that this peer requested.
 
         Also record where they end, so that the reply to a pipelined request can start there.
         """
         if len(self.answered) >= KNOWN_MAX:
             self.answered.clear()
+            self.catching_up.clear()
         self.answered[answer.log] = answer.end
+        if has_more:
+            self.catching_up.add(answer.log)
+        else:
+            self.catching_up.discard(answer.log)
         return SendSync(self.peer, messages.encode(answer), is_answer=True)
 
     def note_refusal(self, refusal: messages.Refuse) -> None:
