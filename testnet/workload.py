@@ -18,6 +18,9 @@ TEXT_BYTES_MIN: Final = 10
 ENTRY_BYTES_MAX: Final = 16_000  # just below the limit for an entry
 TASK_BYTES_MAX: Final = 58_000  # just below the limit for an envelope
 BATCH_ENTRIES_MAX: Final = 600  # more than two signed batches
+# What a benchmark counts as necessary on the wire, besides the text.
+ENTRY_OVERHEAD_BYTES: Final = 100
+TASK_OVERHEAD_BYTES: Final = 1_200
 BYTES_PER_KBIT: Final = 125
 SLOWEST_KBIT_PER_S: Final = 8  # the slowest link that a node supports
 FASTEST_KBIT_PER_S: Final = 100_000

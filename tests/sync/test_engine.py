@@ -9,6 +9,7 @@ from identity import cbor, envelope
 from identity.attestation import seal_revocation
 from identity.envelope import Kind
 from identity.keys import SigningKey
+from sync.clock import Moment
 from sync.errors import StoreFull
 from sync.journal.messages import Refuse, encode
 from sync.messages import ENVELOPE, HELLO, SYNC, pack_hello
@@ -52,6 +53,22 @@ def test_submitted_task_is_stored_and_then_sent(alice: Node) -> None:
     task_id = alice.submit(BOB)
     assert alice.mesh.tasks.views.get(task_id).id == task_id
     assert [kind for _, kind, _ in alice.heard.sent] == [ENVELOPE]
+
+
+def test_receipt_waits_for_room_on_full_link(alice: Node) -> None:
+    bob = Node(BOB)
+    bob.mesh.link_up(ALICE.public_key)
+    bob.heard.sent.clear()
+    bob.heard.takes = False
+    task_id = alice.submit(BOB)
+    bob.mesh.message(ALICE.public_key, ENVELOPE, alice.heard.sent[0][2])
+    bob.mesh._clock = lambda: Moment(NOW.mono_s + 1, NOW.wall_ms)
+    bob.mesh.flush()
+    bob.heard.takes = True
+    bob.mesh.link_room(ALICE.public_key)
+    ((_, kind, receipt),) = bob.heard.sent
+    alice.mesh.message(BOB.public_key, kind, receipt)
+    assert alice.mesh.tasks.views.get(task_id).step > 0
 
 
 def test_failed_transaction_sends_nothing_and_stores_nothing(alice: Node) -> None:

@@ -12,11 +12,14 @@ import trio
 
 from akshi_mesh.transport import nats_bridge
 from akshi_mesh.transport.broker_access import BrokerAccess
+from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.transport.nats_bridge import connect
 from identity.keys import SigningKey
 from testnet.broker import running_broker
+from testnet.slow_path import SlowPath
+from testnet.workload import LinkShape
 from tests.brokers import needs_broker, tls_settings
 
 pytestmark = pytest.mark.slow("processes")
@@ -50,6 +53,29 @@ async def test_tls_and_websocket_check_the_certificate_and_the_password(tmp_path
                 await assert_round_trip(BrokerAccess(url, trusting, "ada:wrong"))
             with pytest.raises(BrokerLost, match="certificate is not valid"):
                 await assert_round_trip(BrokerAccess(url, untrusting))
+
+
+@needs_broker
+async def test_large_request_crosses_slow_link_in_both_directions(tmp_path: Path) -> None:
+    """Each direction takes longer than the timeouts of both the pings and the request."""
+
+    async def receive() -> None:
+        while True:
+            for message in await bridge.receive():
+                session.take(message)
+
+    path = SlowPath(LinkShape(48, 0.6))
+    with running_broker(tmp_path) as nats:
+        async with (
+            path.proxy(nats.url.removeprefix("nats://")) as address,
+            connect(BrokerAccess(BrokerUrl.parse(f"nats://{address}")), "here.*") as bridge,
+            trio.open_nursery() as nursery,
+        ):
+            session = BrokerSession(bridge, "me")
+            session.subscribe("size", lambda got: session.publish(got.reply, b"%d" % len(got.data)))
+            nursery.start_soon(receive)
+            assert (await session.request("size", bytes(58_000))).data == b"58000"
+            nursery.cancel_scope.cancel()
 
 
 @needs_broker

@@ -150,6 +150,16 @@ DATA = random.Random(1).randbytes(200_000)
 OF_DATA = replace(ORDER, digest=hashlib.sha256(DATA).digest(), size=len(DATA))
 
 
+async def test_request_is_not_repeated_while_it_is_in_transit(autojump_clock):
+    asked_at = []
+    fetcher = PackageFetcher(
+        lambda *_: asked_at.append(trio.current_time()), lambda *_: trio.current_time() < 200
+    )
+    with trio.move_on_after(201):
+        await fetcher._window(b"ann", OF_DATA, 0)
+    assert asked_at == [0, 200]
+
+
 async def test_interrupted_fetch_resumes_without_resending(tmp_path, mock_clock):
     data = DATA * 21  # three windows
     order = replace(ORDER, digest=hashlib.sha256(data).digest(), size=len(data))
