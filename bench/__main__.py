@@ -36,6 +36,7 @@ from bench import (
     reminders,
     remote_model,
     scale,
+    slow_links,
     steady,
     streams,
     table,
@@ -75,6 +76,7 @@ def _parser() -> argparse.ArgumentParser:
 def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
     return (
         *distance.promises(options.long),
+        *slow_links.promises(options.long),
         *streams.promises(options.long),
         *anywhere.promises(options.long),
         *remote_model.PROMISES,
