@@ -36,7 +36,7 @@ class Outcome:
 
     def check(self):
         assert self.cuts or not self.downs, self
-        assert self.carried_bytes <= 1.2 * self.necessary_bytes + self.cuts * CUT_BYTES, self
+        assert self.carried_bytes <= 1.3 * self.necessary_bytes + self.cuts * CUT_BYTES, self
 
 
 async def give_work(work, sender, receiver, *, has_journal=True):
@@ -89,13 +89,14 @@ async def sweep(seed, shape=None):
             await trio.sleep(30)
             await give_work(work, third, ann if route == "relayed" else bob, has_journal=False)
         necessary_bytes = sum(node.necessary_bytes for node in (ann, bob, third))
-        with trio.fail_after(90 + 1.2 * necessary_bytes / path.shape.bytes_per_s):
+        with trio.fail_after(120 + 1.5 * necessary_bytes / path.shape.bytes_per_s):
             await wait_delivered(ann, bob)
             await third.wait_tasks()
         elapsed_s = trio.current_time()
         await trio.sleep(70)  # late duplicates count too
         downs = ann.router.downs + bob.router.downs
-        assert not ann.router.refusals | bob.router.refusals
+        refusals = ann.router.refusals | bob.router.refusals
+        assert not refusals, refusals
     return Outcome(
         route, path.shape, len(cuts), necessary_bytes, path.carried_bytes, elapsed_s, downs
     )

@@ -11,6 +11,7 @@ The chunks that have arrived are stored, and the next attempt continues after th
 Spec: docs/spec/blobs.md.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
@@ -180,10 +181,9 @@ class BlobExchange:
                 for upload in uploads:
                     if (number := self.store.find(task_id, upload.cid)) is None:
                         await self._fetch(peer, fetches, upload)
-                    # Fetched on an earlier attempt. Pin it, so that the next blob cannot evict it.
-                    else:
+                    else:  # fetched on an earlier attempt
                         upload.number = number
-                        self.store.keep(number)
+                    self.store.keep(upload.number, for_s=math.inf)  # or the next one could evict it
             except PortRefused as refused:
                 # A full store is temporary, so wait for the retransmission. After a permanent
                 # refusal, deliver the envelope without the blob.
@@ -205,6 +205,7 @@ class BlobExchange:
         offsets = iter(range(upload.offset, upload.size, PIECE_BYTES))
         window = WINDOW if self.has_windows(peer) else 1
         while left := upload.size - upload.offset:
+            self.store.keep(upload.number, for_s=math.inf)  # the link decides how long to wait
             await settle()
             new = [
                 BlobPiece(upload.holder, upload.cid, offset)

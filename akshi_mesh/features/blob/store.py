@@ -289,9 +289,9 @@ class BlobStore:
         """Return whether a blob is temporarily protected from deletion, as during its upload."""
         return number in self._fresh and self._fresh[number] > trio.current_time()
 
-    def keep(self, number: int) -> None:
-        """Protect a blob from deletion for FRESH_S seconds, even if no task refers to it."""
-        self._fresh[number] = trio.current_time() + FRESH_S
+    def keep(self, number: int, *, for_s: float = FRESH_S) -> None:
+        """Protect a blob from deletion for `for_s` seconds, even if no task refers to it."""
+        self._fresh[number] = trio.current_time() + for_s
         self._evictable.discard(number)
 
     def release(self, number: int) -> None:

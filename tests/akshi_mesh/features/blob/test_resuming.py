@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+import trio
 
 from akshi_mesh.features.blob import store
 from identity.blobs import PIECE_BYTES
@@ -63,3 +64,15 @@ async def test_chunks_do_not_stay_forever(cause, monkeypatch):
     else:
         await blobs.erase(b"", TASK)
     assert (await resumed(blobs)).offset == 0
+
+
+async def test_chunk_may_be_in_transit_for_longer_than_an_upload_lasts(nursery, autojump_clock):
+    world = World()
+    world.exchange.is_in_transit = lambda *_: trio.current_time() < 2 * store.FRESH_S
+    await nursery.start(world.exchange.run)
+    world.served = None
+    world.offer()
+    await trio.sleep(1)
+    world.served = DATA
+    await trio.sleep(3 * store.FRESH_S)
+    assert world.store.find(TASK, CID) is not None
