@@ -4,6 +4,8 @@ The empty node runs in this process and the peer in another. Timing runs from li
 until the last entry is readable. It includes the exchange of names and digests, all requests and
 commits, and the verification of every signature, entry and root.
 
+The sizes of the entries and the lengths of their batches come from `testnet.workload`.
+
 The CPU time of the receiver's event loop is compared with the minimum work per entry: one SHA-256
 hash and one SQLite insert. Search indexing happens later in a thread and is not counted.
 """
@@ -11,6 +13,8 @@ hash and one SQLite insert. Search indexing happens later in a thread and is not
 import hashlib
 import secrets
 import time
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from pathlib import Path
 
 import apsw
@@ -29,17 +33,18 @@ from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 from testnet.processes import NodeProcess, mesh_journal
+from testnet.workload import Workload
 
 ENTRIES = 20_000
 TEXT = "x" * 100
 ENTRY_BYTES = 100  # Size of an entry without its text.
 CATCH_UP_S = 120.0  # Timeout.
-ENTRIES_PER_COMMIT = 256  # The number of entries in one sync message.
+ENTRIES_PER_COMMIT = 256  # The most entries in one sync message.
 JOURNAL = "notes"
 ALLOW = (f"journal:{JOURNAL}",)
 
 
-class _Everything:
+class OpenPolicy:
     """A journal policy that shares and accepts everything."""
 
     def mesh_journals(self) -> list[str]:
@@ -53,6 +58,16 @@ class _Everything:
 
     def sponsor_of(self, peer: bytes) -> bytes:
         return peer
+
+
+def varied_batches(count: int) -> list[list[str]]:
+    """Return `count` texts of varied sizes, in batches of varied lengths."""
+    workload = Workload(seed=1)
+    batches = []
+    while count:
+        batches.append(workload.batch()[:count])
+        count -= len(batches[-1])
+    return batches
 
 
 def _measure_rate() -> Sample:
@@ -71,7 +86,8 @@ def _store_plainly(path: Path) -> float:
     """Return the baseline: the CPU seconds to hash `ENTRIES` entries and insert them into
     SQLite.
     """
-    entries = [secrets.token_bytes(len(TEXT) + ENTRY_BYTES) for _ in range(ENTRIES)]
+    texts = chain.from_iterable(varied_batches(ENTRIES))
+    entries = [secrets.token_bytes(len(text) + ENTRY_BYTES) for text in texts]
     connection = apsw.Connection(str(path / f"{secrets.token_hex(4)}.db"))
     connection.execute("PRAGMA journal_mode = WAL").fetchall()
     connection.execute("PRAGMA synchronous = OFF")
@@ -95,7 +111,7 @@ def _catch_up(path: Path) -> tuple[float, float]:
     """Return the wall-clock and CPU seconds that an empty node needs to fetch a peer's journal."""
     here = NodeProcess.create("a", path / "a", mesh_journal(JOURNAL))
     there = NodeProcess.create("b", path / "b", mesh_journal(JOURNAL))
-    write_entries(there, ENTRIES)
+    write_batches(there, varied_batches(ENTRIES))
     there.launch()
     try:
         there.wait_ready()
@@ -106,6 +122,11 @@ def _catch_up(path: Path) -> tuple[float, float]:
 
 def write_entries(node: NodeProcess, count: int, text: str = TEXT) -> None:
     """Write a journal of `count` entries into the home of a node that is not running."""
+    write_batches(node, [[text] * count])
+
+
+def write_batches(node: NodeProcess, batches: Iterable[Sequence[str]]) -> None:
+    """Write a journal into the home of a node that is not running, and sign after each batch."""
     key = load_node_key(node.home.path)
     author = Author(key, network=NETWORK, nonce=lambda: secrets.token_bytes(16))
     now = Moment(0.0, time.time_ns() // 1_000_000)
@@ -116,16 +137,16 @@ def write_entries(node: NodeProcess, count: int, text: str = TEXT) -> None:
             me=key.public_key,
             network=NETWORK,
             run=secrets.token_bytes(16),
-            policy=_Everything(),
+            policy=OpenPolicy(),
             authors={key.public_key: author}.get,
             random=secrets.SystemRandom(),
             now=now,
         )
-        for _ in range(count):
-            engine.append(
-                JOURNAL, key.public_key, tag="n", text=text, originator=str(key.did), now=now
+        for texts in batches:
+            engine.append_batch(
+                JOURNAL, key.public_key, tag="n", texts=texts, originator=str(key.did), now=now
             )
-        engine.flush(now)
+            engine.flush(now)
     database.close()
 
 

@@ -4,6 +4,8 @@ Both systems get the same texts of 200 bytes, whose words follow Zipf's law. Eac
 receiver is its own process, and they talk over a loopback TCP socket. CPU time covers all threads
 of a process. For Akshi's appends it also covers the API client, which Hypercore does not need.
 Progress is read from the nodes' files, so that polling costs the nodes nothing.
+
+Catching up is also measured with the varied sizes and batch lengths of `testnet.workload`.
 """
 
 import json
@@ -14,6 +16,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import cache, partial
 from itertools import accumulate
 from pathlib import Path
@@ -21,6 +24,7 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.trust import operations as trust
+from bench.catch_up import varied_batches, write_batches
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import cpu_s, temporary_directory
 from bench.node_commands import pid_of
@@ -30,6 +34,7 @@ from sync.storage.database import Database
 from testnet.processes import NodeProcess, running_nodes, wait_for
 
 ENTRIES: Final = 100_000
+VARIED_ENTRIES: Final = 30_000  # about 65 MB
 APPENDED_SHARE: Final = 0.2  # of the entries, for the measurement of appends
 BATCH: Final = 100
 TEXT_BYTES: Final = 200
@@ -43,7 +48,7 @@ HYPERCORE: Final = ENVIRONMENTS / "hypercore"
 PEER: Final = (str(HYPERCORE / "node/bin/node"), str(ROOT / "bench/peers/hypercore/peer.js"))
 # For each key: the unit, the required ratio and the goal.
 TARGETS: Final = {
-    "catch_up_vs_hypercore": ("µs", 0.4, 0.15),
+    "catch_up_vs_hypercore": ("µs", 0.2, 0.1),
     "indexed_catch_up_vs_hypercore": ("µs", 3.2, 1.0),
     "append_vs_hypercore": ("µs", 3.0, 1.0),
     "indexed_append_vs_hypercore": ("µs", NO_GOAL, NO_GOAL),
@@ -65,12 +70,29 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     def median(key: str) -> Sample:
         return sorted((run[key] for run in runs()), key=lambda sample: sample.ratio)[rounds // 2]
 
-    return [Promise(key, *target, partial(median, key)) for key, target in TARGETS.items()]
+    varied = Promise(
+        "varied_catch_up_vs_hypercore",
+        *TARGETS["catch_up_vs_hypercore"],
+        partial(_run_varied, round(VARIED_ENTRIES * scale)),
+    )
+    uniform = [Promise(key, *target, partial(median, key)) for key, target in TARGETS.items()]
+    return [*uniform, replace(varied, measure=partial(varied.median, rounds))]
+
+
+def _run_varied(count: int) -> Sample:
+    """Return both receivers' µs per entry of varied size, without a search index."""
+    batches = varied_batches(count)
+    with temporary_directory() as path:
+        hypercore = _hypercore(path, [text for batch in batches for text in batch], count)
+        writer = NodeProcess.create("writer", path / "writer", NO_INDEX)
+        receiver = NodeProcess.create("receiver", path / "receiver", "")
+        write_batches(writer, batches)
+        with running_nodes([writer], listen=LISTEN):
+            return Sample(_catch_up_us(writer, receiver, count, index=False), hypercore.catch_up_us)
 
 
 def _run(count: int) -> dict[str, Sample]:
     """Run both systems once, and return the costs per entry."""
-    subprocess.run(["make", "--silent", "hypercore"], cwd=ROOT, check=True, stdout=sys.stderr)
     texts = _texts(count)
     timed_appends = round(count * APPENDED_SHARE)
     with temporary_directory() as path:
@@ -121,6 +143,7 @@ def _texts(count: int) -> list[str]:
 
 
 def _hypercore(path: Path, texts: Sequence[str], timed_appends: int) -> _EntryCosts:
+    subprocess.run(["make", "--silent", "hypercore"], cwd=ROOT, check=True, stdout=sys.stderr)
     (path / "texts").write_text("\n".join(texts))
     write = [*PEER, "write", str(path / "core"), str(path / "texts"), str(timed_appends)]
     pipe = subprocess.PIPE

@@ -41,6 +41,7 @@ from sync.journal.messages import (
     Row,
 )
 from sync.journal.progress import Backlog, PeerProgress
+from sync.journal.old_peers import nears_old_limits
 from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
 from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import (
@@ -323,6 +324,9 @@ class JournalEngine(JournalWriter):
                 link.has_filled = True  # so that the skipped gaps get their turn
                 effects += self._ask_for_holes(link)
         return effects
+    def nears_old_limits(self, peer: bytes) -> bool:
+        """Return whether `peer` would soon refuse this node's logs if it ran release 0.8."""
+        return nears_old_limits(self.store, self._sharing, peer)
 
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""
