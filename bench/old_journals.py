@@ -38,14 +38,16 @@ class _Costs(NamedTuple):
     restart_bytes: int
 
 
-class _Replica:
+class Replica:
+    """The key and the journal tables of a node."""
+
     def __init__(self, key: SigningKey, database: Database) -> None:
         self.id = key.public_key
         self.database = database
         self._random = random.Random(self.id)
         self._author = Author(key, network=NETWORK, nonce=lambda: self._random.randbytes(16))
 
-    def write_in_new_run(self, hour: int) -> None:
+    def write_in_new_run(self, hour: int, *, journal: str = JOURNAL) -> None:
         now = Moment(0.0, START_MS + hour * HOUR_MS)
         with self.database.transaction():
             writer = JournalWriter(
@@ -56,7 +58,7 @@ class _Replica:
                 now=now,
                 quota_mb=1,
             )
-            writer.append(JOURNAL, self.id, tag="n", text=TEXT, originator="station", now=now)
+            writer.append(journal, self.id, tag="n", text=TEXT, originator="station", now=now)
             list(writer.seal(now))
 
     def start(self, now: Moment) -> JournalEngine:
@@ -72,7 +74,7 @@ class _Replica:
         )
 
 
-def _sync(station: _Replica, base: _Replica, entries: int) -> tuple[float, int]:
+def _sync(station: Replica, base: Replica, entries: int) -> tuple[float, int]:
     """Start and link both replicas. Return the CPU seconds and bytes until they fall silent."""
     now = Moment(0.0, START_MS + entries * HOUR_MS)
     engines = {replica.id: replica.start(now) for replica in (station, base)}
@@ -104,7 +106,7 @@ def _sync(station: _Replica, base: _Replica, entries: int) -> tuple[float, int]:
 @cache
 def _costs(logs: int) -> _Costs:
     station, base = (
-        _Replica(key, Database.open(MEMORY, schemas=JOURNALS_SCHEMA)) for key in Workload(1).keys(2)
+        Replica(key, Database.open(MEMORY, schemas=JOURNALS_SCHEMA)) for key in Workload(1).keys(2)
     )
     for hour in range(logs):
         station.write_in_new_run(hour)

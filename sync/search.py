@@ -38,6 +38,8 @@ from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 FORMAT: Final = 1  # each index format has its own file name
 RESULTS_MAX: Final = 200
 WORDS_MAX: Final = 32  # per query; the rest are ignored
+_THOUSAND_LOGS_S: Final = 0.04  # several times as long as it takes to list them
+_EXTRA_S_MAX: Final = 2.0
 _SLICE: Final = 128  # entries removed per commit
 # Entries added per commit. IDs are random, so a commit rewrites about one page for each of them,
 # until a commit has more entries than the table has pages.
@@ -144,7 +146,7 @@ class SearchIndex:
     def catch_up(
         self, source: Database, *, budget_s: float, first: str = "", embeds: bool = True
     ) -> bool:
-        """Add new journal entries from the database `source` to the index, for at most `budget_s`.
+        """Add new journal entries from the database `source` to the index, for about `budget_s`.
 
         The journal named `first` is indexed first. If `embeds` is false, no embeddings are
         computed.
@@ -201,6 +203,8 @@ class SearchIndex:
             " JOIN journal_names n ON n.id = l.journal ORDER BY n.name <> ?, l.id",
             (first,),
         )
+        # Listing thousands of logs uses up a short budget, and each call would then index only one.
+        until_s += min(len(rows) // 1_000 * _THOUSAND_LOGS_S, _EXTRA_S_MAX)
         if any(log in self._logs and self._logs[log].key != key for log, key, *_ in rows):
             self._reset()  # the index belongs to another database
             return False

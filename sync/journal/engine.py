@@ -40,8 +40,8 @@ from sync.journal.messages import (
     Received,
     Row,
 )
-from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.old_peers import nears_old_limits
+from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.quota import QUOTA_MB_DEFAULT, Full, NodeQuotas
 from sync.journal.ranges import RangeSearch
 from sync.journal.receiver import (
@@ -176,7 +176,7 @@ class JournalEngine(JournalWriter):
             if link.reconcile_at <= now.mono_s:
                 link.reconcile_at = self._next_reconcile(now)
                 link.renew_budget(now.mono_s)
-                effects += self._ranges.retry(link, now)
+                effects += self._ranges.retry(link, now, self._wants.is_in_transit)
                 if link.names_owed and link.theirs is not None:
                     effects += self._on_names(link, tuple(link.theirs))
                 elif link.theirs is None:
@@ -324,6 +324,7 @@ class JournalEngine(JournalWriter):
                 link.has_filled = True  # so that the skipped gaps get their turn
                 effects += self._ask_for_holes(link)
         return effects
+
     def nears_old_limits(self, peer: bytes) -> bool:
         """Return whether `peer` would soon refuse this node's logs if it ran release 0.8."""
         return nears_old_limits(self.store, self._sharing, peer)
@@ -705,11 +706,14 @@ class JournalEngine(JournalWriter):
 
     def _next_holes(self, link: JournalLink, count: int) -> list[Effect]:
         effects: list[Effect] = []
-        for number, key, start in self.store.holes_to_fill(link.asked_holes, count):
-            link.asked_holes = number
+        holes = self.store.holes_to_fill(link.asked_holes, count)
+        # Also pass the gaps that retention has made, of which there can be one in every log.
+        link.asked_holes = holes[-1][0] if len(holes) == count else self.store.last_hole_id()
+        for _, key, start in holes:
             log = self.store.log(key)
             if log is not None and self._sharing.is_shared(link, log.name):
-                effects.append(link.send_effect(messages.Want(key, start)))
+                want = messages.Want(key, start, fills_hole=link.reads_ranges)
+                effects.append(link.send_effect(want))
         return effects
 
     def _fill_hole(self, link: JournalLink, message: messages.Entries) -> list[Effect]:

@@ -30,13 +30,12 @@ from sync.journal.messages import (
 )
 from sync.journal.sharing import LOOK_ROWS, JournalLink, Sharing
 from sync.journal.summaries import Summary
-from sync.messages import Randomness
+from sync.messages import InTransit, Randomness
 
 FEW_ROWS: Final = 32  # listing this many takes 1 KB, and saves a round trip
 OPEN_MAX: Final = 4  # unanswered requests per peer
 QUEUED_LOGS_MAX: Final = 64  # the search pauses while this many logs are wanted from the peer
-RETRY_S: Final = 8.0  # without any reply; it doubles each time, since the link may just be slow
-RETRY_S_MAX: Final = 128.0
+RETRY_S: Final = 5.0  # without any reply
 # One peer can make this node examine this many rows per budget period, plus SCANS_MAX times all
 # rows. A search scans the rows once per level, and both sides search.
 EXAMINED_MAX: Final = 65_536
@@ -70,7 +69,6 @@ class _Search:
     pending: list[IdRange] = field(default_factory=lambda: [IdRange(0, 0)])
     asked: dict[bytes, AskRange] = field(default_factory=dict)  # by salt
     active_at: float = 0.0  # the time of the last request or reply
-    retry_s: float = RETRY_S
 
 
 class RangeSearch:
@@ -109,13 +107,14 @@ class RangeSearch:
                 effects.append(link.send_effect(request))
         return effects
 
-    def retry(self, link: JournalLink, now: Moment) -> list[Effect]:
+    def retry(self, link: JournalLink, now: Moment, is_in_transit: InTransit) -> list[Effect]:
         """Repeat the open requests on `link` if none has been answered for a while."""
         search = self._searches.get(link.peer)
-        if search is None or not search.asked or now.mono_s < search.active_at + search.retry_s:
+        if search is None or not search.asked or now.mono_s < search.active_at + RETRY_S:
+            return []
+        if is_in_transit(link.peer, search.active_at):
             return []
         search.active_at = now.mono_s
-        search.retry_s = min(2 * search.retry_s, RETRY_S_MAX)
         return [link.send_effect(request) for request in search.asked.values()]
 
     def on_request(self, link: JournalLink, request: AskRange) -> list[Effect]:
@@ -140,7 +139,6 @@ class RangeSearch:
         if search is None or reply.salt not in search.asked:
             return []
         search.active_at = now.mono_s
-        search.retry_s = RETRY_S
         ids = _range_of(search.asked.pop(reply.salt))
         mine = self._examine(link, ids)
         differing: list[Row] = []

@@ -30,6 +30,7 @@ from sync.merkle import Frontier, leaf_hash, peak_ranges, root, split
 from sync.sql import SqlConnection
 
 SUBTREE: Final = 256  # leaves covered by one stored hash
+_OLDEST_MAX: Final = 256  # as many entries as retention removes at a time
 _ROWS_A_STATEMENT: Final = 64
 
 JOURNALS_SCHEMA: Final = (
@@ -69,6 +70,7 @@ JOURNALS_SCHEMA: Final = (
     "CREATE INDEX IF NOT EXISTS journal_holes_log ON journal_holes (log, start)",
     "CREATE INDEX IF NOT EXISTS journal_logs_author ON journal_logs (author, journal)",
     "CREATE INDEX IF NOT EXISTS journal_logs_epoch ON journal_logs (author, epoch, journal)",
+    "CREATE INDEX IF NOT EXISTS journal_logs_latest ON journal_logs (journal, author, last_time)",
     "CREATE INDEX IF NOT EXISTS journal_logs_run ON journal_logs (run, author, journal)"
     " WHERE run IS NOT NULL",
     # The merged view is ordered by (time, author, epoch, seq). Equal times are rare, so the index
@@ -244,6 +246,10 @@ _HELD_BYTES = (
     "SELECT total(total_bytes - removed_bytes + (size - missing) * ?) FROM journal_logs WHERE"
 )
 _NUMBER = "(SELECT id FROM journal_names WHERE name = ?)"
+_OPEN_FORKS = (
+    "SELECT l.previous_epoch, l.journal FROM journal_forks f CROSS JOIN journal_logs l"
+    f" ON l.id = f.log WHERE f.author = ? AND NOT f.accepted AND l.journal = {_NUMBER}"
+)
 _STAGED = "SELECT journal, author, nonce, originator, tag, text FROM journal_staged WHERE task = ?"
 
 
@@ -395,10 +401,13 @@ class JournalStore:
             " last_time = max(last_time, ?) WHERE id = ?",
             (size, bytes(batch.frontier), batch.frontier.root, total, last, log.row),
         )
-        if self._db.value("SELECT 1 FROM journal_forks WHERE author = ?", (log.name.author,)):
+        if log.frozen_at is not None:
             self._show(log.name.journal, log.name.author)
-        else:
+        elif log.visible or not self._db.row(_OPEN_FORKS, (log.name.author, log.name.journal)):
             self._db.execute("UPDATE journal_logs SET visible = size WHERE id = ?", (log.row,))
+        elif log.size == log.whole_from and self._precedes_fork(log.name):
+            # `_show` reads all of the author's logs, so only call it if its result can change.
+            self._show(log.name.journal, log.name.author)
         return self._written(log.id)
 
     def _insert(self, log: Log, batch: Batch) -> None:
@@ -572,6 +581,9 @@ class JournalStore:
             (after, limit),
         )
 
+    def last_hole_id(self) -> int:
+        return int(self._db.value("SELECT coalesce(max(id), 0) FROM journal_holes"))
+
     def skip(self, log: Log, base: Frontier, *, is_removed: bool = False) -> Log:
         """Advance a log to `base.size` entries, recording the skipped entries as a gap.
 
@@ -655,7 +667,7 @@ class JournalStore:
 
         New gaps get higher IDs, so that they are requested from every peer.
         """
-        last = self._db.value("SELECT coalesce(max(id), 0) FROM journal_holes")
+        last = self.last_hole_id()
         for hole in old:
             sql = "DELETE FROM journal_holes WHERE log = ? AND start = ?"
             self._db.execute(sql, (log.row, hole.start))
@@ -671,16 +683,28 @@ class JournalStore:
     def logs_starting_outside(
         self, journal: str, first: int, last: int, *, if_synced: bool = False
     ) -> Iterator[Log]:
-        """Yield the journal's logs whose first entry has a timestamp outside `first` to `last`."""
-        for (key,) in self._db.rows(
-            f"SELECT key FROM journal_logs l WHERE journal = {_NUMBER} AND size > missing AND"
-            " NOT (? AND coalesce(unsynced_from, size) <= removed) AND"
-            " (SELECT time FROM journal_entries WHERE log = l.id ORDER BY seq LIMIT 1)"
-            " NOT BETWEEN ? AND ?",
-            (journal, if_synced, first, last),
-        ):
-            if (log := self.log(key)) is not None:
-                yield log
+        """Yield the journal's logs whose first entry has a timestamp outside `first` to `last`.
+
+        Logs without any entry before `first` may be omitted. Those with the oldest entries come
+        first, so that the caller rarely needs the scan of all logs that follows.
+        """
+        oldest = self._db.rows(
+            f"SELECT log FROM journal_entries WHERE journal = {_NUMBER} AND time < ?"
+            " ORDER BY time LIMIT ?",
+            (journal, first, _OLDEST_MAX),
+        )
+        rows = ",".join({str(row) for (row,) in oldest})
+        for operator in ("IN", "NOT IN") if len(oldest) == _OLDEST_MAX else ("IN",):
+            for (key,) in self._db.rows(
+                f"SELECT key FROM journal_logs l WHERE journal = {_NUMBER} AND size > missing AND"
+                f" id {operator} (SELECT value FROM json_each(?)) AND"
+                " NOT (? AND coalesce(unsynced_from, size) <= removed) AND"
+                " (SELECT time FROM journal_entries WHERE log = l.id ORDER BY seq LIMIT 1)"
+                " NOT BETWEEN ? AND ?",
+                (journal, f"[{rows}]", if_synced, first, last),
+            ):
+                if (log := self.log(key)) is not None:
+                    yield log
 
     def first_times(self, log: Log, limit: int) -> list[tuple[int, int]]:
         """Return (sequence number, time) for a log's first stored entries."""
@@ -795,6 +819,15 @@ class JournalStore:
             (author,),
         ):
             self._show(journal, author)
+
+    def _precedes_fork(self, name: LogName) -> bool:
+        """Return whether a log is a direct or indirect predecessor of one with an open fork."""
+        sql = (
+            f"WITH RECURSIVE chain (epoch, journal) AS ({_OPEN_FORKS} UNION"
+            " SELECT l.previous_epoch, l.journal FROM chain CROSS JOIN journal_logs l"
+            " USING (epoch, journal) WHERE l.author = ?1) SELECT 1 FROM chain WHERE epoch = ?3"
+        )
+        return self._db.row(sql, (name.author, name.journal, name.epoch)) is not None
 
     def _show(self, journal: str, author: bytes) -> None:
         """Recompute which of `author`'s entries in `journal` are visible after a fork.

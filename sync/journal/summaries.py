@@ -134,6 +134,7 @@ class LogTable:
         self.whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
         for log_id, state in store.watch_states():
             self._add(log_id, state)
+        self.summary(self.sources())  # build the usual buckets before the node serves anyone
 
     def refresh(self, *, beyond: int = 0) -> None:
         """Reload the logs that have changed, if there are more than `beyond`."""

@@ -13,7 +13,7 @@ from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
 READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for more
-AHEAD_MAX: Final = 10_000  # future-dated entries that `shown` examines; takes a few ms
+AHEAD_MAX: Final = 10_000  # future-dated entries that `not_due` examines; takes a few ms
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 
 
@@ -277,7 +277,8 @@ class JournalView:
         """Return the counts of (entries removed locally, entries not received from any peer)."""
         ((removed, lacking),) = self._db.rows(
             "SELECT coalesce(sum(removed), 0), coalesce(sum(missing - removed), 0)"
-            " FROM journal_logs WHERE journal = (SELECT id FROM journal_names WHERE name = ?)",
+            " FROM journal_logs WHERE missing"
+            " AND journal = (SELECT id FROM journal_names WHERE name = ?)",
             (journal,),
         )
         return removed, lacking
@@ -292,28 +293,35 @@ class JournalView:
         )
         return {author for (author,) in rows}
 
-    def shown(self, journal: str, *, besides: bytes, now_ms: int) -> dict[bytes, int]:
-        """Map each log ID in `journal` to its number of visible entries.
+    def sizes(self, journal: str, *, after: bytes) -> dict[bytes, int]:
+        """Map the IDs of the journal's next `READ_MAX` logs after the ID `after` to their sizes."""
+        sql = (  # the plus sign makes SQLite use the index of IDs
+            "SELECT key, size FROM journal_logs WHERE key > ?"
+            " AND +journal = (SELECT id FROM journal_names WHERE name = ?) ORDER BY key LIMIT ?"
+        )
+        return dict(self._db.rows(sql, (after, journal, READ_MAX)))
 
-        Logs by the author `besides` are omitted. Entries that this node has since removed are still
-        counted. Entries dated in the future are subtracted, up to `AHEAD_MAX` of them to bound the
-        work.
+    def not_due(self, journal: str, *, now_ms: int) -> dict[bytes, int]:
+        """Map log IDs to their number of entries that are hidden only for being in the future.
+
+        At most `AHEAD_MAX` entries are counted, to bound the work.
         """
-        ahead: dict[int, int] = dict(
+        return dict(
             self._db.rows(
-                "SELECT a.log, count(*) FROM (SELECT log, seq FROM journal_entries"
+                "SELECT l.key, count(*) FROM (SELECT log, seq FROM journal_entries"
                 " WHERE journal = (SELECT id FROM journal_names WHERE name = ?) AND time > ?"
                 " ORDER BY time LIMIT ?) a"
                 " JOIN journal_logs l ON l.id = a.log WHERE a.seq < l.visible GROUP BY a.log",
                 (journal, due_until(now_ms), AHEAD_MAX),
             )
         )
-        logs = self._db.rows(
-            "SELECT id, key, visible - missing + removed FROM journal_logs WHERE author <> ?"
-            " AND journal = (SELECT id FROM journal_names WHERE name = ?)",
-            (besides, journal),
+
+    def log_count(self, journal: str) -> int:
+        sql = (
+            "SELECT count(*) FROM journal_logs"
+            " WHERE journal = (SELECT id FROM journal_names WHERE name = ?)"
         )
-        return {key: visible - ahead.get(log, 0) for log, key, visible in logs}
+        return int(self._db.value(sql, (journal,)))
 
     def why(self, places: Iterable[tuple[int, int]], *, now_ms: int) -> list[dict[str, object]]:
         """Return diagnostic details about journal entries, including hidden entries.

@@ -178,7 +178,10 @@ class JournalTrimmer:
 
     async def drop(self, journal: str) -> int:
         """Remove all current entries of `journal`, and return how many there were."""
-        sizes = {info.log: info.size for info in self.view.logs(journal)}
+        sizes: dict[bytes, int] = {}
+        while page := self.view.sizes(journal, after=next(reversed(sizes), b"")):
+            sizes |= page
+            await trio.lowlevel.checkpoint()
         total = 0
 
         def drop_batch() -> int:

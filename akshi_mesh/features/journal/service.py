@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final, Literal
 
 import trio
@@ -565,6 +566,20 @@ def quota_warnings(
         )
 
 
+def _old_peer_warnings(node: "NodeContext") -> Iterator[str]:
+    """Yield a warning for each peer whose release will soon refuse this node's new logs."""
+    mesh = node.mesh
+    peers = {*(entry.public_key for entry in node.trust.store), *mesh.journals.announced()}
+    older = (peer for peer in sorted(peers) if mesh.support.lacks(peer, Feature.JOURNAL_RANGES))
+    for peer in islice(filter(mesh.journals.nears_old_limits, older), SHOWN_MAX):
+        name = node.name_of(peer)
+        yield (
+            f"{name} runs release {mesh.support.release_of(peer)}, which refuses journal entries "
+            "after 4,096 runs of an author or 16,384 logs of a node, and this node is near or past "
+            f"that limit; upgrade {name}"
+        )
+
+
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     from akshi_mesh.features.journal.erasing import JournalErasure
     from akshi_mesh.features.journal.gaps import JournalGaps
@@ -599,7 +614,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
     node.hooks.journal_gaps.fill(gaps.with_peer)
-    node.warnings.append(gaps.status_lines)
+    node.warnings += gaps.status_lines, partial(_old_peer_warnings, node)
     reload = partial(node.call, node_operations.reload)
     service: JournalService = JournalService(
         node.database,

@@ -10,6 +10,7 @@ A journal trigger tracks the number of visible entries in each log. A late entry
 other, regardless of its timestamp.
 """
 
+import json
 import math
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -47,7 +48,7 @@ CREATE TABLE IF NOT EXISTS schedule_entries (
 JOURNAL_PAUSE_S: Final = 10.0
 # The delay per log after a poll that found nothing, about 100 times the cost of reading one. It is
 # needed because an author can add any number of hidden entries.
-LOG_PAUSE_S: Final = 0.001
+LOG_PAUSE_S: Final = 0.0002
 RECENT_TASKS_MAX: Final = 16  # per schedule; more than can start between two notification polls
 
 
@@ -144,7 +145,8 @@ class ConfiguredSchedules:
             return paused_s
         by_log = self._new_entries(schedule_id)
         if not any(by_log.values()):
-            self._paused_until_s[schedule_id] = now_s + len(by_log) * LOG_PAUSE_S
+            logs = self._view.log_count(self.schedules[schedule_id].on_journal or "")
+            self._paused_until_s[schedule_id] = now_s + logs * LOG_PAUSE_S
             return math.inf
         if not self.runs.is_open(state.task):
             run = self._run_of(schedule_id, by_log)
@@ -199,23 +201,24 @@ class ConfiguredSchedules:
         journal = self.schedules[schedule_id].on_journal
         if journal is None:
             return {}
-        shown = self._view.shown(
-            journal, besides=self.author_of(agent_of(schedule_id)), now_ms=self.runs.clock().wall_ms
+        not_due = self._view.not_due(journal, now_ms=self.runs.clock().wall_ms)
+        # Removed entries still count. After a fork, a log may show fewer entries than before, and
+        # those are not counted again.
+        grown = self.database.rows(
+            "SELECT key, visible - missing + removed - coalesce(entries, 0) AS new"
+            " FROM journal_logs LEFT JOIN schedule_entries ON agent = ? AND log = key"
+            " WHERE author <> ? AND journal = (SELECT id FROM journal_names WHERE name = ?)"
+            " AND new > 0",
+            (schedule_id, self.author_of(agent_of(schedule_id)), journal),
         )
-        sql = "SELECT log, entries FROM schedule_entries WHERE agent = ?"
-        seen: dict[bytes, int] = dict(self.database.rows(sql, (schedule_id,)))
-        # A log may show fewer entries than before, after a fork; those are not counted again.
-        return {key: max(0, entries - seen.get(key, 0)) for key, entries in shown.items()}
+        return {key: max(0, new - not_due.get(key, 0)) for key, new in grown}
 
     def _mark_seen(self, schedule_id: str, new: Mapping[bytes, int]) -> None:
-        for key, count in new.items():
-            if count == 0:
-                continue
-            self.database.execute(
-                "INSERT INTO schedule_entries VALUES (?1, ?2, ?3)"
-                " ON CONFLICT (agent, log) DO UPDATE SET entries = entries + ?3",
-                (schedule_id, key, count),
-            )
+        self.database.execute(
+            "INSERT INTO schedule_entries SELECT ?, unhex(key), value FROM json_each(?) WHERE value"
+            " ON CONFLICT (agent, log) DO UPDATE SET entries = entries + excluded.entries",
+            (schedule_id, json.dumps({key.hex(): count for key, count in new.items()})),
+        )
 
     # --- rows -------------------------------------------------------------------------------------
 

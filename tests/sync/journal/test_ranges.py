@@ -96,6 +96,21 @@ def test_nodes_converge_despite_loss_a_fork_and_an_old_peer(
     assert not any(isinstance(effect, Misbehaved) for node in nodes for effect in node.effects)
 
 
+def test_open_fork_hides_only_later_logs_in_any_order_of_arrival() -> None:
+    mesh = Mesh(3)
+    author, clone, late = mesh.nodes
+    write_runs(mesh, author, 20)
+    mesh.now_s += 1
+    forked(mesh, common=1, ones=1, twos=1)
+    link(mesh, author, clone)
+    mesh.settle(30)
+    write_runs(mesh, author, 20)
+    link(mesh, author, late)
+    mesh.settle(30)
+    mesh.assert_converged()
+    assert len(late.texts(mesh.now)) == 21
+
+
 def test_peer_without_the_feature_gets_no_ranges() -> None:
     mesh = Mesh(2)
     for node in mesh.nodes:
@@ -155,3 +170,14 @@ def test_corrupt_range_message_is_rejected_or_has_one_encoding() -> None:
         body[dice.randrange(len(body))] = dice.randrange(256)
         with suppress(JournalError):
             assert encode(parse(bytes(body))) == body
+
+
+def test_peer_does_not_answer_for_holes_that_it_cannot_fill() -> None:
+    mesh = Mesh(2)
+    station, base = mesh.nodes
+    write_runs(mesh, station, 40)
+    remove_all(mesh, station)
+    link(mesh, station, base)
+    mesh.settle(30)
+    assert base.view.absent("notes") == (0, 40)
+    assert sum(isinstance(parse(body), messages.Entries) for _, _, body in mesh.sent) == 40

@@ -267,12 +267,13 @@ def test_hidden_entries_do_not_trigger_repeated_journal_scans(
     node.poll()
     looks = 0
 
-    def shown(*_: object, **__: object) -> dict[bytes, int]:
+    def not_due(*_: object, **__: object) -> dict[bytes, int]:
         nonlocal looks
         looks += 1
-        return dict.fromkeys((number.to_bytes(16) for number in range(16_384)), 0)
+        return {}
 
-    monkeypatch.setattr(node.configured, "_view", SimpleNamespace(shown=shown))
+    view = SimpleNamespace(not_due=not_due, log_count=lambda _: 60_000)
+    monkeypatch.setattr(node.configured, "_view", view)
     for _ in range(50):  # ten seconds
         node.poll()
         node.passes(0.2)
