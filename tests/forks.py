@@ -218,12 +218,14 @@ def load_node() -> None:
         import akshi_mesh.cli.passphrase
         import akshi_mesh.node
         import akshi_mesh.process.logs  # noqa: F401 - loaded for the forks
+    from sandbox.advisories.engine import installed_engine
     from sandbox.runtimes.python.source import shared_digest
     from sandbox.runtimes.wasm.code_cache import engine_id
 
-    # The first calls hash the Python runtime and list the installed packages.
+    # The first calls hash the Python runtime, list the installed packages and search the engine.
     shared_digest()
     engine_id()
+    installed_engine()
 
 
 def main() -> int:

@@ -117,7 +117,10 @@ class Terminal:
 
     @property
     def rows(self) -> list[str]:
-        return [row.rstrip() for row in self.screen.display[: self.screen.cursor.y + 1]]
+        # `screen.display` would measure the width of each of the 12,000 cells.
+        lines = (self.screen.buffer[y] for y in range(self.screen.cursor.y + 1))
+        columns = range(self.screen.columns)
+        return ["".join([line[x].data for x in columns]).rstrip() for line in lines]
 
     def see(self, text: str) -> None:
         """Wait until `text` is in a row below those that were seen or typed in."""
