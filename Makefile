@@ -92,8 +92,9 @@ test-all: $(DEV) ## run what `make test` leaves out: test-processes and test-sto
 
 # Each worker runs whole files, in an order that the seed determines: make test-unit SEED=7.
 # These tests are CPU-bound, so there is one worker per CPU.
+# AFTER_COVERAGE=1 leaves out the tests that `make coverage` has already run.
 test-unit: $(DEV) ## run the tests that start no process, and a dozen smoke tests with real nodes
-	$(PYTEST_ALL) -n $$(getconf _NPROCESSORS_ONLN)
+	$(PYTEST_ALL) -n $$(getconf _NPROCESSORS_ONLN) $(if $(AFTER_COVERAGE),--after-coverage)
 
 test-processes: $(DEV) ## run the tests that start a process or compute for many seconds
 	$(PYTEST_ALL) -n auto --slow processes --slow long

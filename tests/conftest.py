@@ -25,7 +25,7 @@ from trio.testing import MockClock
 from akshi_mesh.http.proxy import use_proxy
 from sandbox.pacing.rate import LoopShare
 from sandbox.worker import engine_library  # noqa: F401 - selects the engine before tests import it
-from tests import no_processes
+from tests import deciding, file_times, no_processes
 
 # These helpers hold checks that several test files share.
 pytest.register_assert_rewrite(
@@ -70,6 +70,7 @@ os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
 # The garbage collection threshold. With Python's 700, collections take a tenth of the run time.
 NEW_OBJECTS_MAX = 5_000
 SLOWEST_FILES = 20
+_SLOW_FILES = pytest.StashKey[dict[str, float]]()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -97,6 +98,8 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 def pytest_addoption(parser: pytest.Parser) -> None:
     about = "run the files and tests that are marked with this job, in place of all others"
     parser.addoption("--slow", metavar="JOB", action="append", help=about)
+    about = "leave out the tests that `make coverage` runs"
+    parser.addoption("--after-coverage", action="store_true", help=about)
 
 
 @cache
@@ -136,10 +139,42 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select the tests of this run, with the longest first so that no worker idles at the end."""
     items[:] = filter(is_asked_for, items)
+    if config.option.after_coverage:
+        covered = {deciding.ROOT / file for file in deciding.tests()}
+        items[:] = (
+            item
+            for item in items
+            if item.path not in covered or any(map(item.get_closest_marker, deciding.UNCOUNTED))
+        )
     items.sort(key=lambda item: not any(mark.kwargs for mark in item.iter_markers("slow")))
+    seconds = getattr(config, "workerinput", {}).get("slow_files", {})
+    items.sort(key=lambda item: -seconds.get(item.nodeid.partition("::")[0], 0))
+
+
+def _jobs_name(config: pytest.Config) -> str:
+    return "-".join(config.option.slow or ["unit"])
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """Give all workers the same times, because they must agree on the order of the tests."""
+    recorded = file_times.slow_files(_jobs_name(node.config))
+    node.workerinput["slow_files"] = node.config.stash.setdefault(_SLOW_FILES, recorded)
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Record the time of each file, if this run had whole jobs."""
+    config = session.config
+    has_paths = config.args_source is not pytest.Config.ArgsSource.TESTPATHS
+    is_selection = has_paths or config.option.keyword or config.option.markexpr
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if is_selection or reporter is None or hasattr(config, "workerinput"):
+        return
+    if seconds := file_times.seconds_by_file(chain.from_iterable(reporter.stats.values())):
+        file_times.save(_jobs_name(config), seconds)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -159,10 +194,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def _slowest_files(stats: dict[str, list[Any]]) -> Iterator[str]:
-    seconds = Counter()
-    for report in chain.from_iterable(stats.values()):
-        if isinstance(report, pytest.TestReport):
-            seconds[report.nodeid.partition("::")[0]] += report.duration
+    seconds = file_times.seconds_by_file(chain.from_iterable(stats.values()))
     if len(seconds) > SLOWEST_FILES:
         yield f"the slowest files, of {seconds.total():.0f} s in all:"
         yield from (f"{took:7.1f} s  {file}" for file, took in seconds.most_common(SLOWEST_FILES))

@@ -19,6 +19,10 @@ PATTERNS = (
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
     *(f"identity/{name}.py" for name in ("attestation", "membership")),
 )
+# Tests with these markers do not count. Even with a fixed seed, Hypothesis draws constants from the
+# loaded source code, so an unrelated change could alter which branches a property test takes.
+# Tests of the job `long` are slow when traced.
+UNCOUNTED = ("hypothesis", "job")
 
 
 def matching(pattern: str) -> list[str]:
@@ -59,10 +63,8 @@ def main() -> int:
         # Ignore the project's coverage configuration, which measures whole packages.
         options = [data, "--rcfile=/dev/null", f"--include={','.join(FILES)}"]
         run = [sys.executable, "-m", "coverage", "run", "--branch", *options]
-        # Property tests do not count. Even with a fixed seed, Hypothesis draws constants from the
-        # loaded source code, so an unrelated change could alter which branches they take.
-        # Tests of the job `long` do not count either, because they are slow when traced.
-        run += ["-m", "pytest", "-q", "-m", "not hypothesis and not job", *tests()]
+        counted = " and ".join(f"not {marker}" for marker in UNCOUNTED)
+        run += ["-m", "pytest", "-q", "-m", counted, *tests()]
         ended = subprocess.run(run, cwd=ROOT, check=False)
         if ended.returncode:
             return ended.returncode

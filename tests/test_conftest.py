@@ -4,11 +4,13 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from tests import conftest, file_times
 from tests.conftest import is_asked_for, job_of, jobs_in, pytest_terminal_summary
 from tests.forks import Fork
 
@@ -65,6 +67,39 @@ def test_the_slowest_files_are_named_first():
     stats = {"passed": [report(number) for number in range(50)], "warnings": [object()]}
     pytest_terminal_summary(SimpleNamespace(stats=stats, line=lines.append))
     assert (len(lines), lines[1], lines[-1]) == (21, "   73.0 s  24.py", "   35.0 s  5.py")
+
+
+def collected(file, *markers):
+    return SimpleNamespace(
+        nodeid=f"{file}::test",
+        path=Path(__file__).parents[1] / file,
+        get_closest_marker=markers.__contains__,
+        iter_markers=lambda _name: (),
+    )
+
+
+def test_fresh_clone_starts_with_the_files_that_were_slow(tmp_path, monkeypatch):
+    monkeypatch.setattr(conftest, "is_asked_for", lambda _item: True)
+    monkeypatch.setattr(file_times, "FOLDERS", (tmp_path / "build", tmp_path / "cache"))
+    assert file_times.slow_files("unit") == {}
+    file_times.save("unit", Counter({"quick": 2, "slow": 40, "slowest": 90}))
+    (tmp_path / "build/unit.txt").unlink()
+    option = SimpleNamespace(slow=None, after_coverage=False)
+    config = SimpleNamespace(option=option, stash=pytest.Stash(), workerinput={})
+    conftest.pytest_configure_node(SimpleNamespace(config=config, workerinput=config.workerinput))
+    items = [collected(file) for file in ("new", "slow", "quick", "slowest")]
+    conftest.pytest_collection_modifyitems(config, items)
+    assert [item.path.name for item in items] == ["slowest", "slow", "new", "quick"]
+
+
+def test_after_coverage_keeps_the_tests_that_coverage_does_not_run(monkeypatch):
+    monkeypatch.setattr(conftest, "is_asked_for", lambda _item: True)
+    covered = "tests/sandbox/test_policy.py"
+    kept = [collected(covered, "hypothesis"), collected("tests/test_tidy.py")]
+    items = [collected(covered), *kept]
+    config = SimpleNamespace(option=SimpleNamespace(after_coverage=True))
+    conftest.pytest_collection_modifyitems(config, items)
+    assert items == kept
 
 
 @pytest.mark.parametrize("start", [subprocess.run, Fork, lambda argv: os.system(argv[0])])

@@ -22,6 +22,9 @@ STRANDS := .venv-frameworks/strands/.installed
 WHISPER := .venv-whisper/.whisper.cpp
 HYPERCORE := .venv-peers/hypercore/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
+# Updates the package lists, unless another target has done so within the last hour.
+APT_UPDATE := { find build/.apt-updated -mmin -60 2>/dev/null | grep -q . || \
+	{ apt-get update -qq && mkdir -p build && touch build/.apt-updated; }; }
 
 .PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx model
 
@@ -80,7 +83,7 @@ promtool: $(PROMTOOL)
 
 $(PROMTOOL):
 	mkdir -p $(@D)/prometheus
-	apt-get update -qq && cd $(@D)/prometheus && apt-get download -qq prometheus
+	$(APT_UPDATE) && cd $(@D)/prometheus && apt-get download -qq prometheus
 	dpkg-deb --extract $(@D)/prometheus/*.deb $(@D)/prometheus
 	cp $(@D)/prometheus/usr/bin/promtool $@
 	rm -r $(@D)/prometheus
@@ -97,7 +100,7 @@ $(NATS_OLDEST) $(NATS_NEWEST): APT = apt-get -qq -o Dir::Etc::SourceList="$$PWD/
 	-o Dir::State::Lists="$$PWD/lists" -o Dir::State::Status=/dev/null -o Dir::Cache="$$PWD" -o Acquire::Languages=none
 $(NATS_OLDEST) $(NATS_NEWEST):
 	rm -rf $@.package && mkdir -p $@.package/lists/partial
-	apt-get update -qq
+	$(APT_UPDATE)
 	mirror=$$(apt-get indextargets --format '$$(REPO_URI)' 'Label: Debian' | head -n 1) && \
 	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $${mirror:?apt has no source of Debian} $(SUITE) main" > $@.package/sources.list
 	cd $@.package && $(APT) update && $(APT) download nats-server
@@ -111,7 +114,7 @@ ntfy: $(NTFY)
 
 $(CADDY):
 	mkdir -p $@.package
-	apt-get update -qq && cd $@.package && apt-get download -qq caddy
+	$(APT_UPDATE) && cd $@.package && apt-get download -qq caddy
 	dpkg-deb --extract $@.package/*.deb $@.package
 	cp $@.package/usr/bin/caddy $@
 	rm -r $@.package
@@ -119,7 +122,7 @@ $(CADDY):
 # Debian 12 has no ntfy package.
 $(NTFY):
 	rm -rf $@.package && mkdir -p $@.package
-	@if (apt-get update -qq && cd $@.package && apt-get download -qq ntfy) 2>/dev/null; then \
+	@if ($(APT_UPDATE) && cd $@.package && apt-get download -qq ntfy) 2>/dev/null; then \
 		dpkg-deb --extract $@.package/*.deb $@.package && cp $@.package/usr/bin/ntfy $@; \
 	elif conda=$$(command -v micromamba || command -v conda); then \
 		"$$conda" create -q -y -p "$(CURDIR)/$@.package/conda" --override-channels -c conda-forge ntfy && \
@@ -135,7 +138,7 @@ dovecot: $(DOVECOT)
 
 $(DOVECOT):
 	rm -rf .venv-agents/dovecot && mkdir -p .venv-agents/dovecot
-	apt-get update -qq && cd .venv-agents/dovecot && apt-get download -qq dovecot-core dovecot-imapd
+	$(APT_UPDATE) && cd .venv-agents/dovecot && apt-get download -qq dovecot-core dovecot-imapd
 	cd .venv-agents/dovecot && for package in *.deb; do dpkg-deb --extract $$package . && rm $$package; done
 	touch $@
 
@@ -223,7 +226,7 @@ $(STRANDS): tests/locks/strands.lock $(FRAMEWORKS)
 
 define from_debian
 if command -v apt-get >/dev/null && test "$$(id -u)" = 0; then \
-	apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null; \
+	$(APT_UPDATE) && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(1) >/dev/null; \
 else \
 	echo "$(2) need: apt install $(1)"; \
 fi
@@ -237,7 +240,7 @@ web-servers: $(NGINX)
 
 $(NGINX):
 	mkdir -p $@.package
-	apt-get update -qq && cd $@.package && apt-get download -qq nginx
+	$(APT_UPDATE) && cd $@.package && apt-get download -qq nginx
 	dpkg-deb --extract $@.package/*.deb $@.package
 	cp $@.package/usr/sbin/nginx $@
 	rm -r $@.package
