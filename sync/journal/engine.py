@@ -321,6 +321,7 @@ class JournalEngine(JournalWriter):
         for link in self._sharing.links.values():
             if journal in link.shared:
                 link.asked_holes = after
+                link.filling_at = None
                 link.has_filled = True  # so that the skipped gaps get their turn
                 effects += self._ask_for_holes(link)
         return effects
@@ -436,7 +437,7 @@ class JournalEngine(JournalWriter):
                 return self._on_want(link, message)
             case messages.Entries():
                 link.progress.received(message.log, message.end, now.wall_ms)
-                return self._on_entries(link, message, now) + self._fill_hole(link, message)
+                return self._on_entries(link, message, now) + self._fill_hole(link, message, now)
             case messages.Probe(log_id, index):
                 return self._on_probe(link, log_id, index)
             case messages.Leaf():
@@ -699,6 +700,8 @@ class JournalEngine(JournalWriter):
         """
         if not link.shared or not link.may_look(HOLES_ASKED_MAX):
             return []
+        if link.filling_at is not None and self._wants.is_in_transit(link.peer, link.filling_at):
+            return []  # the rest of that gap has a new ID, and would be requested twice
         if link.has_filled and not self.store.holes_to_fill(link.asked_holes, 1):
             link.has_filled = False
             link.asked_holes = 0
@@ -716,7 +719,7 @@ class JournalEngine(JournalWriter):
                 effects.append(link.send_effect(want))
         return effects
 
-    def _fill_hole(self, link: JournalLink, message: messages.Entries) -> list[Effect]:
+    def _fill_hole(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
         """Store any entries in `message` that fill a gap, and request the next ones."""
         log = self.store.shared_log(message.log, link.shared)
         if log is None or max(message.start, log.removed) >= log.whole_from:
@@ -730,7 +733,9 @@ class JournalEngine(JournalWriter):
                 effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:
                     effects.append(link.send_effect(messages.Want(log.id, message.end)))
+                    link.filling_at = now.mono_s
                 else:
+                    link.filling_at = None
                     effects += self._next_holes(link, 1)
                 link.has_filled = True
                 return effects

@@ -422,6 +422,7 @@ class JournalLink:
     reads_ranges: bool = False  # supports `AskRange`, `Want.fills_hole` and `Refuse.held`
     reads_holes: bool = False  # supports entries that start after a gap
     asked_holes: int = 0  # the ID of the last gap requested from the peer
+    filling_at: float | None = None  # when the rest of a partly filled gap was requested
     has_filled: bool = False  # the peer filled a gap since `asked_holes` was last reset
 
     answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from akshi_mesh.transport import lanes, link
+from sync.journal.view import JournalView
 from sync.support import FEATURE_NAMES
 from testnet.slow_path import SlowPath
 from testnet.workload import LinkShape, Workload
@@ -129,3 +130,20 @@ async def test_attachment_resumes_after_long_cut(autojump_clock):
         with trio.fail_after(60):
             await ann.wait_tasks()
         assert path.carried_bytes < 1_150_000
+
+
+async def test_refetched_entries_cross_once(autojump_clock):
+    async with running(KEYS[:2]) as (ann, bob):
+        ann.append(["x" * 2_000] * 200)
+        ann.dial(bob, path := SlowPath(LAN))
+        await bob.wait_entries(200)
+        journals = bob.mesh.journals
+        (log,) = JournalView(bob.database).logs("notes")
+        sizes = {log.log: log.size}
+        path.shape = LinkShape(32, 0.6)
+        path.carried_bytes = 0
+        with bob.mesh.transaction():
+            while sizes:
+                journals.retention.drop("notes", sizes)
+            journals.store.want_again(journals.store.log(log.log))
+        await assert_crosses_once(path, ann, bob)
