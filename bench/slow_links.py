@@ -109,7 +109,7 @@ def _nodes(
         )
         if route == "peer":
             middle = NodeProcess.create("middle", folder / "middle", "")
-            stack.enter_context(running_nodes([middle]))
+            stack.enter_context(running_nodes([middle], listen="127.0.0.1:0"))
             _link(base, middle, middle.address)
             _link(station, middle, slow_down(middle.address))
         yield station, base
