@@ -230,7 +230,9 @@ class Sessions:
         if self._idle:
             return self._idle.pop()
         try:
-            sql = GuestSql(passed_files.DATABASE, limits=self.limits, durability=self.durability)
+            sql = GuestSql(
+                passed_files.DATABASE, limits=self.limits, durability=self.durability, log=self.log
+            )
         except ActFailed as failure:
             raise DatabaseClosed(failure.why) from failure
         if self.forgets:

@@ -9,6 +9,7 @@ whole transaction. `is_lost` then tells that the changes of the task are lost.
 """
 
 import errno
+import fcntl
 import os
 import struct
 from collections.abc import Callable
@@ -28,7 +29,7 @@ from sandbox.rules.sql import (
     json_row,
     json_table,
 )
-from sandbox.worker.sql_fence import PAGE_BYTES, READS, WRITES, Fence
+from sandbox.worker.sql_fence import CHECKPOINT_PAGES, PAGE_BYTES, READS, WRITES, Fence
 from sandbox.worker.sql_vectors import with_small_chunks
 
 STEPS_ASKED = 100  # SQLite VM steps between checks for the signal
@@ -57,13 +58,16 @@ _DROP = f"DELETE FROM {HIDDEN_TABLE} WHERE task = ?"  # noqa: S608
 class GuestSql:
     """A restricted SQLite connection that runs untrusted statements."""
 
-    def __init__(self, path: str, *, limits: SqlLimits, durability: str = "normal") -> None:
-        """Open the database, or create one in an empty file.
+    def __init__(
+        self, path: str, *, limits: SqlLimits, durability: str = "normal", log: int | None = None
+    ) -> None:
+        """Open the database, or create one in an empty file. `log` is the WAL's file descriptor.
 
         Raises:
             ActFailed: `unavailable`; the file is damaged or newer, or the disk is full.
         """
         self._limits = limits
+        self._log = log
         self._stopped: ActFailed | None = None
         self._first = True
         self.is_lost = False
@@ -226,6 +230,7 @@ class GuestSql:
     def commit(self, task_id: bytes, result: bytes) -> None:
         """Commit the changes of the task together with its result."""
         self._execute_own(_PUT, (task_id, result))
+        self._yield_to_backup()
         self._execute_own("COMMIT")
         if self._limits.wipes:
             with suppress(apsw.Error):  # then the next commit does it
@@ -247,7 +252,23 @@ class GuestSql:
 
         Call this once the node's own database has recorded the result.
         """
+        self._yield_to_backup()
         self._execute_own(_DROP, (task_id,))
+
+    def _yield_to_backup(self) -> None:
+        """Postpone checkpoints while a backup locks the WAL, so that the database holds still."""
+        if self._log is None:
+            return
+        pages = CHECKPOINT_PAGES
+        try:
+            probe = fcntl.fcntl(self._log, fcntl.F_DUPFD_CLOEXEC, 0)
+            try:
+                fcntl.lockf(probe, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            finally:
+                os.close(probe)  # this unlocks; LOCK_UN uses F_SETLKW, which the jail forbids
+        except OSError:  # the WAL still needs room for the largest transaction
+            pages = max(pages, self._limits.file_bytes // PAGE_BYTES // 2)
+        self._db.wal_autocheckpoint(pages)
 
     def check(self) -> list[str]:
         """Run SQLite's integrity check, and return its findings."""

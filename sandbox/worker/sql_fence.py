@@ -35,6 +35,7 @@ from sandbox.worker import sql_vectors
 PAGE_BYTES = 4_096
 TRIMMED_MAX = 64  # different characters in the second argument of trim()
 BUSY_MS = 1_000  # how long to wait for a previous process to exit
+CHECKPOINT_PAGES = 256
 WAL_BYTES_KEPT = 1 << 20  # the WAL's size after a checkpoint
 CACHE_KIB = 4_096
 _WORD = re.compile(r"[a-z0-9_]+")
@@ -75,7 +76,7 @@ _PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("temp_store", "MEMORY", 2),
     ("cache_size", -CACHE_KIB, -CACHE_KIB),
     ("cell_size_check", "ON", 1),
-    ("wal_autocheckpoint", 256, 256),
+    ("wal_autocheckpoint", CHECKPOINT_PAGES, CHECKPOINT_PAGES),
     ("journal_size_limit", WAL_BYTES_KEPT, WAL_BYTES_KEPT),
     ("mmap_size", 0, 0),
     ("recursive_triggers", "OFF", 0),

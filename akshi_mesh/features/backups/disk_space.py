@@ -4,6 +4,7 @@ A backup is compressed and may be forged, so its size is only known once it has 
 A restore therefore checks the free space before each write.
 """
 
+import errno
 import shutil
 from pathlib import Path
 from typing import Final
@@ -33,6 +34,7 @@ def keep_reserve(folder: Path, needed_bytes: int, reserve_bytes: int = SPARE_BYT
     usage = shutil.disk_usage(folder)
     if usage.total > 0 and usage.free < needed_bytes + reserve_bytes:
         raise OSError(
-            f"the disk is nearly full, and a backup must leave {reserve_bytes >> 20} MiB free; "
+            errno.ENOSPC,
+            "the disk is nearly full, and the node needs the rest; "
             "free some space, or move large files out of the agents' folders",
         )

@@ -8,8 +8,9 @@ copy is retried.
 import fcntl
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -33,9 +34,11 @@ def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: i
     Raises:
         OSError: A file is unreadable, or less than `reserve_bytes` would stay free.
     """
-    with _without_checkpoints(entries[0]):
+    with _without_checkpoints(entries[0]) as lock:
         for _ in range(ATTEMPTS_MAX):
+            lock()
             before = _state(entries)
+            lock()  # closing any descriptor of the WAL has released a lock on it
             for entry in entries:
                 target = folder / entry.name
                 target.unlink(missing_ok=True)  # left over from the previous attempt
@@ -48,22 +51,30 @@ def copy_database(entries: Sequence[BackupEntry], folder: Path, reserve_bytes: i
 
 
 @contextmanager
-def _without_checkpoints(database: BackupEntry) -> Iterator[None]:
-    """Try to hold the lock of a SQLite reader, so that writers only append to the WAL."""
-    index = None
+def _without_checkpoints(database: BackupEntry) -> Iterator[Callable[[], None]]:
+    """Yield a function that takes a SQLite reader's lock, so that writers only extend the WAL.
+
+    An agent's database has no -shm file. Its process looks for a lock on the WAL instead.
+    """
+    file = None
     with suppress(OSError):
-        index = database.sibling("-shm").open()
-    if index is None:
-        yield
+        file = database.sibling("-shm").open() or database.sibling("-wal").open()
+    if file is None:
+        yield lambda: None
         return
-    with index:
-        for _ in range(_LOCK_ATTEMPTS):
-            try:
-                fcntl.lockf(index, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _READ_LOCK_0)
-                break
-            except OSError:  # a checkpoint is running
-                time.sleep(_LOCK_PAUSE_S)
-        yield
+    with file:
+        yield partial(_try_to_lock, file.fileno())
+
+
+def _try_to_lock(descriptor: int) -> None:
+    for _ in range(_LOCK_ATTEMPTS):
+        try:
+            fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _READ_LOCK_0)
+            break
+        except (BlockingIOError, PermissionError):  # a checkpoint is running
+            time.sleep(_LOCK_PAUSE_S)
+        except OSError:  # the file system has no locks
+            break
 
 
 def _state(entries: Sequence[BackupEntry]) -> dict[str, tuple[int, bytes]]:

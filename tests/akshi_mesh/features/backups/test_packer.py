@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
@@ -19,6 +20,7 @@ from akshi_mesh.features.backups.settings import CopyPermit
 from sync.support import RELEASE
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
 from tests.akshi_mesh.features.backups.test_folders import LostMachine, write
+from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -72,21 +74,26 @@ def busy_database(path, journal_mode, monkeypatch, commits=1_000):
     path.parent.mkdir(exist_ok=True)
     argv = (sys.executable, "-c", WRITER, path, journal_mode)
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as writer:
-        reads = count()
-        init = pieces.BackupPiece.__init__
 
         def commit():
             writer.stdin.write(b"\n")
             writer.stdout.readline()
 
-        def disturbing(piece, *arguments, **options):
-            init(piece, *arguments, **options)
-            if piece.name.endswith(path.name) and len(piece.data) == MIB and next(reads) < commits:
-                commit()
-
         commit()
-        monkeypatch.setattr(pieces.BackupPiece, "__init__", disturbing)
+        disturb_reads(path.name, commit, monkeypatch, commits)
         yield
+
+
+def disturb_reads(name, commit, monkeypatch, commits):
+    reads = count()
+    init = pieces.BackupPiece.__init__
+
+    def disturbing(piece, *arguments, **options):
+        init(piece, *arguments, **options)
+        if piece.name.endswith(name) and len(piece.data) == MIB and next(reads) < commits:
+            commit()
+
+    monkeypatch.setattr(pieces.BackupPiece, "__init__", disturbing)
 
 
 def assert_consistent(path):
@@ -95,10 +102,30 @@ def assert_consistent(path):
         assert database.execute("SELECT count(*), count(DISTINCT n) FROM t").get == (400, 1)
 
 
-def test_agents_database_is_consistent_although_it_never_holds_still(machine, monkeypatch):
-    with busy_database(machine.old.databases_path / "clerk0.db", "wal", monkeypatch):
-        assert machine.pack().left_out == ()
-    assert_consistent(machine.out / "agents/clerk0.db")
+COUNTER = """
+import akshi
+ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 400)"
+def answer(task):
+    if task.text == "fill":
+        akshi.database.execute("CREATE TABLE t (n INTEGER, padding BLOB)")
+        akshi.database.execute(f"{ROWS} INSERT INTO t SELECT 2, zeroblob(3000) FROM c")
+    akshi.database.execute("UPDATE t SET n = n + 1")
+    return "done"
+"""
+
+
+def test_real_agents_database_is_consistent_although_it_never_holds_still(machine, monkeypatch):
+    config = '[[agents]]\nname = "clerk"\nsource = "clerk.py"\ncapabilities.database = true\n'
+    with world.directory() as directory:
+        node = world.node(directory, "server", config)
+        write(node.home / "clerk.py", COUNTER)
+        machine.old = node.process.home
+        with world.running(node):
+            ask = partial(node.process.client.ask, "self/clerk")
+            ask("fill")
+            disturb_reads("clerk.db", partial(ask, "update"), monkeypatch, commits=10)
+            assert machine.pack().left_out == ()
+    assert_consistent(machine.out / "agents/clerk.db")
 
 
 @pytest.mark.parametrize(("journal_mode", "commits"), [("wal", 1_000), ("delete", 2)])
@@ -151,8 +178,9 @@ def test_packing_keeps_the_disks_reserve(machine, monkeypatch, large):
     free = []
     write(machine.root / large, os.urandom(5 * MIB).hex())
     monkeypatch.setattr(shutil, "disk_usage", disk_usage)
-    with pytest.raises(OSError, match="nearly full"):
+    with pytest.raises(OSError, match="nearly full") as failure:
         machine.pack()
+    assert failure.value.strerror  # without it, a command reports an internal error
     assert min(free) >= 64 * MIB
 
 
