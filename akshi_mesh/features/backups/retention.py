@@ -19,7 +19,7 @@ SERIES_MS: Final = ((DAY_MS, WEEK_MS), (HOUR_MS, DAY_MS), (HOUR_MS // 4, 4 * HOU
 LATEST_COUNT: Final = 6  # a fault can follow a good copy within the shortest period
 
 
-class Retention(NamedTuple):
+class KeptCopies(NamedTuple):
     """The copies that have not expired.
 
     Attributes:
@@ -31,7 +31,7 @@ class Retention(NamedTuple):
     recent: list[int]
 
 
-def plan_retention(labels: Mapping[int, CopyLabel], now_ms: int) -> Retention:
+def plan_retention(labels: Mapping[int, CopyLabel], now_ms: int) -> KeptCopies:
     """Decide which of a device's copies stay. Every deletion follows this plan."""
     times = sorted(labels)
     good = [at_ms for at_ms in times if labels[at_ms].is_good]
@@ -56,7 +56,7 @@ def plan_retention(labels: Mapping[int, CopyLabel], now_ms: int) -> Retention:
         recent += not_outlived(last_of_period.values(), span_ms, times)
     recent += not_outlived(times[-LATEST_COUNT:], WEEK_MS, times)
     unprotected = [at_ms for at_ms in dict.fromkeys(recent) if at_ms not in protected]
-    return Retention(protected, unprotected)
+    return KeptCopies(protected, unprotected)
 
 
 def _faults(labels: Mapping[int, CopyLabel]) -> dict[int, int]:

@@ -99,9 +99,9 @@ def received_ms_of(path: Path) -> int | None:
 
 def prune(folder: Path, now_ms: int) -> None:
     """Delete the copies in a device's folder that have expired."""
-    inventory = _Inventory(folder)
-    protected, recent = plan_retention(inventory.labels, now_ms)
-    inventory.delete_except({*protected, *recent})
+    copy_set = _CopySet(folder)
+    protected, recent = plan_retention(copy_set.labels, now_ms)
+    copy_set.delete_except({*protected, *recent})
 
 
 class CopyChecker:
@@ -130,7 +130,7 @@ class CopyChecker:
         return replace(self._verified[key], path=path)
 
 
-class _Inventory:
+class _CopySet:
     """The copies in a device's folder, by their time of receipt."""
 
     def __init__(self, folder: Path) -> None:
@@ -213,11 +213,11 @@ class IncomingCopy:
                 path.unlink()
         offsets = [self._offset_of(offer) for offer in self._offers]
         if wanted:
-            inventory = _Inventory(self._folder)
+            copy_set = _CopySet(self._folder)
             if quota_bytes is not None:
-                self._fit_quota(inventory, now_ms, quota_bytes)
+                self._fit_quota(copy_set, now_ms, quota_bytes)
             needed_bytes = sum(offer.size_bytes for offer in self._offers) - sum(offsets)
-            self._fit_disk(inventory, now_ms, needed_bytes)
+            self._fit_disk(copy_set, now_ms, needed_bytes)
         make_private_directory(self._incoming)
         return offsets
 
@@ -262,9 +262,9 @@ class IncomingCopy:
                     flush_path(folder)
         with suppress(OSError, Refused):  # the new copy counts, even if older ones stay damaged
             self._repair_from(stored)
-        inventory = _Inventory(self._folder)
-        protected, recent = plan_retention(inventory.labels, now_ms)
-        inventory.delete_except(protected | (set(recent) - self._over_quota))
+        copy_set = _CopySet(self._folder)
+        protected, recent = plan_retention(copy_set.labels, now_ms)
+        copy_set.delete_except(protected | (set(recent) - self._over_quota))
 
     def _examine(self, newest: StoredCopy) -> None:
         """Find the intact parts of the newest copy, and bring the labels up to date."""
@@ -332,33 +332,33 @@ class IncomingCopy:
             protected.update(at_ms for at_ms in recent if labels[at_ms].is_good)
         return protected, [at_ms for at_ms in recent if at_ms not in protected]
 
-    def _fit_quota(self, inventory: _Inventory, now_ms: int, quota_bytes: int) -> None:
+    def _fit_quota(self, copy_set: _CopySet, now_ms: int, quota_bytes: int) -> None:
         """Choose the copies that give way to this one, or refuse it if that is not enough."""
-        labels = {**inventory.labels, self._time_after_newest(now_ms): self._label}
+        labels = {**copy_set.labels, self._time_after_newest(now_ms): self._label}
         protected, recent = self._plan(labels, now_ms)
         reused = [self._held[offer].path for offer in self._offers if offer in self._held]
         new_bytes = sum(offer.size_bytes for offer in self._offers if offer not in self._held)
-        while inventory.size_bytes({*protected, *recent}, reused) + new_bytes > quota_bytes:
+        while copy_set.size_bytes({*protected, *recent}, reused) + new_bytes > quota_bytes:
             if not recent:
                 raise Refused(
                     f"the copies would exceed its quota of {size(quota_bytes)} for each device; "
                     "raise [backups] quota_mb there"
                 )
             recent.pop()
-        self._over_quota = inventory.labels.keys() - {*protected, *recent}
+        self._over_quota = copy_set.labels.keys() - {*protected, *recent}
 
-    def _fit_disk(self, inventory: _Inventory, now_ms: int, needed_bytes: int) -> None:
+    def _fit_disk(self, copy_set: _CopySet, now_ms: int, needed_bytes: int) -> None:
         """Delete recent copies to make room, or refuse this one if that would not be enough."""
-        protected, recent = self._plan(inventory.labels, now_ms)
-        protected_bytes = inventory.size_bytes(protected)
-        recent_bytes = inventory.size_bytes(inventory.labels) - protected_bytes
+        protected, recent = self._plan(copy_set.labels, now_ms)
+        protected_bytes = copy_set.size_bytes(protected)
+        recent_bytes = copy_set.size_bytes(copy_set.labels) - protected_bytes
         spare_bytes = self._check_reserve(needed_bytes - recent_bytes)
         spare_bytes -= _OVERHEAD_BLOCKS * os.statvfs(self._folder).f_frsize
         # Half of the spare space is left for the copies of other devices, and the owner's files.
         limit_bytes = protected_bytes + spare_bytes // 2
-        while recent and inventory.size_bytes({*protected, *recent}) > limit_bytes:
+        while recent and copy_set.size_bytes({*protected, *recent}) > limit_bytes:
             recent.pop()
-        inventory.delete_except({*protected, *recent})
+        copy_set.delete_except({*protected, *recent})
 
     def _check_reserve(self, needed_bytes: int) -> int:
         """Return the space that would be left above the reserve. Raises Refused."""

@@ -18,7 +18,7 @@ import trio
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.config import BackupsConfig
-from akshi_mesh.features.backups.label import NO_LABEL, ORIGIN_BYTES, CopyLabel
+from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.operations import HeldCopy
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.process.home import LockHolder
@@ -42,7 +42,7 @@ MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
 _OFFSET: Final = struct.Struct(">Q")
 _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
-_ORIGIN: Final = re.compile(f"([0-9a-f]{{{2 * ORIGIN_BYTES}}})?")
+_ORIGIN: Final = re.compile(r"|[0-9a-f]{32}")
 _MALFORMED: Final = "the list of parts is malformed"
 
 ResultT = TypeVar("ResultT")
