@@ -27,7 +27,6 @@ from identity.keys import Did, SigningKey
 from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
 from identity.trust_entries import is_petname
 
-MARKER_TEXT: Final = "Sealed copies of Akshi nodes. To restore one: akshi-node restore FOLDER\n"
 CONTENTS_WARNING: Final = (
     "a copy has this node's key, secrets, chats, facts, reminders and notes; only your recovery "
     "code opens it, and whoever has that code and a copy has all of them"
@@ -67,7 +66,7 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
         recovery = recovery_key(new_code)
     if to:
         Path(folder).mkdir(mode=0o700, exist_ok=True)
-        Path(folder, store.MARKER).write_text(MARKER_TEXT)
+        Path(folder, store.MARKER).write_text(store.MARKER_TEXT)
     name = group.names.get(me) or _host_name()
     CopySettings(VERSION, CopyPermit.sign(recovery, me, name), folder).save(home)
     if new_code:

@@ -31,6 +31,11 @@ from identity.files import flush_path, make_private_directory
 from identity.keys import Did
 
 MARKER: Final = "akshi-copies"  # in the owner's folder; it is missing if the disk is not mounted
+_SHARED_FORMAT: Final = "Format 2"
+MARKER_TEXT: Final = (
+    "Sealed copies of Akshi nodes. To restore one: akshi-node restore FOLDER\n"
+    f"{_SHARED_FORMAT}: the copies share files, so move this folder only as a whole.\n"
+)
 _PREFIX: Final = "did:key:"  # left out of folder names, because exFAT forbids colons
 _INCOMING: Final = "incoming"
 _OVERHEAD_BLOCKS: Final = 8  # for the folders and the label of a copy, and partly used blocks
@@ -252,6 +257,9 @@ class IncomingCopy:
                 is_base = part is not parts[-1]
                 if not (self._is_owners_folder and is_held and is_base):
                     self._place(part.path, complete / name, is_held=is_held)
+                elif _is_of_release_0_8(self._folder.parent):
+                    with suppress(OSError):  # without hard links, the part is shared after all
+                        os.link(part.path, complete / name)
             self._label.save(complete)
             flush_path(complete)
             stored = complete.rename(self._folder / _name_at(self._time_after_newest(now_ms)))
@@ -375,6 +383,12 @@ class IncomingCopy:
         except Exception:
             shutil.rmtree(self._incoming, ignore_errors=True)
             raise
+
+
+def _is_of_release_0_8(root: Path) -> bool:
+    """Return whether scripts may rely on each copy in the owner's folder being self-contained."""
+    marker = root / MARKER
+    return marker.is_file() and _SHARED_FORMAT.encode() not in marker.read_bytes()
 
 
 def _delete(path: Path) -> None:

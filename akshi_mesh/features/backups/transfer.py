@@ -23,6 +23,7 @@ from akshi_mesh.features.backups.operations import HeldCopy
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.process.home import LockHolder
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.transport.pace import crossing_s
 from akshi_mesh.transport.streams.errors import StreamRefused, StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
 from identity.keys import Did
@@ -35,8 +36,9 @@ log = structlog.get_logger()
 
 SERVICE: Final = "copy"
 CHUNK_BYTES: Final = 256 << 10  # read or written in one call to a thread
-# Long enough for one chunk on a slow link, or to verify a large part on a slow disk.
+# Long enough to verify a large part on a slow disk. The time on a slow link is added to it.
 IDLE_TIMEOUT_S: Final = 300.0
+_IN_FLIGHT_BYTES_MAX: Final = 4 << 20  # the unsent data that a timeout allows for
 RESERVE_BYTES: Final = 512 << 20  # a holder leaves this free, which is above its own disk warning
 MACHINE_ID_BYTES: Final = 16
 _PART_BYTES_LIMIT: Final = 1 << 50  # beyond any quota, and fits into an offset
@@ -84,13 +86,16 @@ class OutgoingCopy:
             node.mesh.support.require(peer, Feature.COPIES, name=node.name_of(peer))
             response = await receive_exactly(stream, _OFFSET.size * len(parts))
             offsets = [offset for (offset,) in _OFFSET.iter_unpack(response)]
+            in_flight_bytes = 0
             for _, file in self._seek_to_missing(offsets):
                 while data := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
-                    with trio.fail_after(IDLE_TIMEOUT_S):
+                    in_flight_bytes = min(in_flight_bytes + len(data), _IN_FLIGHT_BYTES_MAX)
+                    with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(in_flight_bytes)):
                         await stream.send_all(data)
-            with trio.fail_after(IDLE_TIMEOUT_S):
+            with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(in_flight_bytes)):
                 await stream.send_eof()
-            return await receive_exactly(stream, MACHINE_ID_BYTES) == machine_id()
+            answer = await receive_exactly(stream, MACHINE_ID_BYTES, behind_bytes=in_flight_bytes)
+            return answer == machine_id()
 
     def store_in(self, folder: Path, device: bytes) -> None:
         """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
@@ -224,9 +229,10 @@ def _parse_offer(part: object) -> PartOffer:
     raise StreamRefused(_MALFORMED)
 
 
-async def receive_exactly(stream: LinkStream, size: int) -> bytes:
+async def receive_exactly(stream: LinkStream, size: int, *, behind_bytes: int = 0) -> bytes:
+    """Read `size` bytes, which the peer sends once it has received `behind_bytes`."""
     data = bytearray()
-    with trio.fail_after(IDLE_TIMEOUT_S):
+    with trio.fail_after(IDLE_TIMEOUT_S + crossing_s(size + behind_bytes)):
         while len(data) < size:
             received = await stream.receive_some(size - len(data))
             if not received:

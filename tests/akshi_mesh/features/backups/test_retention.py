@@ -145,7 +145,7 @@ def test_folder_gets_each_part_once_and_in_one_pass(root, part, monkeypatch):
     monkeypatch.setattr(Path, "open", open_without_append)
     monkeypatch.setattr(os.path, "samestat", lambda *_: False)  # rclone's inodes change
     root.mkdir()
-    (root / store.MARKER).touch()
+    (root / store.MARKER).write_text(store.MARKER_TEXT)
     copies = [[part()]]
     full = part(2 * transfer.CHUNK_BYTES)
     copies += ([full, part(base=full.id)] for _ in range(10))
@@ -175,6 +175,15 @@ async def test_damage_is_labeled_and_the_next_offer_repairs_all_copies(tmp_path,
     assert deliver(root, parts, START_MS + 3, is_owners_folder=is_folder) == full.size_bytes
     assert [len(sealed.verify_copy(copy.path)) for copy in stored(root)] == [2] * 4
     assert not any(copy.label.is_damaged for copy in stored(root))
+
+
+def test_copy_in_a_folder_of_0_8_can_be_moved_alone(root, part, tmp_path):
+    root.mkdir()
+    (root / store.MARKER).write_text(store.MARKER_TEXT.splitlines()[0])
+    full = part()
+    for number in range(2):
+        deliver(root, [full, part(base=full.id)], START_MS + number, is_owners_folder=True)
+    assert len(sealed.verify_copy(stored(root)[0].path.rename(tmp_path / "moved"))) == 2
 
 
 def test_repeated_offer_labels_only_a_copy_without_a_label(root, part):

@@ -47,6 +47,7 @@ def made(monkeypatch):
     monkeypatch.setattr(making, "_run_packer", recording)
     monkeypatch.setattr(sender, "POLL_S", POLL_S)
     monkeypatch.setattr(sender, "PAUSE_S", POLL_S)
+    monkeypatch.setattr("bench.local_node.WAIT_S", 180.0)  # the packer has a low CPU priority
     return orders
 
 
