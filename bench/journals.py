@@ -34,7 +34,7 @@ from sync.storage.database import Database
 from testnet.processes import NodeProcess, running_nodes, wait_for
 
 ENTRIES: Final = 100_000
-VARIED_ENTRIES: Final = 30_000  # about 65 MB
+VARIED_ENTRIES: Final = 15_000  # about 33 MB
 APPENDED_SHARE: Final = 0.2  # of the entries, for the measurement of appends
 BATCH: Final = 100
 TEXT_BYTES: Final = 200

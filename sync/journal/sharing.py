@@ -29,7 +29,7 @@ from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore, Log
-from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogTable, Source, Summary, tag
+from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
 KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
@@ -123,13 +123,13 @@ class Sharing:
         """Summarize the logs of this node and its agents that are shared over `link`."""
         return self._summarize(link, self.own_sources(link.shared), FIRST_LOG, LAST_LOG)
 
-    def own_sources(self, journals: Iterable[str]) -> dict[Source, int]:
+    def own_sources(self, journals: Iterable[str]) -> dict[LogSource, int]:
         """Return the number of logs that this node and each of its agents have in `journals`."""
         self.logs.refresh()
         return self.logs.written_on(self._me, journals)
 
     def _summarize(
-        self, link: "JournalLink", sources: Collection[Source], first: bytes, last: bytes
+        self, link: "JournalLink", sources: Collection[LogSource], first: bytes, last: bytes
     ) -> Summary:
         """Return the rows of those `sources` that both sides of `link` compare."""
         shared = link.shared
@@ -171,7 +171,7 @@ class Sharing:
         """Return whether the peer refuses this node's or its agents' entries in `journal`."""
         return bool(self._refused_sources(link, [journal]))
 
-    def _refused_sources(self, link: "JournalLink", journals: Iterable[str]) -> list[Source]:
+    def _refused_sources(self, link: "JournalLink", journals: Iterable[str]) -> list[LogSource]:
         sources = self.own_sources(journals) if link.refused else {}
         return [source for source in sources if (source.journal, source.author) in link.refused]
 
@@ -180,7 +180,7 @@ class Sharing:
         held = 0
         if link.reads_ranges and self._store.node_of(name.author) == link.peer:
             self.logs.refresh()
-            held = self.logs.summary({Source(name.journal, name.author, link.peer)}).entries
+            held = self.logs.summary({LogSource(name.journal, name.author, link.peer)}).entries
         refusal = messages.Refuse(name.journal, name.author, min(held, SIZE_MAX) or None)
         return link.send_effect(refusal)
 

@@ -24,7 +24,7 @@ CACHED_COPIES_MAX: Final = 8  # cached rows per stored log, for links that carry
 _LOG_ID: Final = attrgetter("log")
 
 
-class Source(NamedTuple):
+class LogSource(NamedTuple):
     """An author in one journal, and the node that runs it."""
 
     journal: str
@@ -103,12 +103,12 @@ class Summary:
 class _Shard:
     """All logs whose IDs have the same first byte, and the buckets that were built from them."""
 
-    rows: dict[Source, dict[bytes, Row]] = field(default_factory=dict)
-    source_of: dict[bytes, Source] = field(default_factory=dict)
-    cached: dict[frozenset[Source], Bucket] = field(default_factory=dict)
+    rows: dict[LogSource, dict[bytes, Row]] = field(default_factory=dict)
+    source_of: dict[bytes, LogSource] = field(default_factory=dict)
+    cached: dict[frozenset[LogSource], Bucket] = field(default_factory=dict)
     cached_rows: int = 0
 
-    def bucket(self, sources: frozenset[Source]) -> Bucket:
+    def bucket(self, sources: frozenset[LogSource]) -> Bucket:
         if sources not in self.cached:
             if self.cached_rows > CACHED_COPIES_MAX * len(self.source_of):
                 self.clear_cache()
@@ -128,7 +128,7 @@ class LogTable:
     def __init__(self, store: JournalStore) -> None:
         self._store = store
         self._shards: defaultdict[int, _Shard] = defaultdict(_Shard)
-        self._counts: defaultdict[tuple[str, bytes], Counter[Source]] = defaultdict(Counter)
+        self._counts: defaultdict[tuple[str, bytes], Counter[LogSource]] = defaultdict(Counter)
         self.count = 0
         self.member_nodes: set[bytes] = set()  # nodes whose membership is stored
         self.whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
@@ -145,7 +145,7 @@ class LogTable:
                     self._add(log_id, state)
 
     def _add(self, log_id: bytes, state: LogState) -> None:
-        source = Source(state.journal, state.author, state.vouched_by or state.author)
+        source = LogSource(state.journal, state.author, state.vouched_by or state.author)
         shard = self._shards[log_id[0]]
         rows = shard.rows.setdefault(source, {})
         # Reuse an equal tuple, to save memory.
@@ -172,18 +172,18 @@ class LogTable:
             self.count -= 1
             self.whole_from.pop(log_id, None)
 
-    def sources(self, first: bytes = FIRST_LOG, last: bytes = LAST_LOG) -> set[Source]:
+    def sources(self, first: bytes = FIRST_LOG, last: bytes = LAST_LOG) -> set[LogSource]:
         """Return at least the sources that have a log with an ID from `first` to `last`."""
         found = [shard.rows for byte, shard in self._shards.items() if first[0] <= byte <= last[0]]
         return set().union(*found)
 
-    def written_on(self, node: bytes, journals: Iterable[str]) -> dict[Source, int]:
+    def written_on(self, node: bytes, journals: Iterable[str]) -> dict[LogSource, int]:
         """Return the number of logs that `node` and each of its agents have in `journals`."""
         counts = [self._counts[name, node] for name in journals if (name, node) in self._counts]
         return {source: logs for counter in counts for source, logs in counter.items() if logs}
 
     def summary(
-        self, sources: Set[Source], first: bytes = FIRST_LOG, last: bytes = LAST_LOG
+        self, sources: Set[LogSource], first: bytes = FIRST_LOG, last: bytes = LAST_LOG
     ) -> Summary:
         """Return the rows of the logs of `sources` with IDs from `first` to `last` inclusive."""
         buckets = {}
