@@ -619,6 +619,8 @@ class JournalEngine(JournalWriter):
         outcome = self._receiver.take(message, peer=link.peer, shared=link.shared, now=now)
         match outcome:
             case Stored(log, times, _):
+                # Any later message may confirm these entries, and their writer may then trim them.
+                self.store.database.require_flush()
                 self.clock.saw(*times, wall_ms=now.wall_ms)
                 more = self._ask_ahead(link, log, len(times), now)
                 self._wants.arrived(log.id, _held(log))

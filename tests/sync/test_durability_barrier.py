@@ -4,7 +4,9 @@ import pytest
 
 from sync import held
 from sync.clock import Moment
-from sync.messages import ENVELOPE
+from sync.journal.messages import LevelAsked, PolicyChanged
+from sync.journal.view import JournalView
+from sync.messages import ENVELOPE, SYNC
 from sync.tasks.events import AttemptEnded
 from sync.tasks.messages import Completed, text_parts
 from sync.tasks.sender import NewTask, Origin
@@ -98,6 +100,27 @@ def test_sealed_journal_entry_is_not_sent_before_the_flush(node):
     flush(node)
     node.append()
     submit(node, "it could carry the entry")
+    assert node.sent == []
+    flush(node)
+    assert node.sent
+
+
+def test_received_entry_is_not_confirmed_before_the_flush(node, tmp_path, monkeypatch):
+    """With `keep_unsynced`, its writer may delete an entry as soon as it is confirmed."""
+    writer = Node(tmp_path / "writer.db", ALICE)
+    offered = []
+    monkeypatch.setattr(writer.heard, "send", lambda _, *message: not offered.append(message))
+    writer.append()
+    writer.mesh.link_up(BOB.public_key)
+    node.mesh.handle_journal_event(PolicyChanged())
+    while offered or node.sent:
+        while offered:
+            node.mesh.message(PEER, *offered.pop(0))
+        while node.sent:
+            writer.mesh.message(BOB.public_key, SYNC, node.sent.pop(0))
+    writer.database.close()
+    assert JournalView(node.database).counts("notes")["entries"] == 1
+    node.mesh.handle_journal_event(LevelAsked(PEER))
     assert node.sent == []
     flush(node)
     assert node.sent
