@@ -13,6 +13,7 @@ _CR = "\r"
 _LF = "\n"
 _TOKEN = re.compile(r"[\r\n]|[^\r\n]+")
 _READ_BYTES = 4_096
+_FILE_START_BYTES = 1 << 17  # more than the longest journal entry, even in UTF-16
 
 
 def lines_of(stream: BinaryIO) -> Iterator[str]:
@@ -23,18 +24,23 @@ def lines_of(stream: BinaryIO) -> Iterator[str]:
 def numbered_lines(stream: BinaryIO, *, if_too_long: str) -> Iterator[tuple[int, str]]:
     """Yield the number and text of each non-blank line of `stream`, without its line ending.
 
-    A line ends with LF or CRLF. If the first line ends with a bare CR, any line may. Otherwise a
-    bare CR is part of the text, as in a log that contains a progress bar.
+    A line ends with LF or CRLF. A bare CR is part of the text, as in a log that contains a progress
+    bar, unless it ends the first line and the start of the input has no LF.
 
     Raises:
         UsageError: a line is too long, or is neither UTF-8 nor UTF-16.
     """
+    start = _read(stream, _FILE_START_BYTES if stream.seekable() else _READ_BYTES)
+    if start in (b"\xff", b"\xfe"):  # half of a byte order mark
+        start += _read(stream, _READ_BYTES)
+    encoding = "utf-16" if start.startswith(_UTF_16) else "utf-8-sig"
+    # None leaves the decision to the first line ending.
+    cr_ends_lines = False if _LF in start.decode(encoding, "replace") else None
     line = ""
     number = 1
-    cr_ends_lines: bool | None = None  # None until the first line ending is complete
     is_after_cr = False
     try:
-        for token in _tokens(stream):
+        for token in _tokens(start, stream, encoding):
             if cr_ends_lines is None and (is_after_cr or token == _LF):
                 cr_ends_lines = token != _LF
             if is_after_cr and token == _LF:
@@ -54,16 +60,17 @@ def numbered_lines(stream: BinaryIO, *, if_too_long: str) -> Iterator[tuple[int,
         raise UsageError(f"input line {number} is not utf-8") from failure
 
 
-def _tokens(stream: BinaryIO) -> Iterator[str]:
-    """Yield each CR, each LF and the text between them as they arrive, and then a final LF."""
-    read = getattr(stream, "read1", stream.read)
-    data = read(_READ_BYTES)
-    if data in (b"\xff", b"\xfe"):  # half of a byte order mark
-        data += read(_READ_BYTES)
-    decoder = codecs.getincrementaldecoder("utf-16" if data.startswith(_UTF_16) else "utf-8-sig")()
+def _read(stream: BinaryIO, size: int) -> bytes:
+    """Return up to `size` bytes, without waiting for more than have arrived."""
+    return getattr(stream, "read1", stream.read)(size)
+
+
+def _tokens(data: bytes, stream: BinaryIO, encoding: str) -> Iterator[str]:
+    """Yield each CR, each LF and the text between them in `data` and `stream`, then a final LF."""
+    decoder = codecs.getincrementaldecoder(encoding)()
     while data:
         for piece in data.splitlines(keepends=True):  # so that the lines before a bad one count
             yield from _TOKEN.findall(decoder.decode(piece))
-        data = read(_READ_BYTES)
+        data = _read(stream, _READ_BYTES)
     decoder.decode(b"", final=True)
     yield _LF

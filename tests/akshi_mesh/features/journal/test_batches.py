@@ -40,6 +40,17 @@ def test_batches_yield_all_lines_before_a_bad_one(bad: bytes) -> None:
         next(batches)
 
 
+@pytest.mark.parametrize("steps", [2, 2_000])
+def test_progress_bar_in_the_first_line_stays_one_entry(steps: int) -> None:
+    bar = "\r10%" * steps
+    assert texts_of(f"{bar}\ndone\n".encode()) == [bar, "done"]
+
+
+def test_doubled_cr_does_not_double_the_line_numbers() -> None:
+    with pytest.raises(UsageError, match="line 3 "):
+        texts_of(b"a\r\r\nb\r\r\ncaf\xe9\r\r\n")
+
+
 def test_cr_is_text_if_the_first_line_ends_with_lf() -> None:
     assert texts_of(b"start\r\n10%\r20%\r\nend") == ["start", "10%\r20%", "end"]
 
