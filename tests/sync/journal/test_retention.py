@@ -290,6 +290,17 @@ def test_refused_entries_are_spared_while_later_ones_expire(keep: Keep) -> None:
     assert_has(mesh, ann, refused)
 
 
+def test_spared_entries_do_not_use_up_the_size_limit_of_later_ones() -> None:
+    mesh = Mesh(2)
+    ann, bob = mesh.nodes
+    bob.policy.strangers.add(ann.id)
+    refused = write(mesh, ann, "refused", 100)
+    later = write(mesh, bob, "later", 20)
+    link(mesh, ann, bob)
+    spare(mesh, ann, Keep.parse("5kB"))
+    assert_has(mesh, ann, refused + later)
+
+
 def test_entries_of_an_older_release_are_spared_but_not_counted_as_lost() -> None:
     mesh = Mesh(1)
     (ann,) = mesh.nodes
