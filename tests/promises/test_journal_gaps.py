@@ -47,7 +47,8 @@ def test_offline_writer_warns_then_counts_or_spares_unsynced_entries() -> None:
         bob = world.node(path, "bob")
         with world.running(ann, bob):
             ann.trust(bob, "journal:log", "journal:safe", address=False)
-            append(ann, "log", 2)
+            said = ann.type("journal", "append", "log", "-", "--lines", stdin=b"one\ntwo\n")
+            assert "keep_unsynced" in said.err
             for command in ("status", "doctor"):
                 assert "no peer has confirmed 2 entries of 'log'" in shown(ann, command)
             for name in ("safe", "local", "log"):
@@ -73,7 +74,7 @@ def test_guest_reports_removed_entries_and_authors_that_it_leaves_out() -> None:
             append(host, "log", 300)
             link(ann, host, "journal:log")
             world.wait_until(lambda: held(ann, "log") == 300, "the entries")
-            ann.must("journal", "remove", "log", "--yes")
+            assert "journal refetch log" in ann.must("journal", "remove", "log", "--yes").err
             assert_reports(ann, "lacks 300 entries of 'log'")
             assert "journal refetch log" in ann.must("journal", "read", "log").err
             ann.must("journal", "refetch", "log")

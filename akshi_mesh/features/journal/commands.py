@@ -7,6 +7,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -22,7 +23,7 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
 from akshi_mesh.cli.shortened import note_shortened, same_command
-from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import batches_of
 from akshi_mesh.features.journal.operations import (
@@ -93,6 +94,10 @@ def _append_lines(session: Session, journal: str, tag: str) -> None:
         raise
     text = f"{journal}: {output.plural(entries, 'entry')} written"
     session.answer({"journal": journal, "entries": entries}, text=text)
+    with suppress(OperatorError):  # the entries are written, so the command must not fail now
+        for info in session.call(operations.list_):
+            if info["name"] == journal:
+                _print_notes(info.get("warnings", ()))
 
 
 def drop(
@@ -101,7 +106,9 @@ def drop(
     *,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Remove a journal's entries from this node. Peers keep theirs.
+    """Remove a journal's entries from this node only.
+
+    This may be the last copy of entries that peers have not received, or no longer keep.
 
     Example: akshi-node journal remove notes --yes
     """
@@ -116,8 +123,10 @@ def drop(
     dropped = session.call(operations.drop, journal)
     session.answer(dropped, text=f"{journal}: {output.plural(dropped.entries, 'entry')} removed")
     for peer in () if session.as_json else dropped.shared_with:
-        output.note(f"new entries from {peer} will still arrive")
+        output.note(f"the journal is still shared with {peer}")
         output.hint(f"akshi-node journal unshare {journal} --with {shlex.quote(peer)}")
+    if dropped.shared_with and not session.as_json:
+        output.hint(f"to get back what peers still have: akshi-node journal refetch {journal}")
 
 
 def _show_refetched(session: Session, result: operations.RefetchedJournal, _: Given) -> None:

@@ -223,7 +223,7 @@ async def unshare(
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
-    """Remove a journal's entries from this node. Peers keep theirs."""
+    """Remove a journal's entries from this node only."""
     return await journals.drop(journal)
 
 
