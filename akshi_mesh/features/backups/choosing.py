@@ -108,7 +108,7 @@ def point_to_better(session: Session, copy: ChosenCopy) -> None:
     if better:
         output.note(
             f"the last complete copy here was made at {output.when(better.made_ms)}; to restore "
-            "that one, stop the device's node if it is running, and run:"
+            "the whole node as it was then, stop the device's node if it is running, and run:"
         )
         output.hint(restore_command(session, better))
     else:

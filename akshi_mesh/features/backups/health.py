@@ -102,7 +102,7 @@ class CopyHealth(NamedTuple):
             "the last complete copy is kept; to get its files, run "
             f"`restore {source} --files-to FOLDER`{where}"
         )
-        return BackupProblem(f"{why}; if they are gone on purpose", ACCEPT)
+        return BackupProblem(f"{why}; only if they are gone on purpose, run `{ACCEPT}`")
 
     def _no_copy(self) -> BackupProblem:
         why = "no other machine has a copy of this node"

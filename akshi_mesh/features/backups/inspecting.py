@@ -122,3 +122,4 @@ def _write_folders(session: Session, backup: OpenedBackup, target: Path) -> None
         written.append({"path": str(path), "granted_path": folder.path})
         lines.append(f"{path} has the files of {folder.path}, as of {output.when(made_ms)}")
     session.answer({"made_ms": made_ms, "folders": written}, text=list(map(escape_text, lines)))
+    output.note("no node was changed; copy the files that you need back into the agents' folders")
