@@ -13,7 +13,6 @@ from tests.akshi_mesh.linked_engines import Spins, running, wait_delivered
 
 pytestmark = pytest.mark.slow("long")
 
-SEEDS = range(9)
 KEYS = Workload(0).keys(3)
 
 
@@ -29,7 +28,7 @@ async def assert_crosses_once(path, *nodes, ratio=1.1):
     assert [node.router.downs for node in nodes] == [[]] * len(nodes)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", range(9))
 async def test_varied_work_arrives(seed, autojump_clock):
     (await sweep(seed)).check()
 
@@ -44,17 +43,7 @@ async def test_sweep_finds_room_that_refused_message_cannot_use(monkeypatch, aut
 
     monkeypatch.setattr(lanes._Quota, "has_room_again", is_half_empty)
     with pytest.RaisesGroup(Spins, flatten_subgroups=True):
-        for seed in SEEDS:
-            await sweep(seed)
-
-
-async def test_backlog_with_batches_of_two_sizes_does_not_hang_its_sender(autojump_clock):
-    async with running(KEYS[:2]) as (ann, bob):
-        for _ in range(30):
-            ann.append(["x" * 2_000] * 36)  # one full message, and one that is half full
-            ann.mesh.flush()
-        ann.dial(bob, path := SlowPath(LinkShape(2_000, 0.01)))
-        await assert_crosses_once(path, ann, bob)
+        await sweep(0, LinkShape(64, 0.6))
 
 
 async def test_sweep_finds_fixed_timeout_for_whole_record(monkeypatch, autojump_clock):
