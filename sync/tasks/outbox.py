@@ -418,7 +418,9 @@ class Delivery:
             _, peer, number, id_ = heapq.heappop(self._heap)
             link = self._links[peer]
             attempt = link.attempts[id_]
-            if attempt.in_flight and self.is_in_transit(peer, attempt.sent_at):
+            # Retrying before the link reports room would let small envelopes starve a large one.
+            awaits_room = link.full and id_ in link.refused
+            if (attempt.in_flight or awaits_room) and self.is_in_transit(peer, attempt.sent_at):
                 self._retry_at(peer, id_, attempt, now + self._limits.retry_s)
                 continue
             attempt.retry_at = math.inf  # the heap can have a second entry with the same time

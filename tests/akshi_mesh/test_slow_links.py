@@ -85,6 +85,19 @@ async def test_small_task_overtakes_backlog_on_slow_link(autojump_clock):
             await ann.wait_tasks()
 
 
+async def test_large_task_is_not_starved_by_later_small_ones(autojump_clock):
+    async with running(KEYS[:2]) as (ann, bob):
+        ann.dial(bob, satellite(64))
+        await trio.sleep(5)
+        for _ in range(10):
+            ann.send_task(bob, "x" * 7_000)
+        large = ann.send_task(bob, "y" * 58_000)
+        for _ in range(50):
+            ann.send_task(bob, "x" * 7_000)
+            await trio.sleep(0.8)
+        assert bob.runs[large] == 1
+
+
 async def test_new_entries_are_not_pushed_to_peer_that_is_catching_up(autojump_clock):
     async with running(KEYS[:2]) as (ann, bob):
         ann.append(["x" * 2_000] * 200)
