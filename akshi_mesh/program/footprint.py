@@ -21,7 +21,7 @@ _HOME_PATTERNS: Final = (
     *("cache", "encoders", "fleet", "kept-code", "packages", "restoring", "run", "workspaces"),
     *("channels", "copies", "pinned-skills"),
     *("node.db*", "node.kept", "node.lost", "node.log*"),
-    *("advisories.json", "format", "reserve", "runtime.toml"),
+    *("advisories.json", "format", "inventory.cbor", "reserve", "runtime.toml"),
 )
 _DATABASE_PATTERNS: Final = ("*.db", "*.db-*")
 _FOREIGN: Final = "other"

@@ -142,7 +142,18 @@ def list_folder(folder: Path, home: Path | None = None) -> FolderListing:
             file = listing.add(child, (*parent, child.name))
             if file and file.is_directory:
                 pending.append(file.parts)
+    if listing.skipped_notes:  # a link hides nothing if its target is listed
+        listed = {f"{root}/{file.path}" for file in listing.files}
+        paths = listing.skipped_notes
+        listing.skipped_notes = [path for path in paths if _target(root, path) not in listed]
     return listing
+
+
+def _target(root: str, path: str) -> str | None:
+    with suppress(OSError):
+        Path(root, path).stat()  # this rejects a long chain of links, on which `realpath` recurses
+        return os.path.realpath(Path(root, path))
+    return None
 
 
 def choose_files(folder: Path, listing: FolderListing) -> tuple[list[ListedFile], list[str]]:

@@ -10,7 +10,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import manual, opening, placing, report
 from akshi_mesh.features.backups.choosing import ChosenCopy
-from akshi_mesh.features.backups.contents import BackupContents
+from akshi_mesh.features.backups.contents import FOLDERS, BackupContents
 from akshi_mesh.features.backups.damage import find_damage
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.inventory import Inventory
@@ -90,14 +90,14 @@ def extract_files(
 ) -> None:
     """Write the saved folders of `source` into the new or empty folder `target`.
 
-    Unless `is_exact`, the last complete copy takes the place of an incomplete one.
+    Unless `is_exact`, the last complete copy takes the place of one that lacks a folder.
     """
     target = target.resolve()
     if why := placing.why_occupied(target):
         raise UsageError(f"cannot write to {target}, {why}", hint="name a new folder")
     with opened(session, source) as backup:
         better = None
-        may_go_back = not is_exact and Inventory.of(backup.home).missing
+        may_go_back = not is_exact and Inventory.of(backup.home).missing_folders
         if isinstance(source, ChosenCopy) and backup.recovery and may_go_back:
             faulty = opening.first_faulty(session, source, backup.recovery)
             better = next(faulty.better_copies(), None)
@@ -111,9 +111,11 @@ def extract_files(
 
 def _write_folders(session: Session, backup: OpenedBackup, target: Path) -> None:
     made_ms = backup.contents.made_ms
-    if not backup.contents.folders:
+    if not any(path.is_file() for path in (backup.home.path / FOLDERS).rglob("*")):
         hint = "pass the path of another copy, from: akshi-node backup --list --json"
-        raise CommandFailed(f"the backup of {output.when(made_ms)} has no folders", hint=hint)
+        raise CommandFailed(
+            f"the backup of {output.when(made_ms)} has no files in folders", hint=hint
+        )
     make_private_directory(target)
     written = []
     lines = []

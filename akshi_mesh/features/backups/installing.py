@@ -11,8 +11,8 @@ import shlex
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
-from itertools import product
+from dataclasses import dataclass, replace
+from itertools import filterfalse, product
 from pathlib import Path
 
 from akshi_mesh.cli import output
@@ -132,6 +132,8 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
     in_home = staged.path / placing.IN_HOME
     if (staged.path / home.staged_path.name).exists() or (contents.folders and in_home.is_file()):
         raise UsageError("invalid backup: it has a file with a reserved name")
+    if options.in_place:
+        contents = _without_returned_folders(home, staged, contents)
     folders, notes = _restore_folders(home, staged, contents, options)
     moves = {
         saved.path: folder.granted_path
@@ -172,6 +174,22 @@ def _refuse_running_original(staged: Home, contents: BackupContents) -> None:
                 f"cannot restore the backup: the original node is still running at {old.path}",
                 hint=f"akshi-node stop --home {shlex.quote(contents.home)}",
             )
+
+
+def _without_returned_folders(home: Home, staged: Home, contents: BackupContents) -> BackupContents:
+    """If a folder's disk is back, do not point the agents to the backup's empty folder instead."""
+    missing = Inventory.of(staged).missing_folders
+
+    def has_returned(folder: SavedFolder) -> bool:
+        path = Path(folder.path)
+        return (
+            folder.path in missing
+            and os.path.isdir(path)  # noqa: PTH112 - unlike `Path.is_dir`, this never raises
+            and bool(placing.why_unsafe(path, home.path) or placing.why_occupied(path))
+            and not any(file.is_file() for file in (staged.path / folder.stored).rglob("*"))
+        )
+
+    return replace(contents, folders=tuple(filterfalse(has_returned, contents.folders)))
 
 
 def _restore_folders(

@@ -22,6 +22,7 @@ from identity.files import make_private_directory, replace_file
 VERSION: Final = 1
 FILE_NAME: Final = "inventory.cbor"  # in the home, and in a backup
 ACCEPT: Final = "akshi-node backup --accept-missing"
+FOLDER_PREFIX: Final = "the content of "  # a folder's item is named with this and its path
 _SAMPLE_SIZE: Final = 32
 # An agent may write into an empty mount point, so a folder need not be empty to be missing. These
 # are the largest shares of its earlier files with which it goes missing, and stays missing.
@@ -35,7 +36,7 @@ class InventoryItem(Record):
 
     Attributes:
         name: How messages refer to it.
-        sample: Hashes of some of its files' names.
+        sample: Hashes of some of its files' names, without their folders, since files may move.
         is_missing: Whether later backups lack it.
     """
 
@@ -45,11 +46,14 @@ class InventoryItem(Record):
     sample: tuple[int, ...]
     is_missing: bool = False
 
-    def is_gone_from(self, hashes: set[int]) -> bool:
+    def is_gone_from(self, hashes: set[int], file_count: int) -> bool:
         remaining = len(hashes.intersection(self.sample))
-        if self.is_missing:
-            return remaining <= _STILL_GONE_SHARE * len(self.sample)
-        return len(hashes) < self.file_count and remaining <= _GONE_SHARE * len(self.sample)
+        share = _STILL_GONE_SHARE if self.is_missing else _GONE_SHARE
+        # Many files may have the same name, so their number counts too.
+        are_few_left = (
+            remaining <= share * len(self.sample) or file_count <= share * self.file_count
+        )
+        return are_few_left and (self.is_missing or file_count < self.file_count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +98,14 @@ class Inventory(Record):
             if item.is_missing
         ]
 
+    @property
+    def missing_folders(self) -> list[str]:
+        """The paths of the folders among `missing`."""
+        names = (item.name for item in self.items if item.is_missing)
+        return [
+            name.removeprefix(FOLDER_PREFIX) for name in names if name.startswith(FOLDER_PREFIX)
+        ]
+
 
 def accepted_path(home: Home) -> Path:
     """Return the file with the inventory whose gaps the owner has accepted."""
@@ -116,12 +128,12 @@ def next_items(
     earlier = {item.name: item for item in Inventory.of(home).items if item not in accepted}
     items = []
     for name, files in zip(as_utf8(found), found.values(), strict=True):
-        hashes = {zlib.crc32(os.fsencode(file)) for file in files}
-        if name in earlier and earlier[name].is_gone_from(hashes):
+        hashes = {zlib.crc32(os.fsencode(file.rpartition("/")[2])) for file in files}
+        if name in earlier and earlier[name].is_gone_from(hashes, len(files)):
             items.append(replace(earlier[name], is_missing=True))
         elif hashes:
             sample = tuple(sorted(hashes)[:_SAMPLE_SIZE])
-            items.append(InventoryItem(name, now_ms, len(hashes), sample))
+            items.append(InventoryItem(name, now_ms, len(files), sample))
     return tuple(items)
 
 

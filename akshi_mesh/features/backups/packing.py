@@ -19,7 +19,7 @@ from akshi_mesh.features.backups import folders
 from akshi_mesh.features.backups.contents import FOLDERS_MAX, BackupContents, SavedFolder
 from akshi_mesh.features.backups.disk_space import keep_reserve
 from akshi_mesh.features.backups.folder_grants import relative_grants
-from akshi_mesh.features.backups.inventory import next_items
+from akshi_mesh.features.backups.inventory import FOLDER_PREFIX, next_items
 from akshi_mesh.features.backups.pieces import BackupEntry
 from akshi_mesh.features.backups.snapshot import HomeSnapshot
 from akshi_mesh.process.home import Home
@@ -74,10 +74,6 @@ def take_snapshot(
         _add_deltachat_accounts(home, snapshot)
         saved = _add_folders(home, config, snapshot)
         snapshot.items = next_items(home, snapshot.found, snapshot.made_ms)
-        # If the disk returns, a restore must not point the agents to a new, empty folder instead.
-        missing = {item.name for item in snapshot.items if item.is_missing}
-        empty = {name for name in missing if not snapshot.found.get(name)}
-        saved = tuple(folder for folder in saved if _item_name(folder) not in empty)
         without_database = tuple(snapshot.without_database)
         contents = BackupContents(
             str(home.path), snapshot.made_ms, without_database, saved, spellings
@@ -89,7 +85,7 @@ def take_snapshot(
 
 
 def _item_name(folder: SavedFolder) -> str:
-    return f"the content of {folder.path}"
+    return FOLDER_PREFIX + folder.path
 
 
 def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> None:

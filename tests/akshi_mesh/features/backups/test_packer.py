@@ -13,12 +13,26 @@ from types import SimpleNamespace
 import apsw
 import pytest
 
-from akshi_mesh.features.backups import folders, inventory, making, packer, pieces, sealed, snapshot
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.backups import (
+    choosing,
+    folders,
+    inspecting,
+    inventory,
+    making,
+    opening,
+    packer,
+    pieces,
+    sealed,
+    snapshot,
+)
 from akshi_mesh.features.backups.contents import SavedFolder
 from akshi_mesh.features.backups.progress import MadePart, own_folder
-from akshi_mesh.features.backups.settings import CopyPermit
+from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
+from akshi_mesh.features.backups.withheld import WithheldKey
+from akshi_mesh.program import footprint
 from sync.support import RELEASE
-from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY
+from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, make_part
 from tests.akshi_mesh.features.backups.test_folders import LostMachine, write
 from tests.promises import world
 
@@ -217,6 +231,69 @@ def test_reorganized_folder_is_complete(machine):
     machine.pack()
     (machine.notes / "lists").rename(machine.notes / os.fsdecode(b"caf\xe9"))
     assert machine.pack().is_complete
+
+
+def test_notes_that_were_tidied_into_a_subfolder_are_not_missing(machine):
+    write(machine.notes / "draft.md", "")
+    machine.pack()
+    (machine.notes / "lists").rename(machine.notes / "archive")
+    (machine.notes / "draft.md").unlink()
+    assert machine.pack().is_complete
+
+
+def test_link_is_no_loss_if_its_target_is_in_the_copy(machine):
+    write(machine.notes / ".hidden/plan.md", "")
+    links = {"current": "lists", "today.md": "lists/todo.md", "plans": ".hidden"}
+    for name, target in links.items():
+        (machine.notes / name).symlink_to(target)
+    (warning,) = machine.pack().left_out
+    assert warning.endswith(": 'plans'")
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_emptied_folder_is_restored_at_its_old_path(machine, monkeypatch, has_returned):
+    monkeypatch.setenv("HOME", str(machine.user))
+    machine.pack()
+    (machine.notes / "lists/todo.md").unlink()
+    machine.back_up()
+    shutil.rmtree(machine.notes)
+    if has_returned:
+        write(machine.notes / "lists/todo.md", "milk")
+    assert machine.restore().missing
+    assert machine.granted() == [machine.notes]
+    assert (machine.notes / "lists").is_dir()
+
+
+def test_files_come_from_the_newest_copy_if_it_only_lacks_a_database(machine, monkeypatch):
+    monkeypatch.setattr(opening, "ask_for_code", lambda _copy: RECOVERY)
+    monkeypatch.setattr(WithheldKey, "identify", lambda _key: (DEVICE.did, False))
+    CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "").save(machine.old)
+    database = machine.old.databases_path / "clerk0.db"
+    write(database, "pages")
+    for day in "12":
+        write(machine.notes / "lists/todo.md", day)
+        machine.back_up().inventory.save(machine.old)
+        make_part(machine.root / f"usb/2026010{day}T000000.000Z/full", machine.pieces)
+        database.unlink(missing_ok=True)
+    session = Session(machine.new, None, False)
+    copy = choosing.copy_at(session, machine.root / "usb", ask_owner=False)
+    inspecting.extract_files(session, copy, machine.root / "out", is_exact=False)
+    assert (machine.root / "out/notes/lists/todo.md").read_text() == "2"
+
+
+def test_uninstall_knows_the_files_that_a_backup_leaves_in_the_home(machine):
+    before = footprint._home_contents(machine.old)
+    machine.pack()
+    after = footprint._home_contents(machine.old)
+    assert {after[path] for path in after.keys() - before.keys()} == {"data"}
+
+
+def test_check_withholds_a_messengers_account(machine):
+    write(machine.old.channels_path / "chat/accounts/1/dc.db", "private key")
+    machine.back_up()
+    written = WithheldKey().without_secrets(machine.pieces)
+    assert b"private key" in {piece.data for piece in machine.pieces}
+    assert b"private key" not in {piece.data for piece in written}
 
 
 def test_any_inventory_file_is_read_or_ignored(tmp_path):
