@@ -3,7 +3,7 @@
 import os
 import time
 from contextlib import asynccontextmanager, closing
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -220,8 +220,11 @@ async def test_owner_is_told_once_after_three_days_of_failure(tmp_path, skip):
 
 
 @pytest.mark.usefixtures("made")
-async def test_idle_node_replaces_a_damaged_copy_within_a_day(tmp_path, skip):
-    async with copying(tmp_path) as (_, copies):
+async def test_idle_node_replaces_a_damaged_copy_within_a_day(tmp_path, skip, monkeypatch):
+    async with copying(tmp_path) as (node, copies):
+        # Any new part would replace the copy too, so make none, and wait for one that has begun.
+        monkeypatch.setattr(sender.CopySender, "_make_part_if_due", AsyncMock())
+        await node.call(operations.copy)
         damaged = copies()[0]
         flip_bit(damaged.files()[0])
         skip(DAY_MS)
