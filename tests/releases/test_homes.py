@@ -283,6 +283,11 @@ def test_a_database_of_each_format_keeps_every_row(path, tmp_path):
         mark = {"number": OLD_UPLOADS_MARK, "request_hash": b"", "answer": b""}
         started = {row["task_id"] for row in before["task_calls"]}
         before["task_calls"] += [{"task_id": task_id, **mark} for task_id in started]
+    if int(path.name.partition(".")[0]) < 16:  # each stored log is now charged to its node's quota
+        node_of = {row["author"]: row["node"] for row in before["journal_attestations"]}
+        owners = [node_of.get(log["author"], log["author"]) for log in before["journal_logs"]]
+        for row in before.get("journal_received", ()):
+            row["bytes"] += 1_024 * owners.count(row["sponsor"])
     marks = (SMALL_RESPONSES, DECODED_GZIP)
     after["kept_defaults"] = [
         row
