@@ -56,7 +56,7 @@ SCHEMA: Final = (
         trace BLOB NOT NULL  -- empty if the task must not be recorded
     ) STRICT
     """,
-    "CREATE TABLE IF NOT EXISTS tasks_restores (restored_ms INTEGER NOT NULL) STRICT",
+    "CREATE TABLE IF NOT EXISTS tasks_restores (restored_ms INTEGER PRIMARY KEY) STRICT",
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000
@@ -174,7 +174,7 @@ class RunningTasks:
     def hold_sent_before(self, restored_ms: int) -> None:
         """From the next start, pause each arriving task that a peer sent before `restored_ms`."""
         with self._db.transaction():
-            self._db.execute("INSERT INTO tasks_restores VALUES (?)", (restored_ms,))
+            self._db.execute("REPLACE INTO tasks_restores VALUES (?)", (restored_ms,))
 
     def hold_if_lost(self, task_id: bytes, sent_ms: int) -> bool:
         """Pause a new task if `hold_sent_before` applies to it. Return whether it does."""
