@@ -192,7 +192,7 @@ def test_invalid_log_is_truncated(tmp_path: Path) -> None:
     [
         ("ALTER TABLE tasks_sent DROP COLUMN reason", "tasks_sent has no column reason"),
         ("DROP TABLE tasks_clock", "tasks_clock is missing"),
-        ("ALTER TABLE journal_logs DROP COLUMN last_time", "journal_logs has no column last_time"),
+        ("ALTER TABLE journal_logs DROP COLUMN disputed", "journal_logs has no column disputed"),
     ],
 )
 def test_missing_table_or_column_is_repaired(tmp_path: Path, damage: str, told: str) -> None:
