@@ -83,7 +83,10 @@ def test_world_notices_admission_by_link_instead_of_author(monkeypatch: pytest.M
 @pytest.mark.job("sim")
 def test_result_may_be_deleted_only_for_a_sender_that_lost_trust() -> None:
     """With this seed, such a sender restores a backup and sends a finished task again."""
-    world = World(559, nodes=5)
+    plan = Plan(
+        "restores", crash_kind=("backup",), distrusts=True, questions=True, notes=0, faults_s=30.0
+    )
+    world = World(221, nodes=2, plan=plan)
     world.run()
     for site in world.sites:
         site.once_distrusted.clear()
@@ -92,10 +95,16 @@ def test_result_may_be_deleted_only_for_a_sender_that_lost_trust() -> None:
 
 
 @pytest.mark.job("sim")
-def test_subtask_may_run_again_only_after_a_restore_lost_it() -> None:
-    """With this seed, a restored parent sends a subtask again under another message ID."""
-    world = World(781, nodes=5)
+def test_subtask_may_run_again_only_after_a_restore_lost_it(monkeypatch) -> None:
+    """A restored parent sends a subtask again under another message ID. Few seeds get there."""
+    world = World(6, nodes=2)
     world.run()
+    monkeypatch.setattr(stored, "message_id", lambda _site, task_id: task_id.hex())
+    monkeypatch.setattr(stored, "effects", lambda _site: {"subtask/0": 2})
+    for task_id in (b"lost", b"repeated"):
+        world.oracle.begun(world.sites[0], task_id, "subtask")
+    world.oracle.forgotten.add(b"lost")
+    world.oracle.audit(world.sites[0])
     world.oracle.forgotten.clear()
     with pytest.raises(AssertionError, match="2 times, expected at most 1"):
         world.oracle.audit(world.sites[0])

@@ -205,20 +205,31 @@ CASES: list[tuple[Break, list[int]]] = [
     (acknowledged_without_a_row, [0]),
     (epoch_reused, [1, 4]),
     (lost_tasks_not_offered_again, [10, 4]),
-    (results_not_retried, [0, 1, 2]),
+    (results_not_retried, [3, 0, 1, 2]),
     (effects_after_the_result, [0]),
     (failures_keep_effects, [7, 1]),
     (miscounted, [0]),
-    (subtask_origin_not_stored, [14, 8, 2]),
+    (subtask_origin_not_stored, [*range(8, 35)]),
     (sent_before_flush, [2, 8]),
     (posted_before_the_flush, [2, 8, 14]),
     (window_never_frees, [0]),
     (replies_not_offered_again, [24]),
     (replies_mixed_up, [24]),
 ]
-SOONER_NOTICED = {lost_tasks_not_offered_again: 2, results_not_retried: 2}  # by fewer nodes
-# Each new link offers all results again, which hides that none is retried.
-PLANS = {results_not_retried: Plan("lasting links", crashes=0, partitions=0, drops=0)}
+# These are noticed sooner by fewer nodes.
+SOONER_NOTICED = {
+    lost_tasks_not_offered_again: 2,
+    results_not_retried: 2,
+    subtask_origin_not_stored: 3,
+}
+PLANS = {
+    # Each new link offers all results again, which hides that none is retried.
+    results_not_retried: Plan("lasting links", crashes=0, partitions=0, drops=0),
+    # The power must fail before any other work has flushed the subtask.
+    subtask_origin_not_stored: Plan(
+        "frequent power cuts", crash_kind=("power",), crashes=40, notes=0, written_back=0.0
+    ),
+}
 
 
 @pytest.mark.parametrize(
