@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from akshi_mesh.config.load import load_config
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.process.home import Home
 from identity import cbor

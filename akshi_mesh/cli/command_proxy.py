@@ -8,7 +8,7 @@ from typing import Any, cast
 import structlog
 
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.errors import Refused
 from akshi_mesh.process.home import HomeBusy

@@ -8,7 +8,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.config.toml_text import ConfigError, Problem
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config

@@ -13,7 +13,7 @@ import pytest
 
 from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.config.load import load_config
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.fleet import accounts, operations
 from akshi_mesh.features.peers import operations as peers

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.hooks import AgentProblem, HomeHooks
+    from akshi_mesh.context.home_hooks import AgentProblem, HomeHooks
     from sandbox.agent_spec import AgentSpec
     from sync.storage.database import Database
 

@@ -13,7 +13,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import folders, inventory, operations, store
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON

@@ -13,7 +13,7 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.backups import operations, sealed, store
 from akshi_mesh.features.backups.label import CopyLabel

@@ -19,7 +19,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
-from akshi_mesh.context.hooks import CopiedNote, home_hooks
+from akshi_mesh.context.home_hooks import CopiedNote, home_hooks
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.copied_items import CopiedItems, read_items
 from akshi_mesh.features.backups.copied_notes import NotesRejected, choose_folder, files_in

@@ -20,7 +20,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.node_process import ended_by_signals
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.backups import placing
 from akshi_mesh.features.backups.contents import FOLDERS, BackupContents, SavedFolder

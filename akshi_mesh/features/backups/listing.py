@@ -13,7 +13,7 @@ import click
 from akshi_mesh.api.findings import passed, warned
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import StoredGroup, home_hooks
+from akshi_mesh.context.home_hooks import StoredGroup, home_hooks
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.backups import health, store
 from akshi_mesh.features.backups.health import TURN_ON, CopyHealth

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
 from akshi_mesh.features.backups.choosing import ChosenCopy, point_to_better
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE

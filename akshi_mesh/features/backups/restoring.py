@@ -19,7 +19,7 @@ from akshi_mesh.cli.background_node import start_node
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import parse_listen
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.backups import installing

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.backups import folders, making, sealed
 from akshi_mesh.features.backups.health import CopyHealth

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.operations import RemoteCopies
 from akshi_mesh.features.backups.transfer import receive_exactly

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.hooks import HomeHooks, StoredGroup
+    from akshi_mesh.context.home_hooks import HomeHooks, StoredGroup
     from akshi_mesh.process.home import Home
 
 
@@ -24,7 +24,7 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def _stored_group(home: Home) -> StoredGroup:
-    from akshi_mesh.context.hooks import StoredGroup
+    from akshi_mesh.context.home_hooks import StoredGroup
     from akshi_mesh.features.devices.state import FILE_NAME, GroupState
     from akshi_mesh.process.home import did_of
 

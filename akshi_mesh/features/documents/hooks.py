@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.hooks import CopiedNote, HomeHooks
+    from akshi_mesh.context.home_hooks import CopiedNote, HomeHooks
     from sync.storage.database import Database
 
 

@@ -11,7 +11,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.fleet import member_list, proposal, sites
 from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.operations import GrantInfo

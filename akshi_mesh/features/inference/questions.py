@@ -15,7 +15,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.passphrase import ask_value
 from akshi_mesh.cli.session import Session
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.inference import ollama, operations
 from akshi_mesh.features.inference.followed.dialog import add_followed

@@ -9,7 +9,8 @@ import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.model import Config
-from akshi_mesh.context.hooks import Transcriber, home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.context.hooks import Transcriber
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import (

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.features.invite.operations import NewInvitation
     from akshi_mesh.process.disk_reserve import DiskReserve
     from sync.storage.database import Database

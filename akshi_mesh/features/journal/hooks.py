@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from akshi_mesh.context.hooks import Encoder, HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
+    from akshi_mesh.context.hooks import Encoder
 
 
 def fill(hooks: HomeHooks) -> None:

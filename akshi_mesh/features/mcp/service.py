@@ -22,7 +22,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.readiness import Lack
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.mcp import pins

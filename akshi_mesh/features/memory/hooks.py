@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
     from sync.storage.database import Database
 
 

@@ -19,7 +19,7 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.peer_rows import describe_peer, gap_hints, older_release, remedy_of
 from akshi_mesh.cli.session import Session, print_report
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.node import network_checks, operations
 from akshi_mesh.features.node.machine_checks import (

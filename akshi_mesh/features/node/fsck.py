@@ -20,7 +20,7 @@ import trio
 
 from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.process.home import Home
 from identity.keys import Did
 from sandbox.agents.databases import Databases, agents_with_database

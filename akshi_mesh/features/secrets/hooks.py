@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.home import Home
     from sandbox.ports import SecretsPort

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.process.home import Home
 
 

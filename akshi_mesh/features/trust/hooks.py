@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.context.trusted_nodes import TrustedNodes
 

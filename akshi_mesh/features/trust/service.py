@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.trust import members
 from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.cli.hooks import command_hooks
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from sync.hook import Hook
 
 FEATURES = Path(__file__).parents[3] / "akshi_mesh" / "features"

@@ -113,7 +113,7 @@ def files_offline(node: "StoppedNode") -> AgentFiles:
             raise BadRequest(why, hint="akshi-node run --detach") from sealed
 
     def cleaner() -> Callable[[str], str]:
-        from akshi_mesh.context.hooks import home_hooks
+        from akshi_mesh.context.home_hooks import home_hooks
 
         home_hooks().secrets(node)
         return node.cleaned

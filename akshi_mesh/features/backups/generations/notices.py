@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from akshi_mesh.api.findings import failed, warned
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.backups.generations.files import Generations
 from identity.errors import AkshiError
 

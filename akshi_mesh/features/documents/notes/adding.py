@@ -16,7 +16,7 @@ from akshi_mesh.features.documents.notes.planning import Planner
 from sandbox.errors import MalformedInput
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.hooks import CopiedNote
+    from akshi_mesh.context.home_hooks import CopiedNote
 
 
 def add_note(note: "CopiedNote", *, is_preview: bool) -> str:

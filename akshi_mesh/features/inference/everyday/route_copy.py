@@ -10,7 +10,7 @@ from akshi_mesh.cli.node_process import NodeProcess, running_nodes
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode, open_database
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.inference import operations as inference

@@ -10,7 +10,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.channels.approvals import ChatApprovals, obstacle_to_answering
 from akshi_mesh.features.channels.channel import RunningChannel
 from akshi_mesh.features.channels.deltachat import DeltaChat

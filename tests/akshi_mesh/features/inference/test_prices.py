@@ -8,7 +8,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.inference.operations import with_prices
 from akshi_mesh.features.inference.prices import listed_prices
 from akshi_mesh.features.inference.proposals import price_notes

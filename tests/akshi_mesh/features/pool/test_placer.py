@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 
-from akshi_mesh.context.hooks import HomeHooks
+from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.features.pool import explanations, search
 from akshi_mesh.features.pool.claims import UNACKNOWLEDGED_MAX
 from akshi_mesh.features.pool.hooks import fill

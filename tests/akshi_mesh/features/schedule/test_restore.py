@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, COPIED, RESTORED
 from akshi_mesh.features.schedule.times import Cron, Interval

@@ -14,7 +14,7 @@ import trio.testing
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.config.section import WrongValue
-from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.dashboard.config import DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.pairings import Pairings
