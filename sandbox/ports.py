@@ -2,7 +2,7 @@
 
 Each capability module declares its own port. Synchronous methods run on the event loop and must not
 block. A failing method raises `PortRefused(code, why)`, and the guest receives the reason. Unless
-the code is `unknown`, that guarantees that nothing was changed or sent. `still_allowed` is called
+the code is `unknown`, that guarantees that nothing was changed or sent. `stop_reason` is called
 before sending and while receiving; if it returns a reason, stop immediately.
 
 *In the open transaction* means that the sandbox has entered `CallMemory.transaction()`. The
@@ -274,7 +274,7 @@ class GuestLog(Protocol):
 
 
 Grants = tuple[tuple[str, Money | None], ...]
-StillAllowed = Callable[[], str | None]
+StopCheck = Callable[[], str | None]
 
 
 class ApprovalPort(Protocol):

@@ -108,19 +108,19 @@ class StreamedBody:
 class RequestContext:
     """Lets the caller abort an HTTP request, and records whether any of it may have been sent.
 
-    `still_allowed` returns a reason to abort, or None to continue. It is called just before
+    `stop_reason` returns a reason to abort, or None to continue. It is called just before
     sending, and before and after each wait for response data.
     """
 
-    __slots__ = ("has_left", "still_allowed")
+    __slots__ = ("has_left", "stop_reason")
 
-    def __init__(self, still_allowed: Callable[[], str | None] = lambda: None) -> None:
-        self.still_allowed = still_allowed
+    def __init__(self, stop_reason: Callable[[], str | None] = lambda: None) -> None:
+        self.stop_reason = stop_reason
         self.has_left = False
 
     def check(self) -> None:
         """Raise `RequestFailed` if the request is no longer allowed."""
-        why = self.still_allowed()
+        why = self.stop_reason()
         if why is not None:
             raise RequestFailed(f"stopped: {why}", code=FaultCode.CANCELLED)
 

@@ -159,7 +159,7 @@ class Fetcher:
         client = self._clients.get(request.agent)
         if client is None:
             client = self._clients[request.agent] = HttpClient(tls=self._tls, lookup=self._lookup)
-        context = RequestContext(request.still_allowed)
+        context = RequestContext(request.stop_reason)
         try:
             with trio.fail_after(request.timeout_s) as scope, client.share.charged():
                 limit = _Timeout(scope, request.timeout_s)

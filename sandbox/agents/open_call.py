@@ -148,7 +148,7 @@ class OpenHostCall:
                 raise ActFailed(
                     FaultCode.NOT_ALLOWED, f"{KILL_SWITCH}: all paid actions are halted"
                 )
-            if why := self.still_allowed():
+            if why := self.stop_reason():
                 raise ActFailed(FaultCode.NOT_ALLOWED, why)
 
     async def wait_admitted(self) -> None:
@@ -383,7 +383,7 @@ class OpenHostCall:
         may_leak = hop.is_unlisted and self._may_carry_private_data and not is_typed
         return hop if hop.reach is not Reach.LOOKS or may_leak else NO_EXIT
 
-    def still_allowed(self) -> str | None:
+    def stop_reason(self) -> str | None:
         return self._node.stopped or self._why_withdrawn()
 
     def _why_withdrawn(self) -> str | None:
@@ -398,7 +398,7 @@ class OpenHostCall:
         return found.reason if isinstance(found, Deny) else None
 
     def still_wanted(self) -> str | None:
-        return self._shared.why_abandoned if self._shared.is_abandoned else self.still_allowed()
+        return self._shared.why_abandoned if self._shared.is_abandoned else self.stop_reason()
 
     def still_paying(self) -> str | None:
         return KILL_SWITCH if self._node.spend_halted else None

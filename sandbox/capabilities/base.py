@@ -324,7 +324,7 @@ class CallContext(Protocol):
         """Return why the host call `call` would be refused if this task made it now, or None."""
         ...
 
-    def still_allowed(self) -> str | None:
+    def stop_reason(self) -> str | None:
         """Return why this host call must stop, or None if it may continue.
 
         It must stop if all agents were stopped, or if a configuration change now forbids it.

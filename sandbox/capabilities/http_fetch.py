@@ -138,7 +138,7 @@ class OutboundRequest:
 
     Attributes:
         rules: The agent's endpoint rules, which control private addresses and redirects.
-        still_allowed: Returns a reason to abort, or None. Called before sending and while reading.
+        stop_reason: Returns a reason to abort, or None. Called before sending and while reading.
         hop: Returns why a redirect to a URL and method is refused, or None. If `hop` is not set,
             redirects are not followed.
         sink: Receives the final response as a stream, if it has a body. `timeout_s` is then an idle
@@ -157,7 +157,7 @@ class OutboundRequest:
     body: bytes
     rules: tuple[EndpointRule, ...]
     timeout_s: float
-    still_allowed: Callable[[], str | None]
+    stop_reason: Callable[[], str | None]
     payment: str | None = None
     hop: Callable[[Url, str], str | None] | None = None
     sink: BodySink | None = None
@@ -508,8 +508,8 @@ class Fetch(HostCall):
         def refuse_redirect(url: Url, method: str) -> str | None:
             return context.refusal(Fetch(replace(request, url=url, method=method)))
 
-        def still_allowed() -> str | None:
-            stopped = context.still_allowed()
+        def stop_reason() -> str | None:
+            stopped = context.stop_reason()
             return stopped if stopped or not self.pays else context.still_paying()
 
         http = require_port(context.ports.http, "this node has no HTTP client")
@@ -529,7 +529,7 @@ class Fetch(HostCall):
                 body=request.body,
                 rules=context.agent.endpoints,
                 timeout_s=request.timeout_ms / 1_000,
-                still_allowed=still_allowed,
+                stop_reason=stop_reason,
                 payment=request.payment,
                 hop=refuse_redirect,
                 sink=body_sink.get(),

@@ -33,7 +33,7 @@ from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
-    from sandbox.ports import Ports, StillAllowed
+    from sandbox.ports import Ports, StopCheck
 
 
 _PLAIN_KEY = re.compile(r"[a-z0-9_-]+")
@@ -166,17 +166,13 @@ _KEY: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|[^."\[\]]+')
 class ToolPort(Protocol):
     """The interface to agents' MCP servers."""
 
-    async def list_tools(
-        self, agent: str, server_name: str, *, still_allowed: "StillAllowed"
-    ) -> str:
+    async def list_tools(self, agent: str, server_name: str, *, stop_reason: "StopCheck") -> str:
         """Return the tools that an agent may call, as JSON."""
 
-    async def call_tool(
-        self, agent: str, request: CallTool, *, still_allowed: "StillAllowed"
-    ) -> str:
+    async def call_tool(self, agent: str, request: CallTool, *, stop_reason: "StopCheck") -> str:
         """Call a tool and return its result as JSON."""
 
-    async def pin_tools(self, agent: str, server: str, *, still_allowed: "StillAllowed") -> None:
+    async def pin_tools(self, agent: str, server: str, *, stop_reason: "StopCheck") -> None:
         """Connect to an MCP server, and pin (record) its tool definitions if they are new."""
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
@@ -225,7 +221,7 @@ class ShowTools(HostCall):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - interface
         async def list_tools() -> str:
             return await _tools(context).list_tools(
-                context.task.agent, self.server, still_allowed=context.still_allowed
+                context.task.agent, self.server, stop_reason=context.stop_reason
             )
 
         return await context.waited(list_tools())
@@ -327,7 +323,7 @@ class UseTool(HostCall):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - interface
         async def call_tool() -> str:
             return await _tools(context).call_tool(
-                context.task.agent, self.asked, still_allowed=context.still_allowed
+                context.task.agent, self.asked, stop_reason=context.stop_reason
             )
 
         return await context.waited(call_tool(), leaves=True)
@@ -339,7 +335,7 @@ class UseTool(HostCall):
         """
         await context.waited(
             _tools(context).pin_tools(
-                context.task.agent, self.asked.server, still_allowed=context.still_allowed
+                context.task.agent, self.asked.server, stop_reason=context.stop_reason
             )
         )
 

@@ -29,7 +29,7 @@ class Models:
         return ROUTE
 
     async def prompt(
-        self, agent: str, route: Route, prompt: Prompt, *, still_allowed: Any
+        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: Any
     ) -> ModelAnswer:
         counts: dict[str, Any] = {"tokens_in": 1, "tokens_out": 1, "finish": "stop", "cost": None}
         return ModelAnswer(guest_json.write(answer_of(text=self.text, route=route, **counts)), None)

@@ -124,11 +124,11 @@ class Outside:
             self.watched.remove(session)
             self.calls.pop(session.attempt.task.id, None)
 
-    async def pay(self, payable, *, still_allowed):
+    async def pay(self, payable, *, stop_reason):
         orders, inbox = trio.open_memory_channel(1)
         payment = self.paying[payable.memo] = SimpleNamespace(orders=orders, state="reserved")
         try:
-            if await inbox.receive() != "send" or still_allowed():
+            if await inbox.receive() != "send" or stop_reason():
                 raise PortRefused(FaultCode.UNAVAILABLE, "nothing was sent")
             payment.state = "sent"
             self.on_paid(payable.memo)

@@ -47,21 +47,21 @@ class Servers:
     def route(self, _agent, _prompt):
         return ROUTE
 
-    async def prompt(self, _agent, _route, _prompt, *, still_allowed):
-        await self._answer("prompt", still_allowed)
+    async def prompt(self, _agent, _route, _prompt, *, stop_reason):
+        await self._answer("prompt", stop_reason)
         return ModelAnswer("{}", None)
 
     async def fetch(self, order):
-        await self._answer("post", order.still_allowed)
+        await self._answer("post", order.stop_reason)
         return "{}"
 
-    async def _answer(self, name, still_allowed):
+    async def _answer(self, name, stop_reason):
         self.sent[name] += 1
         arrived = self.open[name] = trio.Event()
         try:
             while not arrived.is_set():
                 await alarm.wait()
-                if why := still_allowed():
+                if why := stop_reason():
                     raise ActFailed(FaultCode.UNKNOWN, why)
         finally:
             del self.open[name]

@@ -166,7 +166,7 @@ class AgentProfiles:
                 b"",
                 rules=tuple(replace(rule, follows=True) for rule in spec.endpoints),
                 timeout_s=CARD_S,
-                still_allowed=lambda: None if self.agents.get(spec.name) is spec else "changed",
+                stop_reason=lambda: None if self.agents.get(spec.name) is spec else "changed",
                 hop=lambda url, _: (
                     None if url.origin == origin else "the redirect leaves the server"
                 ),

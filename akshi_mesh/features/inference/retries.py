@@ -112,7 +112,7 @@ class RetryLoop:
         """Wait for the next attempt after a broken connection or response, or raise ActFailed."""
         if isinstance(failure, AnswerFailed):
             await self._reporter.report("an error in the response", failure.words)
-        stop_reason = self._sent.still_allowed()
+        stop_reason = self._sent.stop_reason()
         if stop_reason or self._sent.has_left:
             raise unanswered(self._spec.name, self._sent, stop_reason) from failure
         pause_s = next(self._pauses_s, None)
@@ -152,7 +152,7 @@ class RetryLoop:
                 self._state.workarounds |= learned
             return exchange.received
         if not exchange.is_late:
-            raise unanswered(spec.name, sent, sent.still_allowed())
+            raise unanswered(spec.name, sent, sent.stop_reason())
         why = f"model {spec.name} {exchange.timeouts.why}"
         raise ActFailed(FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE, why)
 

@@ -49,7 +49,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
-from sandbox.ports import SecretsPort, StillAllowed
+from sandbox.ports import SecretsPort, StopCheck
 from sandbox.rules.budget import Headroom
 from sandbox.rules.secrets import Redactor
 
@@ -247,7 +247,7 @@ class Router:
         return None
 
     async def prompt(
-        self, agent: str, route: Route, prompt: Prompt, *, still_allowed: StillAllowed
+        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: StopCheck
     ) -> ModelAnswer:
         """Send the prompt and return the response. A billable request is never sent twice.
 
@@ -273,10 +273,10 @@ class Router:
         is_probe = breaker.is_probing
         takeover = self._takeover(agent, route.name)
         try:
-            answer = await self.ask(agent, state, route, prompt, still_allowed)
+            answer = await self.ask(agent, state, route, prompt, stop_reason)
         except ActFailed as failure:
             # A cancelled or invalid prompt says nothing about the model's health.
-            if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not still_allowed():
+            if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not stop_reason():
                 breaker.failed(trio.current_time(), failure)
                 is_probe = False
             raise
@@ -301,7 +301,7 @@ class Router:
         )
 
     async def ask(
-        self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StillAllowed
+        self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StopCheck
     ) -> ModelAnswer:
         """Send a prompt to a model and return the response, retrying where that is safe.
 
@@ -412,9 +412,9 @@ async def _ask_peer(borrowed: BorrowedPrompt, state: RouteState, redact: Redact)
 class _Halt:
     """Cancels a model request as soon as the spending kill switch or a rule forbids it."""
 
-    def __init__(self, still_allowed: StillAllowed) -> None:
-        self._still_allowed = still_allowed
-        self.why = still_allowed()
+    def __init__(self, stop_reason: StopCheck) -> None:
+        self._stop_reason = stop_reason
+        self.why = stop_reason()
 
     @asynccontextmanager
     async def watched(self) -> AsyncIterator[None]:
@@ -427,7 +427,7 @@ class _Halt:
             raise first_of(group) from None
 
     async def _watch(self, scope: trio.CancelScope) -> None:
-        while (why := self._still_allowed()) is None:
+        while (why := self._stop_reason()) is None:
             await alarm.wait()
         self.why = why
         scope.cancel()

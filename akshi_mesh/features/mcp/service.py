@@ -71,7 +71,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.background import Background
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
-from sandbox.ports import SecretsPort, StillAllowed
+from sandbox.ports import SecretsPort, StopCheck
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.program import NativeJail, probe, require
 from sync.errors import StoreError
@@ -279,11 +279,11 @@ class McpService:
     def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
         return self.pins.argument_names(agent, request.server, request.tool)
 
-    async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:
+    async def pin_tools(self, agent: str, server: str, *, stop_reason: StopCheck) -> None:
         """Connect to an MCP server. The first tool list seen from it is recorded as approved."""
-        await self._refresh(self._named(agent, server), still_allowed, lists=False)
+        await self._refresh(self._named(agent, server), stop_reason, lists=False)
 
-    async def list_tools(self, agent: str, server_name: str, *, still_allowed: StillAllowed) -> str:
+    async def list_tools(self, agent: str, server_name: str, *, stop_reason: StopCheck) -> str:
         """Return, as JSON, the tools that `agent` may call and why any others are refused.
 
         Raises:
@@ -293,7 +293,7 @@ class McpService:
             names = [name for owner, name in self._servers if owner == agent]
             return json.dumps({"tools": [{"name": name} for name in names], "refused": []})
         server = self._named(agent, server_name)
-        await self._refresh(server, still_allowed, lists=True)
+        await self._refresh(server, stop_reason, lists=True)
         tools = [server.tools[name].to_json() for name in sorted(server.tools)]
         refused = [{"name": n, "why": why} for n, why in sorted(server.refused.items())]
         listed = {"tools": tools, "refused": refused}
@@ -320,7 +320,7 @@ class McpService:
             return answer
         return self._secrets.redactor(server.agent, *server.urls).text(answer)
 
-    async def call_tool(self, agent: str, request: CallTool, *, still_allowed: StillAllowed) -> str:
+    async def call_tool(self, agent: str, request: CallTool, *, stop_reason: StopCheck) -> str:
         """Call a tool and return its result as JSON.
 
         Raises:
@@ -332,14 +332,14 @@ class McpService:
             if leak is not None:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the arguments contain the secret {leak}")
         try:
-            answer = await self._call(server, request, still_allowed)
+            answer = await self._call(server, request, stop_reason)
         except _Expired:
-            answer = await self._call(server, request, still_allowed)
+            answer = await self._call(server, request, stop_reason)
         with refusals_as_unknown():
             return await self._without_secrets(server, answer, FaultCode.UNKNOWN, RESULT_BYTES_MAX)
 
-    async def _call(self, server: Server, request: CallTool, still_allowed: StillAllowed) -> object:
-        session = await self._refresh(server, still_allowed, lists=False)
+    async def _call(self, server: Server, request: CallTool, stop_reason: StopCheck) -> object:
+        session = await self._refresh(server, stop_reason, lists=False)
         why_not = self.pin_problem(server.agent, request)
         if why_not is None and request.tool not in server.tools:
             why_not = f"{request.server} has no tool {request.tool}"
@@ -354,11 +354,9 @@ class McpService:
                 timer.deadline = trio.current_time() + server.spec.timeout_s
 
         call = partial(session.call_tool, request.tool, arguments, on_progress)
-        return await self._watched(server, call, still_allowed, FaultCode.UNKNOWN, timer)
+        return await self._watched(server, call, stop_reason, FaultCode.UNKNOWN, timer)
 
-    async def _refresh(
-        self, server: Server, still_allowed: StillAllowed, *, lists: bool
-    ) -> McpSession:
+    async def _refresh(self, server: Server, stop_reason: StopCheck, *, lists: bool) -> McpSession:
         """Return an open MCP session whose tools were compared with their approved definitions.
 
         With `lists`, the tools are fetched again even if the cached list is fresh.
@@ -375,7 +373,7 @@ class McpService:
                     await self._check_tools(server, session)
 
         if lists or session.is_expired or session.is_tool_list_stale or server.listing.locked():
-            await self._watched(server, refresh, still_allowed, FaultCode.UNAVAILABLE)
+            await self._watched(server, refresh, stop_reason, FaultCode.UNAVAILABLE)
         return session
 
     def _named(self, agent: str, name: str) -> Server:
@@ -388,21 +386,21 @@ class McpService:
         self,
         server: Server,
         call: Callable[[], Awaitable[AnswerT]],
-        still_allowed: StillAllowed,
+        stop_reason: StopCheck,
         lost: FaultCode,
         timer: trio.CancelScope | None = None,
     ) -> AnswerT:
         """Await `call`, which makes a request to an MCP server, and return its result.
 
-        The request is cancelled if it times out, or if `still_allowed` returns a reason to stop. An
+        The request is cancelled if it times out, or if `stop_reason` returns a reason to stop. An
         interrupted request raises ActFailed with the fault code `lost`.
         """
-        why = still_allowed()
+        why = stop_reason()
         if why is not None:
             raise ActFailed(FaultCode.CANCELLED, why)
         if not self._background.is_running:
             raise ActFailed(FaultCode.CANCELLED, "the node is stopping")
-        watch = _Watch(timer or trio.CancelScope(), still_allowed)
+        watch = _Watch(timer or trio.CancelScope(), stop_reason)
         watch.scope.deadline = trio.current_time() + server.spec.timeout_s
         self._background.start_soon(watch.run)
         is_answered = False
@@ -591,18 +589,18 @@ class _ServerExit:
 class _Watch:
     """Cancels a call as soon as it is no longer allowed."""
 
-    def __init__(self, scope: trio.CancelScope, still_allowed: StillAllowed) -> None:
+    def __init__(self, scope: trio.CancelScope, stop_reason: StopCheck) -> None:
         self.scope = scope
         self.why: str | None = None
         self.over = trio.CancelScope()
-        self._still_allowed = still_allowed
+        self._stop_reason = stop_reason
 
     async def run(self) -> None:
         with self.over:
-            # The call may finish between the alarm and this task waking up. `still_allowed` must
+            # The call may finish between the alarm and this task waking up. `stop_reason` must
             # not be called after that, because the agent's task no longer tracks the call.
             while not self.over.cancel_called:
-                if (why := self._still_allowed()) is not None:
+                if (why := self._stop_reason()) is not None:
                     self.why = why
                     self.scope.cancel()
                     return

@@ -38,7 +38,7 @@ from sandbox.hostcall import PROMPT_BYTES_MAX
 from sandbox.rules.budget import INFERENCE, Cost, Headroom, Money
 
 if TYPE_CHECKING:
-    from sandbox.ports import Ports, StillAllowed
+    from sandbox.ports import Ports, StopCheck
 
 
 _FACT_CHARS_MAX = 200  # keeps a client's field names from bloating the audit record
@@ -76,7 +76,7 @@ class ModelPort(Protocol):
         """
 
     async def prompt(
-        self, agent: str, route: Route, prompt: Prompt, *, still_allowed: "StillAllowed"
+        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: "StopCheck"
     ) -> ModelAnswer:
         """Send the prompt, and return the model's response with the node's secrets redacted."""
 
@@ -284,16 +284,14 @@ class AskModel(CallWithoutTarget):
                 why = f"model {route.name} now costs more than was reserved; try again"
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
 
-        def still_allowed() -> str | None:
+        def stop_reason() -> str | None:
             """Return the reason to abort the request, or None."""
             why = context.still_wanted()
             if why or route.ceiling is None:  # the spending kill switch spares free models
                 return why
             return context.still_paying()
 
-        return await models.prompt(
-            context.task.agent, route, self.prompt, still_allowed=still_allowed
-        )
+        return await models.prompt(context.task.agent, route, self.prompt, stop_reason=stop_reason)
 
 
 def _without_reasoning(context: CallContext, answer: dict[str, Any], streamed: str) -> str:

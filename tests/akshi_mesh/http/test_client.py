@@ -170,12 +170,12 @@ async def test_kill_switch_stops_request_before_first_byte(client: HttpClient) -
 async def test_kill_switch_stops_request_between_reads(client: HttpClient) -> None:
     asked = 0
 
-    def still_allowed() -> str | None:
+    def stop_reason() -> str | None:
         nonlocal asked
         asked += 1
         return "kill_switch" if asked > 3 else None
 
-    context = RequestContext(still_allowed)
+    context = RequestContext(stop_reason)
     async with serving(saying(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf.")) as server:
         with pytest.raises(RequestFailed, match="kill_switch"):
             await ask(client, server.url, context=context)

@@ -216,7 +216,7 @@ async def test_cancelling_closes_the_connection_at_once(fetcher_for: FetcherFor)
 
 async def test_nothing_is_sent_after_spend_kill(fetcher_for: FetcherFor) -> None:
     async with serving(saying(OK)) as server:
-        order = order_for(server.url, still_allowed=lambda: "kill_switch")
+        order = order_for(server.url, stop_reason=lambda: "kill_switch")
         failure = await refused(fetcher_for(), order)
         assert (failure.code, failure.why) == (FaultCode.CANCELLED, "stopped: kill_switch")
         assert server.requests == []
@@ -226,14 +226,14 @@ async def test_spend_kill_interrupts_response_in_progress(fetcher_for: FetcherFo
     """The switch is checked before the request and before each of the two chunks."""
     asked = 0
 
-    def still_allowed() -> str | None:
+    def stop_reason() -> str | None:
         nonlocal asked
         asked += 1
         return "kill_switch" if asked > 2 else None
 
     half = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf."
     async with serving(saying(half)) as server:
-        failure = await refused(fetcher_for(), order_for(server.url, still_allowed=still_allowed))
+        failure = await refused(fetcher_for(), order_for(server.url, stop_reason=stop_reason))
         assert failure.code is FaultCode.UNKNOWN
         assert "kill_switch" in failure.why
         assert asked == 3

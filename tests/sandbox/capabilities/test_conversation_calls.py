@@ -94,7 +94,7 @@ class Node(FakeNode):
     def route(self, agent, prompt):
         return Route("small", "m", "https://m.org", False, 9)
 
-    async def prompt(self, *_, still_allowed):
+    async def prompt(self, *_, stop_reason):
         for text in ("He", "l"):
             (on_text.get() or len)(text)
         return ModelAnswer('{"text":"Hello"}', None)

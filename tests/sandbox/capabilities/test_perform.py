@@ -49,7 +49,7 @@ class Outside:
     def __init__(self) -> None:
         self.calls: list[str] = []
         self.order: OutboundRequest | None = None
-        self.still_allowed: Any = None
+        self.stop_reason: Any = None
 
     def __getattr__(self, name: str) -> Any:
         async def call(*_: object, **__: object) -> str:
@@ -79,8 +79,8 @@ class Outside:
     def route(self, agent: str, prompt: Prompt) -> Route:
         return Route("small", "m", "https://m.org", False, 9, self.route_price)
 
-    async def prompt(self, *_: object, still_allowed: Any) -> ModelAnswer:
-        self.still_allowed = still_allowed
+    async def prompt(self, *_: object, stop_reason: Any) -> ModelAnswer:
+        self.stop_reason = stop_reason
         return ModelAnswer("said", PRICE)
 
 
@@ -146,14 +146,14 @@ async def test_paid_fetch_obeys_kill_switch_and_redirects_obey_allowlist(
     await here.open(request).perform("")
     order = outside.order
     assert order is not None
-    assert order.still_allowed() is None
+    assert order.stop_reason() is None
     assert "b.org" in (order.hop(Url.parse("https://b.org/"), "GET") or "")
     outside.halted = True
-    assert order.still_allowed() == KILL_SWITCH
+    assert order.stop_reason() == KILL_SWITCH
     free = asked(1, "http-fetch.fetch", ('{"url":"https://a.org/x"}',))
     await here.open(free).perform("")
     assert outside.order is not None
-    assert outside.order.still_allowed() is None
+    assert outside.order.stop_reason() is None
 
 
 @pytest.mark.parametrize("url", ["", "https://a.org"])
@@ -185,10 +185,10 @@ async def test_kill_switch_halts_paid_models_but_not_free_ones(outside: Outside)
     request = asked(0, "inference.prompt", CALLS["inference.prompt"])
     outside.halted = True
     await context(outside).open(request).perform("")
-    assert outside.still_allowed() == KILL_SWITCH
+    assert outside.stop_reason() == KILL_SWITCH
     outside.route_price = None
     await context(outside).open(request).perform("")
-    assert outside.still_allowed() is None
+    assert outside.stop_reason() is None
 
 
 def test_preview_reports_price_route_tool_problems_and_secret_names(outside: Outside) -> None:
@@ -259,9 +259,9 @@ async def test_in_flight_request_stops_when_its_permission_is_removed(
     await here.open(asked(0, "http-fetch.fetch", ('{"url":"https://a.org/x"}',))).perform("")
     assert outside.order is not None
     here.agent_context.change(replace(agent, workers=2))
-    assert outside.order.still_allowed() is None, "other changes do not touch it"
+    assert outside.order.stop_reason() is None, "other changes do not touch it"
     here.agent_context.change(replace(agent, **change))
-    assert why in (outside.order.still_allowed() or "")
+    assert why in (outside.order.stop_reason() or "")
 
 
 async def sent_request(outside, agent, request='{"url":"https://a.org/x"}'):
@@ -299,7 +299,7 @@ async def test_paid_request_stops_when_its_permission_is_removed(outside):
     here = context(outside, spec(endpoints=(EndpointRule.parse("a.org"),)))
     await here.open(asked(0, "http-fetch.fetch", CALLS["http-fetch.fetch"])).perform("")
     here.agent_context.change(spec(endpoints=()))
-    assert "a.org" in outside.order.still_allowed()
+    assert "a.org" in outside.order.stop_reason()
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from sandbox.capabilities.inference.answer import answer_of as model_answer_of
 from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import Route
 from sandbox.formats import guest_json
-from sandbox.ports import Outcome, StillAllowed
+from sandbox.ports import Outcome, StopCheck
 from sandbox.runtimes.native.program import COMMAND, probe
 from sandbox.runtimes.native.runtime import NativeRuntime
 from tests.attacks.jail_helpers import AS_USER, IS_ROOT, SYSTEM_PYTHON
@@ -68,9 +68,9 @@ class Parrot:
         return Route("small", "parrot", "http://127.0.0.1", is_local=True, max_tokens=99)
 
     async def prompt(
-        self, agent: str, route: Route, prompt: Prompt, *, still_allowed: StillAllowed
+        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: StopCheck
     ) -> ModelAnswer:
-        del agent, still_allowed
+        del agent, stop_reason
         await trio.lowlevel.checkpoint()
         last = prompt.messages[-1]
         calls = [AskedCall("c1", tool.name, "{}") for tool in prompt.tools[:1]]

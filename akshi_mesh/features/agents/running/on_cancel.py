@@ -112,7 +112,7 @@ class CancelRequests:
             request.body,
             rules=spec.endpoints,
             timeout_s=request.timeout_ms / 1_000,
-            still_allowed=lambda: None if self.agents.get(spec.name) is spec else "changed",
+            stop_reason=lambda: None if self.agents.get(spec.name) is spec else "changed",
         )
         with suppress(PortRefused):  # best effort; the server may keep running the task
             await self.http.fetch(outbound)

@@ -65,7 +65,7 @@ class Provider:
 
     async def send(self, asked, call, room):
         self.route = self.router.route("ann", call.prompt).within(room)
-        said = await self.router.prompt("ann", self.route, call.prompt, still_allowed=lambda: None)
+        said = await self.router.prompt("ann", self.route, call.prompt, stop_reason=lambda: None)
         self.cost = said.cost
         return asked.whole(json.loads(said.json))
 

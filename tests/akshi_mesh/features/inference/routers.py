@@ -74,7 +74,7 @@ def router_of(
 async def ask(
     router: Router, prompt: Prompt = HI, still: Callable[[], str | None] = lambda: None
 ) -> ModelAnswer:
-    return await router.prompt("ann", router.route("ann", prompt), prompt, still_allowed=still)
+    return await router.prompt("ann", router.route("ann", prompt), prompt, stop_reason=still)
 
 
 async def failure_of(

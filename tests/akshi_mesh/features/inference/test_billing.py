@@ -287,7 +287,7 @@ async def test_request_larger_than_reservation_is_not_sent():
         prompt = replace(prompt, counted_size=RequestSize(9))
         with pytest.raises(ActFailed, match="than was reserved"):
             await far.router.prompt(
-                "ann", far.router.route("ann", prompt), prompt, still_allowed=lambda: None
+                "ann", far.router.route("ann", prompt), prompt, stop_reason=lambda: None
             )
     assert not far.bodies
 

@@ -155,5 +155,5 @@ async def test_ollama_truncates_embedding_input_only_with_old_defaults(release, 
     async with provider(lambda _: (400, "no"), "ollama", "m", key) as far:
         route = far.router.route("ann", prompt)
         with pytest.raises(ActFailed):
-            await far.router.prompt("ann", route, prompt, still_allowed=lambda: None)
+            await far.router.prompt("ann", route, prompt, stop_reason=lambda: None)
     assert far.bodies[0].get("truncate", True) is may_cut

@@ -39,6 +39,6 @@ def test_remote_embedding_model_needs_explicit_opt_in() -> None:
 async def test_local_encoder_is_used_when_no_route_embeds() -> None:
     router = router_of(TALKER)
     router.encoder = EncoderRoute(SimpleNamespace(name="mini#1f", vectors=lambda _: [[1.0, 2.0]]))
-    answer = await router.prompt("ann", router.route("ann", ASKED), ASKED, still_allowed=str)
+    answer = await router.prompt("ann", router.route("ann", ASKED), ASKED, stop_reason=str)
     assert json.loads(answer.json)["embeddings"] == ["AACAPwAAAEA="]
     assert router.route("ann", read_prompt({"embed": ["one"]})).name == "talker"

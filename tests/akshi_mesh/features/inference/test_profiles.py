@@ -41,7 +41,7 @@ def chosen(router: Router, agent: str = "ann") -> tuple[str, str]:
 
 
 async def ask(router: Router) -> ModelAnswer:
-    return await router.prompt("ann", router.route("ann", HI), HI, still_allowed=lambda: None)
+    return await router.prompt("ann", router.route("ann", HI), HI, stop_reason=lambda: None)
 
 
 async def test_profile_applies_only_to_its_agent_when_no_model_is_named() -> None:

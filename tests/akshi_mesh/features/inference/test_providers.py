@@ -91,7 +91,7 @@ class Models:
 async def ask(router, table, *, pieces=None, allowed=lambda: None):
     prompt = read_prompt(table)
     on_text.set(None if pieces is None else pieces.append)
-    said = await router.prompt("ann", router.route("ann", prompt), prompt, still_allowed=allowed)
+    said = await router.prompt("ann", router.route("ann", prompt), prompt, stop_reason=allowed)
     return json.loads(said.json)
 
 

@@ -155,5 +155,5 @@ async def test_kill_switch_stops_relayed_response(nursery):
     prompt = AskModel.of_program(AskModel.read(asked.prompt), asked.original).prompt
     on_text.set(halt)
     with pytest.raises(ActFailed, match="kill_switch") as caught:
-        await router.prompt("ann", router.route("ann", prompt), prompt, still_allowed=lambda: why)
+        await router.prompt("ann", router.route("ann", prompt), prompt, stop_reason=lambda: why)
     assert (caught.value.code, asked.original.is_relayed) == (FaultCode.UNKNOWN, True)

@@ -81,7 +81,7 @@ class ScriptedLender(trio.abc.ReceiveStream):
     async def ask(self):
         prompt = read_prompt(CHAT)
         self.route = self.router.route("ann", prompt)
-        return await self.router.prompt("ann", self.route, prompt, still_allowed=lambda: None)
+        return await self.router.prompt("ann", self.route, prompt, stop_reason=lambda: None)
 
 
 def mutate(value, dice):

@@ -23,7 +23,7 @@ def renamed_gemini(body):
 async def ask(gateway, fields):
     prompt = read_prompt({"messages": [HI], **fields})
     route = gateway.router.route("ann", prompt)
-    await gateway.router.prompt("ann", route, prompt, still_allowed=lambda: None)
+    await gateway.router.prompt("ann", route, prompt, stop_reason=lambda: None)
 
 
 @pytest.mark.parametrize("fields", [TOOL, {"schema": STARS}])

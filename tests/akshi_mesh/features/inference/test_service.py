@@ -283,7 +283,7 @@ async def test_circuit_breaker_is_per_agent(
         for _ in range(FAILURES_MAX):
             await failure_of(router)
         assert "after repeated failures" in (await failure_of(router)).why
-        other = await router.prompt("bob", router.route("bob", HI), HI, still_allowed=lambda: None)
+        other = await router.prompt("bob", router.route("bob", HI), HI, stop_reason=lambda: None)
         assert json.loads(other.json)["text"] == "hello"
 
 

@@ -97,10 +97,10 @@ class World:
 
     async def call(self, tool: str, arguments: str = "{}", *, server: str = "tools") -> str:
         wish = read_call_tool(server, tool, arrived(arguments))
-        return await self.servers.call_tool(AGENT, wish, still_allowed=lambda: self.stopped)
+        return await self.servers.call_tool(AGENT, wish, stop_reason=lambda: self.stopped)
 
     async def list(self, *, server: str = "tools") -> str:
-        return await self.servers.list_tools(AGENT, server, still_allowed=lambda: self.stopped)
+        return await self.servers.list_tools(AGENT, server, stop_reason=lambda: self.stopped)
 
     async def wait_asked(self) -> None:
         """Wait until a request to the running server `tools` is pending."""

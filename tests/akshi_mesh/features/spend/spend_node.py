@@ -43,11 +43,11 @@ class CardRail:
         self.may_end = trio.Event()
         self.failure: PortRefused | None = None
 
-    async def pay(self, payable: Payable, *, still_allowed: Callable[[], str | None]) -> str:
+    async def pay(self, payable: Payable, *, stop_reason: Callable[[], str | None]) -> str:
         if self.failure is not None:
             raise self.failure
         await self.may_end.wait()
-        why = still_allowed()
+        why = stop_reason()
         if why is not None:
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         self.paid.append(payable)

@@ -271,4 +271,4 @@ async def test_paid_prompt_stops_when_its_task_no_longer_wants_it():
     context = context_with(model)
     context.still_wanted.return_value = "canceled"
     await ask(context)
-    assert model.prompt.await_args.kwargs["still_allowed"]() == "canceled"
+    assert model.prompt.await_args.kwargs["stop_reason"]() == "canceled"
