@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Protocol
 
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
+from sandbox.assistant.calls.base import AssistantPort
+from sandbox.assistant.calls.delegation import DelegationPort
+from sandbox.assistant.calls.notes import NotePort
+from sandbox.assistant.calls.offers import OfferPort
+from sandbox.assistant.calls.recall import RecallPort
+from sandbox.assistant.calls.schedule_changes import ScheduleChangePort
+from sandbox.assistant.calls.schedules import SchedulePort
+from sandbox.assistant.calls.skills import SkillPort
 from sandbox.audit import AuditRecord
 from sandbox.capabilities.a2a import TaskPort
-from sandbox.capabilities.assistant.base import AssistantPort
-from sandbox.capabilities.assistant.delegation import DelegationPort
-from sandbox.capabilities.assistant.notes import NotePort
-from sandbox.capabilities.assistant.offers import OfferPort
-from sandbox.capabilities.assistant.recall import RecallPort
-from sandbox.capabilities.assistant.schedule_changes import ScheduleChangePort
-from sandbox.capabilities.assistant.schedules import SchedulePort
-from sandbox.capabilities.assistant.skills import SkillPort
 from sandbox.capabilities.blobs import BlobPort
 from sandbox.capabilities.confirmations import ConfirmationPort
 from sandbox.capabilities.conversation import ConversationPort

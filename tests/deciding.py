@@ -15,6 +15,7 @@ ROOT = Path(__file__).parents[1]
 PATTERNS = (
     "sandbox/capabilities/**/*.py",
     "sandbox/rules/*.py",
+    *(f"sandbox/assistant/{name}/*.py" for name in ("calls", "rules")),
     *(f"sandbox/{name}.py" for name in ("audit", "gate", "pacing/rate")),
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
     *(f"identity/{name}.py" for name in ("attestation", "membership")),
@@ -43,6 +44,7 @@ def tests() -> list[str]:
         *(f"tests/sandbox/pacing/test_{name}*.py" for name in ("bulk_share", "rate")),
         "tests/sandbox/capabilities/**/test_*.py",
         "tests/sandbox/rules/test_*.py",
+        "tests/sandbox/assistant/**/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),
         "tests/akshi_mesh/features/documents/notes/test_*.py",

@@ -2,7 +2,7 @@
 
 A *turn* is one task of a conversation. This applies to agents with `ask_less`, and is shared by
 notes and schedules, because a turn has one size limit for both. The rules themselves are in
-`sandbox.rules.undoable`. Spec: docs/spec/labels.md, "Changes that can be undone".
+`sandbox.assistant.rules.undoable`. Spec: docs/spec/labels.md, "Changes that can be undone".
 """
 
 from collections.abc import Callable, Collection
@@ -17,11 +17,11 @@ from akshi_mesh.presentation.chat_text import (
 from akshi_mesh.presentation.exact import exact_change
 from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.agent_spec import AgentSpec
+from sandbox.assistant.rules import undoable
+from sandbox.assistant.rules.undoable import ShownSize
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.ports import Ports, TaskRun
-from sandbox.rules import undoable
 from sandbox.rules.labels import LabelRules
-from sandbox.rules.undoable import ShownSize
 
 
 class UndoConflict(Exception):

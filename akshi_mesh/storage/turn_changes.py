@@ -20,9 +20,9 @@ import json
 from dataclasses import asdict, dataclass
 from typing import Final, Literal, NamedTuple
 
+from sandbox.assistant.rules.undoable import ShownSize
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.ports import TaskRun
-from sandbox.rules.undoable import ShownSize
 from sync.storage.database import Database
 
 TURNS_MAX: Final = 100  # how many of an agent's latest turns can be undone

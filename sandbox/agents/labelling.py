@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.schedules import SchedulePort
+from sandbox.assistant.calls.schedules import SchedulePort
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelPort, LabelStep, TaskLabel
 from sandbox.errors import PortRefused

@@ -37,9 +37,9 @@ from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.assistant.calls.offers import gets_offers
 from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
 from sandbox.capabilities import RISKS
-from sandbox.capabilities.assistant.offers import gets_offers
 from sandbox.capabilities.base import (
     NeedApproval,
     NodeState,

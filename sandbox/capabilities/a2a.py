@@ -48,7 +48,7 @@ from sandbox.rules.names import CLIENT, NAME_PATTERN
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
-    from sandbox.capabilities.assistant.delegation import DelegationPort
+    from sandbox.assistant.calls.delegation import DelegationPort
     from sandbox.ports import EndedTask
 
 

@@ -7,8 +7,7 @@ Adding such a function does not change the WIT's imports (ADR 0028). To add one,
 from collections.abc import Sequence
 from typing import Any, Final
 
-from sandbox.capabilities import FUNCTIONS, blobs, http_bodies, on_cancel, reader
-from sandbox.capabilities.assistant import (
+from sandbox.assistant.calls import (
     date,
     delegation,
     grants,
@@ -21,7 +20,8 @@ from sandbox.capabilities.assistant import (
     schedules,
     skills,
 )
-from sandbox.capabilities.assistant.base import ORIGIN as ASSISTANT
+from sandbox.assistant.calls.base import ORIGIN as ASSISTANT
+from sandbox.capabilities import FUNCTIONS, blobs, http_bodies, on_cancel, reader
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.http_fetch import SAFE_METHODS
 from sandbox.errors import MalformedInput

@@ -12,8 +12,7 @@ from typing import Final
 
 from sandbox.capabilities.base import CallContext
 from sandbox.errors import ActFailed, FaultCode
-from sandbox.rules.labels import THE_WEB, Egress, Reach
-from sandbox.rules.offers import OfferedCall, OfferPurpose
+from sandbox.rules.labels import THE_WEB, Egress, OfferedCall, OfferPurpose, Reach
 
 QUESTION_CHARS_MAX: Final = 500  # short enough to review in an approval request on a phone
 

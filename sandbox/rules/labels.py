@@ -24,7 +24,6 @@ from sandbox.rules.approvals import SCOPES_MAX
 from sandbox.rules.defaults import HASHED_IF_SET
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
-from sandbox.rules.offers import OfferedCall
 
 SOURCES_MAX: Final = 8  # per set; additional sources are merged into OTHERS
 OTHERS: Final = "others"
@@ -202,6 +201,29 @@ def believed(
     is_trusted = node == "self" or f"peer:{node}" in rules.trusted
     source = f"agent:{node}/{agent}"
     return Label.of(source, is_outside=is_outside or not is_trusted, is_private=is_private)
+
+
+class OfferPurpose(StrEnum):
+    """What a clean prompt writes. Each value is also the name of the prompt's only tool."""
+
+    RESEARCH = "research"
+    REMEMBER = "remember"
+
+
+@dataclass(frozen=True, slots=True)
+class OfferedCall:
+    """A call with all its arguments: a question for a web agent, or a fact to remember."""
+
+    purpose: OfferPurpose
+    text: str
+    is_private: bool = False
+
+    @property
+    def arguments(self) -> dict[str, object]:
+        """The call, as the arguments of the tool that makes it."""
+        if self.purpose is OfferPurpose.RESEARCH:
+            return {"question": self.text}
+        return {"fact": self.text, "private": self.is_private}
 
 
 class Reach(StrEnum):

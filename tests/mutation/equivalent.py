@@ -88,15 +88,15 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "if the limit just fits, the search finds the same limit",
     ),
-    ("sandbox/rules/note_exceptions.py", "as_typed", "constant changed"): (
+    ("sandbox/assistant/rules/note_exceptions.py", "as_typed", "constant changed"): (
         1,
         "only the best match is used",
     ),
-    ("sandbox/rules/note_exceptions.py", "typed_ticks", "constant changed"): (
+    ("sandbox/assistant/rules/note_exceptions.py", "typed_ticks", "constant changed"): (
         1,
         "the lengths that `zip` would check have just been compared",
     ),
-    ("sandbox/rules/note_exceptions.py", "typed_ticks", "operand dropped"): (
+    ("sandbox/assistant/rules/note_exceptions.py", "typed_ticks", "operand dropped"): (
         1,
         "`is_tick` requires a list item too; the type checker does not know",
     ),
@@ -160,7 +160,7 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "a call that only looks never waits",
     ),
-    ("sandbox/capabilities/assistant/notes.py", "_require_still_free", "operand dropped"): (
+    ("sandbox/assistant/calls/notes.py", "_require_still_free", "operand dropped"): (
         1,
         "an agent with a writable folder has labels; the type checker does not know",
     ),
@@ -272,7 +272,7 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the folder would add no bit; the operand only saves checking the path",
     ),
-    ("sandbox/rules/note_blocks.py", "_indented", "constant changed"): (
+    ("sandbox/assistant/rules/note_blocks.py", "_indented", "constant changed"): (
         1,
         "a tab in the first four columns fills them at any width from 4",
     ),

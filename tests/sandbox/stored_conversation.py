@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from akshi_mesh.features.memory.history import HistoryStore
 from akshi_mesh.features.memory.service import TABLES
-from sandbox.capabilities.assistant.base import TURN_BYTES_MAX
+from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
 from sync.tasks.conversations import UNFINISHED, Conversation, ConversationTable, StoredMessage

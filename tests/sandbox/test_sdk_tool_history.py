@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from sandbox.capabilities.assistant.base import TURN_BYTES_MAX
+from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.capabilities.inference.parsing import read_prompt
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 

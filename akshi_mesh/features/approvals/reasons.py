@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from akshi_mesh.features.approvals.choices import joined
-from sandbox.capabilities.assistant.schedules import PLACE as SCHEDULES
+from sandbox.assistant.calls.schedules import PLACE as SCHEDULES
 from sandbox.formats.plain_text import truncate
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.labels import MEMORY, SPEECH, THE_WEB

@@ -12,7 +12,7 @@ from akshi_mesh.features.memory.port import AssistantStore
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.errors import Malformed
 from identity.keys import Did
-from sandbox.capabilities.assistant.memory import FACT_CHARS_MAX
+from sandbox.assistant.calls.memory import FACT_CHARS_MAX
 
 
 @dataclass(frozen=True, slots=True)

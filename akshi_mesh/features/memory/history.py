@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.assistant.base import TURN_BYTES_MAX
+from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
 from sync.tasks.conversations import UNAPPROVED, UNFINISHED

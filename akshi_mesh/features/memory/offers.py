@@ -1,7 +1,7 @@
 """The node's `OfferPort`, which records the owner's latest messages and each task's offers.
 
 An *offer* is a call that a model wrote from the owner's messages alone; see
-`sandbox/rules/offers.py`. Offers need no approval, so their prompt must be safe from two threats:
+`sandbox/assistant/rules/offers.py`. They need no approval, so their prompt faces two threats:
 
 - A hijacked agent could leak data by influencing what the prompt contains. In a conversation's
   history, it decides which turns appear, by failing or by giving long answers. The node therefore
@@ -20,11 +20,11 @@ from typing import Final
 from akshi_mesh.features.memory.port import AssistantStore
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.assistant.clean_prompt import OwnWords
-from sandbox.capabilities.assistant.offers import CleanInput
+from sandbox.assistant.calls.clean_prompt import OwnWords
+from sandbox.assistant.calls.offers import CleanInput
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.ports import TaskRun
-from sandbox.rules.offers import OfferedCall, OfferPurpose
+from sandbox.rules.labels import OfferedCall, OfferPurpose
 from sandbox.rules.origins import spoken_in, typed_in
 from sync.clock import DAY_MS
 from sync.storage.database import Database

@@ -21,7 +21,7 @@ from akshi_mesh.features.schedule.port import LISTED_MAX, PENDING_MAX, AgentSche
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, Rule, StoredSchedule, combined_label
 from akshi_mesh.features.schedule.undoing import ScheduleChange
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.assistant.schedule_changes import ScheduleReport, ScheduleSearch
+from sandbox.assistant.calls.schedule_changes import ScheduleReport, ScheduleSearch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_target import format_target

@@ -21,7 +21,7 @@ from akshi_mesh.features.schedule.undoing import ScheduleChange, ScheduleUndo
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from identity.trust import Scope
-from sandbox.capabilities.assistant.schedules import RunTerms, ScheduleRequest
+from sandbox.assistant.calls.schedules import RunTerms, ScheduleRequest
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import NOUNS, describe_rule

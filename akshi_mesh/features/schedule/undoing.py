@@ -14,11 +14,11 @@ from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.process.machine_clock import local_zone_name
+from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import MalformedInput
 from sandbox.formats.schedule_words import NOUNS
 from sandbox.ports import TaskRun
-from sandbox.rules import undoable
 from sync.storage.database import Database
 
 # A copy of a schedule's database rows, by table and column. See `_to_json` for the values.

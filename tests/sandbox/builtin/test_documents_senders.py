@@ -6,7 +6,7 @@ import pytest
 
 from identity.keys import Did
 from sandbox.agent_spec import PeerDescription
-from sandbox.capabilities.assistant.documents import may_get_files, own_agents
+from sandbox.assistant.calls.documents import may_get_files, own_agents
 from tests.sandbox.fakes import task
 
 NODES = {

@@ -4,9 +4,9 @@ import unicodedata
 
 import pytest
 
+from sandbox.assistant.markdown.note_edits import Outline
+from sandbox.assistant.markdown.note_text import NoteText
 from sandbox.errors import MalformedInput
-from sandbox.formats.note_edits import Outline
-from sandbox.formats.note_text import NoteText
 from tests.sandbox.builtin.file_desk import desk
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from identity.blobs import BlobRef
-from sandbox.capabilities.assistant.history import HoldEarlierFile
+from sandbox.assistant.calls.history import HoldEarlierFile
 from sandbox.rules.labels import Carrier
 from tests.sandbox.fakes import task
 

@@ -8,8 +8,8 @@ import pytest
 
 from identity import cbor
 from sandbox import capabilities
+from sandbox.assistant.calls.history import SaveNotes
 from sandbox.audit import AuditEvent
-from sandbox.capabilities.assistant.history import SaveNotes
 from sandbox.capabilities.base import Deny, Unreadable
 from sandbox.capabilities.reserved_urls import ROUTES, function_at
 from sandbox.errors import Fault, FaultCode

@@ -15,7 +15,7 @@ from typing import Final, Literal
 from akshi_mesh.features.documents.notes.folder import FolderFile, Swap
 from akshi_mesh.features.documents.notes.undoing import Reversal
 from akshi_mesh.storage import turn_changes
-from sandbox.capabilities.assistant.notes import Kind
+from sandbox.assistant.calls.notes import Kind
 from sync.storage.database import Database
 
 CHANGES_MAX: Final = 100  # per agent, that can be undone

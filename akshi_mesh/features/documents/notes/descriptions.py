@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from akshi_mesh.features.documents.notes.names import NOTE_SUFFIXES
-from sandbox.capabilities.assistant.notes import Kind, NoteChange
+from sandbox.assistant.calls.notes import Kind, NoteChange
+from sandbox.assistant.markdown.note_items import summary_of_ticks
+from sandbox.assistant.markdown.note_passages import common_prefix_length
+from sandbox.assistant.markdown.note_text import Splice, strip_endings
 from sandbox.capabilities.confirmations import UndoableChange
-from sandbox.formats.note_items import summary_of_ticks
-from sandbox.formats.note_passages import common_prefix_length
-from sandbox.formats.note_text import Splice, strip_endings
 from sandbox.formats.plain_text import truncate
 
 _CONTEXT_CHARS: Final = 12  # of unchanged text that a confirmation shows before a change

@@ -19,14 +19,14 @@ from akshi_mesh.features.documents.notes.undoing import (
     undo_exact,
 )
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
+from sandbox.assistant.calls.notes import NoteChange, WriteRequest
+from sandbox.assistant.markdown.note_edits import Outline
+from sandbox.assistant.markdown.note_outline import TooComplex
+from sandbox.assistant.markdown.note_text import NoteText, Splice, strip_endings
+from sandbox.assistant.rules import undoable
+from sandbox.assistant.rules.note_exceptions import Exemption, ExemptionReason
+from sandbox.assistant.rules.notes import changes_loaded_urls
 from sandbox.errors import MalformedInput
-from sandbox.formats.note_edits import Outline
-from sandbox.formats.note_outline import TooComplex
-from sandbox.formats.note_text import NoteText, Splice, strip_endings
-from sandbox.rules import undoable
-from sandbox.rules.note_exceptions import Exemption, ExemptionReason
-from sandbox.rules.notes import changes_loaded_urls
 
 NOTE_BYTES_MAX: Final = 1 << 20  # the most that an agent can read in one call
 

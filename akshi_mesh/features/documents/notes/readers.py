@@ -6,8 +6,8 @@ from pathlib import Path
 
 from identity.trust import matches
 from sandbox.agent_spec import AgentSpec
+from sandbox.assistant.rules.undoable import FolderReader
 from sandbox.builtin import DOCUMENTS
-from sandbox.rules.undoable import FolderReader
 
 
 def readers_of(

@@ -35,11 +35,11 @@ from akshi_mesh.features.documents.notes.writer import NoteWriter, as_unknown
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.notes import NoteChange, WriteRequest
+from sandbox.assistant.calls.notes import NoteChange, WriteRequest
+from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.ports import Ports, TaskRun
-from sandbox.rules import undoable
 from sync.storage.database import Database
 
 TRIES_MAX: Final = 20  # with RETRY_S, longer than an editor takes to save

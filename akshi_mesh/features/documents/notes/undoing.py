@@ -23,11 +23,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from sandbox.assistant.markdown.note_edits import Outline
+from sandbox.assistant.markdown.note_items import name_of
+from sandbox.assistant.markdown.note_outline import NoteSection, TooComplex
+from sandbox.assistant.markdown.note_text import NoteText, Splice, indent_of, strip_endings
 from sandbox.errors import MalformedInput
-from sandbox.formats.note_edits import Outline
-from sandbox.formats.note_items import name_of
-from sandbox.formats.note_outline import NoteSection, TooComplex
-from sandbox.formats.note_text import NoteText, Splice, indent_of, strip_endings
 
 _NEARBY_LINES: Final = 3  # recorded on each side, to tell the section from a replacement
 _HEADING: Final = re.compile("#{1,6} ")

@@ -4,8 +4,8 @@ import pytest
 
 from akshi_mesh.context.undoable_turns import shown_size
 from akshi_mesh.features.task.operations import TaskState
+from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange
-from sandbox.rules import undoable
 from tests.akshi_mesh.features.channels.fake_telegram import ApiError
 from tests.akshi_mesh.features.channels.test_chat_commands import record_commands
 from tests.sync.engine_node import BOB

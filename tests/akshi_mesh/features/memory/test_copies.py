@@ -5,7 +5,7 @@ import trio
 
 from akshi_mesh.features.agents.packages import records
 from akshi_mesh.features.memory.copies import RecordedCopies
-from sandbox.capabilities.assistant.offers import RequestOffers
+from sandbox.assistant.calls.offers import RequestOffers
 from sync.tasks.running import Recordings
 from tests.sync.task_nodes import linked, pair, pass_time
 

@@ -12,7 +12,7 @@ from akshi_mesh.features.schedule.rows import StoredSchedule
 from akshi_mesh.features.schedule.times import Interval
 from akshi_mesh.features.schedule.undoing import ScheduleUndo
 from akshi_mesh.storage.turn_changes import TurnLog
-from sandbox.capabilities.assistant.schedules import ScheduleRequest
+from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.ports import TaskRun
 from sync.tasks.device_context import DeviceContext
 from tests.akshi_mesh.features.schedule.world import START_MS, options

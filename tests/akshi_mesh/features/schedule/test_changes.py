@@ -9,14 +9,14 @@ import pytest
 from akshi_mesh.features.schedule.changes import ScheduleChanges
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities import RISKS
-from sandbox.capabilities.assistant.schedule_changes import (
+from sandbox.assistant.calls.schedule_changes import (
     CancelMatch,
     MoveMatch,
     PauseWatcher,
     SetTimeZone,
 )
-from sandbox.capabilities.assistant.schedules import ScheduleRequest
+from sandbox.assistant.calls.schedules import ScheduleRequest
+from sandbox.capabilities import RISKS
 from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.gate import Request, decide

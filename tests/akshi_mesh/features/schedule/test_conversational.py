@@ -14,8 +14,8 @@ from akshi_mesh.features.schedule.moments import Once, describe_moment, local_ti
 from akshi_mesh.features.schedule.repeats import parse_rule
 from akshi_mesh.features.schedule.restore import pass_over_due_tasks
 from akshi_mesh.features.schedule.times import parse_repeating
-from sandbox.capabilities.assistant.schedule_changes import MoveMatch
-from sandbox.capabilities.assistant.schedules import ScheduleRequest
+from sandbox.assistant.calls.schedule_changes import MoveMatch
+from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.capabilities.base import Allow
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.formats.schedule_words import describe_rule

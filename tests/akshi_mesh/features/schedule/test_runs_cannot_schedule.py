@@ -8,7 +8,7 @@ import pytest
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.trust.permissions import WorkPermissions
 from sandbox.agents.task_context import TaskContext
-from sandbox.capabilities.assistant import schedules as calls
+from sandbox.assistant.calls import schedules as calls
 from sandbox.capabilities.base import Deny
 from sandbox.errors import FaultCode
 from sandbox.gate import Request, decide

@@ -9,7 +9,7 @@ from akshi_mesh.context.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.changes import ScheduleChanges
 from akshi_mesh.storage.turn_changes import TABLES, TurnLog
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.schedules import ScheduleRequest
+from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.errors import MalformedInput
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from tests.akshi_mesh.features.schedule.owner import LAPTOP, TASK, agents_port, texts

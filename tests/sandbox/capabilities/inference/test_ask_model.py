@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock, call
 import pytest
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.capabilities.assistant.schedules import RunTerms
+from sandbox.assistant.calls.schedules import RunTerms
 from sandbox.capabilities.confirmations import ModelTakeover
 from sandbox.capabilities.inference import model_wait
 from sandbox.capabilities.inference.answer import ModelAnswer

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.process.home import Home
 from identity.files import replace_file
-from sandbox.capabilities.assistant.skills import StoredSkill
+from sandbox.assistant.calls.skills import StoredSkill
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.skill_pins import SkillPin
 

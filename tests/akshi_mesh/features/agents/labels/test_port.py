@@ -10,7 +10,7 @@ from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.memory.history import HistoryStore
 from akshi_mesh.storage.tables import TABLES
 from identity.keys import SigningKey
-from sandbox.capabilities.assistant.history import LoadConversation
+from sandbox.assistant.calls.history import LoadConversation
 from sandbox.capabilities.labels import DATABASE, JOURNAL, TaskLabel
 from sandbox.rules.labels import CLEAN, CONVERSATIONS, HISTORY, Carrier, Label, LabelRules
 from sync.storage.database import MEMORY, Database

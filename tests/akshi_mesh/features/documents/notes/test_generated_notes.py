@@ -6,9 +6,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from akshi_mesh.features.documents.notes.undoing import reversals_of, undo_after_edits, undo_exact
+from sandbox.assistant.markdown.note_edits import Outline
+from sandbox.assistant.markdown.note_text import NoteText
 from sandbox.errors import MalformedInput
-from sandbox.formats.note_edits import Outline
-from sandbox.formats.note_text import NoteText
 
 FRONT_MATTER = [[], ["---", "tags:", "- home", "---"], ["---", "", "plugin: basic", "", "---", ""]]
 FOOTERS = [[], ["#home"], ["", "[[Index]]"], ["&nbsp;"], ["", "%% settings", "- x", "%%"]]

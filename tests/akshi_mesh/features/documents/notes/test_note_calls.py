@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from sandbox.capabilities.assistant.notes import TEXT_CHARS_MAX, writable_folders
-from tests.sandbox.capabilities.assistant.calls import (
+from sandbox.assistant.calls.notes import TEXT_CHARS_MAX, writable_folders
+from tests.sandbox.assistant.calls.calls import (
     ASSISTANT,
     NOT_OWNER,
     OWNER,

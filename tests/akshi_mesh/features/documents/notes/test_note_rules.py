@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from akshi_mesh.features.documents.notes.folder import FolderFile
+from sandbox.assistant.rules.notes import changes_loaded_urls
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from sandbox.rules.links import WORD_CHARS_MAX
-from sandbox.rules.notes import changes_loaded_urls
 from tests.akshi_mesh.features.documents.notes.notes_desk import BOTH, WEB
 from tests.sandbox.fakes import spec
 

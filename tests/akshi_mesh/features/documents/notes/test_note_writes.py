@@ -12,11 +12,11 @@ import pytest
 
 from akshi_mesh.features.documents.notes import changes, service
 from akshi_mesh.features.documents.notes.folder import FolderFile
-from sandbox.capabilities.assistant.notes import WriteRequest
+from sandbox.assistant.calls.notes import WriteRequest
+from sandbox.assistant.markdown.note_text import NoteText
+from sandbox.assistant.rules.notes import changes_loaded_urls
 from sandbox.errors import ActFailed, MalformedInput
-from sandbox.formats.note_text import NoteText
 from sandbox.kernel import libc, renames
-from sandbox.rules.notes import changes_loaded_urls
 from tests.akshi_mesh.features.documents.notes.notes_desk import WEB
 from tests.sandbox.fakes import task
 

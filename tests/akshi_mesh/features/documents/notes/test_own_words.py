@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 import trio
 
+from sandbox.assistant.rules.note_exceptions import as_typed, typed_ticks
 from sandbox.rules.labels import CLEAN, LabelRules
-from sandbox.rules.note_exceptions import as_typed, typed_ticks
 from tests.akshi_mesh.features.documents.notes.notes_desk import BOTH
 
 DENIED = "approval-denied"

@@ -1,0 +1,1 @@
+"""Compute edits to Markdown notes. Start with `note_edits.py`."""

@@ -1,0 +1,1 @@
+"""The rules that decide when notes, offers and undoable changes need approval."""
