@@ -9,13 +9,14 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from random import Random
+from typing import Any
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run
-from akshi_mesh.feature import FEATURES, defines, each, load
+from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
 from akshi_mesh.features.agents.running.host import AgentHost
@@ -89,12 +90,16 @@ class NodeServices(NodeContext):
         kept.settle(config)
         super().__init__(home, kept.apply(config), database, key)
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it
-        self._services: dict[str, object] = {}  # by feature
+        self._services: dict[str, Any] = {}  # by feature
         self._build_mesh(known)
         self._build_agents(known, zygote, start_zygote, refusal)
         for name in FEATURES:
             if name not in _WIRED_BY_HAND and defines(name, "service"):
                 self._services[name] = load(name, "service").build(self)
+        if HAS_ASSISTANT:
+            from akshi_mesh.assistant.ports import fill_ports
+
+            fill_ports(self, self._services["schedule"])
         self.task = self._services["task"] = task.build(
             self,
             self.supervisor,

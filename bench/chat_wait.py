@@ -25,7 +25,7 @@ PAUSE_S = 1.0  # the node sends Telegram one message per second
 def paired_phone(node: NodeProcess, name: str, *, is_conversational: bool) -> Iterator[Any]:
     """Run `node` with a channel to the agent `name`, and yield the owner's phone."""
     # The tests are available only in a source checkout.
-    fake = import_module("tests.akshi_mesh.features.channels.fake_telegram")
+    fake = import_module("tests.akshi_mesh.assistant.channels.fake_telegram")
     with fake.fake_telegram() as server, running_nodes([node], listen="127.0.0.1:0"):
         phone = fake.TelegramPhone(server)
         call = node.client.call

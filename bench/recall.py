@@ -15,9 +15,9 @@ from functools import cache
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from akshi_mesh.assistant.memory.recall_index import FILE_NAME, ConversationIndex, Shelf
+from akshi_mesh.assistant.memory.recall_search import RecallQuery
 from akshi_mesh.features.agents import operations as agents
-from akshi_mesh.features.memory.recall_index import FILE_NAME, ConversationIndex, Shelf
-from akshi_mesh.features.memory.recall_search import RecallQuery
 from bench.assistant_tools import first_token_ms, instant_model
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory

@@ -47,7 +47,7 @@ def tests() -> list[str]:
         "tests/sandbox/assistant/**/test_*.py",
         # Complete calls against an in-memory node.
         *(f"tests/sandbox/agents/test_{name}.py" for name in ("attempt", "chunked_reads")),
-        "tests/akshi_mesh/features/documents/notes/test_*.py",
+        "tests/akshi_mesh/assistant/documents/notes/test_*.py",
         *(f"tests/identity/test_{name}.py" for name in ("attestation", "author", "revocation")),
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
         *(

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from testnet.processes import COMMAND
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.promises import world
 from tests.strict_providers import serving_providers
 from tests.testnet.pair import reserved_port

@@ -20,7 +20,7 @@ SOURCES = [
     for package in ("identity", "sync", "sandbox", "akshi_mesh")
     for path in sorted((ROOT / package).rglob("*.py"))
     if ROOT / "sandbox" / "sdk" not in path.parents  # runs in the guest
-    and path != ROOT / "akshi_mesh/features/inference/everyday/judge.py"  # runs in a command
+    and path != ROOT / "akshi_mesh/assistant/everyday/judge.py"  # runs in a command
 ]
 USES: dict[str, Use] = {"fullmatch": "whole", "match": "start"}
 USES |= dict.fromkeys(("search", "sub", "subn", "split", "findall", "finditer"), "anywhere")

@@ -5,14 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.feature import FEATURES
+from akshi_mesh.feature import FEATURES, module_name
 from tests import quick
 
 
 @pytest.mark.parametrize("feature", FEATURES)
 def test_each_feature_has_a_folder_of_tests(feature):
-    files = quick.mirror(Path(f"akshi_mesh/features/{feature}/service.py"))
-    assert {file.parent for file in files} == {Path("tests/akshi_mesh/features", feature)}
+    service = Path(*module_name(feature, "service").split("."))
+    files = quick.mirror(service)
+    assert {file.parent for file in files} == {"tests" / service.parent}
 
 
 def test_folder_without_tests_selects_parent_folders_tests():

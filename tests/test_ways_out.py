@@ -71,7 +71,9 @@ WAYS = {
     "approval requests": "~approvals/service.py",
     "posts, such as reminders": "~task/posts/exchange.py",
     "notifications": "~notify/service.py",
-    "messengers": "~channels/outbox.py ~channels/telegram.py",
+    "messengers": (
+        "akshi_mesh/assistant/channels/outbox.py akshi_mesh/assistant/channels/telegram.py"
+    ),
     "the API and the dashboard": (
         "akshi_mesh/api/* akshi_mesh/gateways/dashboard/* ~dashboard/commands.py"
     ),

@@ -11,9 +11,9 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
+from akshi_mesh.assistant.everyday.requests import TUNING, EverydayRequest, load_requests
+from akshi_mesh.assistant.everyday.trial import AGENT, Trial, trial_on
 from akshi_mesh.features.agents import operations as agents
-from akshi_mesh.features.inference.everyday.requests import TUNING, EverydayRequest, load_requests
-from akshi_mesh.features.inference.everyday.trial import AGENT, Trial, trial_on
 from bench.assistant_tools import SKILL
 from bench.everyday import ollama
 from bench.local_node import temporary_directory

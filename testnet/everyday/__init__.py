@@ -1,1 +1,1 @@
-"""Compatibility aliases: `akshi_mesh.features.inference.everyday` had this name in release 0.7."""
+"""Compatibility aliases: `akshi_mesh.assistant.everyday` had this name in release 0.7."""

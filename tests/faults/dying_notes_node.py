@@ -6,8 +6,8 @@ dying_notes_node.py HOME ARGUMENTS…
 import sys
 from pathlib import Path
 
-from akshi_mesh.features.documents.notes.folder import FolderFile
-from akshi_mesh.features.schedule.undoing import ScheduleUndo
+from akshi_mesh.assistant.documents.notes.folder import FolderFile
+from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
 from akshi_mesh.features.task.confirmations import TaskConfirmations
 from akshi_mesh.program.main import main
 from tests.faults.dying_node import dying

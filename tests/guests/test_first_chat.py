@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.akshi_mesh.features.chat import world as terminals
+from tests.akshi_mesh.assistant.chat import world as terminals
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, serving
 from tests.guests import image, machine, scene
 from tests.guests.machine import QemuMachine, wait_until

@@ -10,8 +10,8 @@ import pytest
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 from tests.transcription_server import recording, transcription_server

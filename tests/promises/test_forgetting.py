@@ -7,7 +7,7 @@ import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import two_nodes
+from tests.akshi_mesh.assistant.chat.world import two_nodes
 from tests.promises.world import wait_until
 
 pytestmark = pytest.mark.slow

@@ -3,8 +3,8 @@
 import pytest
 
 from akshi_mesh.config.edit import ConfigEdit
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 

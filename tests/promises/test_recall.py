@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.assistant.memory.recall_index import FILE_NAME, Shelf, shelf_of
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.memory.recall_index import FILE_NAME, Shelf, shelf_of
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.storage.tables import TABLES
 from sync.storage.database import Database

@@ -12,8 +12,8 @@ from akshi_mesh.features.chat import operations as chat
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
 from sync.tasks.states import TaskState
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.sync.engine_node import BOB

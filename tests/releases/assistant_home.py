@@ -11,7 +11,7 @@ import threading
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from tests.akshi_mesh.features.channels.fake_telegram import (
+from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TOKEN,
     ApiError,
     TelegramPhone,

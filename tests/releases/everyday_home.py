@@ -6,7 +6,7 @@ queued behind it. Another agent has sent a schema to the model, and waits for a 
 and test_everyday_home.py both use this module.
 """
 
-from tests.akshi_mesh.features.channels.fake_telegram import fake_telegram
+from tests.akshi_mesh.assistant.channels.fake_telegram import fake_telegram
 from tests.releases.assistant_home import ROUTE, call, paired_phone, scripted_model
 from tests.releases.nodes import Node, installed, wait_for
 

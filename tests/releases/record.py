@@ -367,7 +367,7 @@ def main(commit, *flags):
         has_channels = (installed(commit) / "akshi_mesh/features/channels").exists()
         if flags in ((), ("--assistant",)) and has_channels:
             record_assistant(Path(work, "assistant"), commit)
-        has_first_run = (installed(commit) / "akshi_mesh/features/chat/first_run.py").exists()
+        has_first_run = any(installed(commit).glob("akshi_mesh/*/chat/first_run.py"))
         if flags in ((), ("--everyday",)) and has_first_run:
             record_everyday(Path(work, "everyday"), commit)
         has_copies = (installed(commit) / "akshi_mesh/features/backups/sealed.py").exists()

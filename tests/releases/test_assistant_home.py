@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
 from tests.releases import assistant_home
 from tests.releases.assistant_home import call
 from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.releases.assistant_home import call, scripted_model
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.releases.record import dialling

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from sync.storage.database import Database
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
 from tests.releases import everyday_home
 from tests.releases.assistant_home import call, scripted_model
 from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for

@@ -3,8 +3,8 @@
 import json
 from types import SimpleNamespace
 
-from akshi_mesh.features.memory.history import HistoryStore
-from akshi_mesh.features.memory.service import TABLES
+from akshi_mesh.assistant.memory.history import HistoryStore
+from akshi_mesh.assistant.memory.service import TABLES
 from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.ports import TaskRun
 from sync.storage.database import Database

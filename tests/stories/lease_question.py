@@ -7,7 +7,7 @@ for a briefing and a watcher. Run through `in_namespaces`. The lease chat's outp
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.closed_web import RESULTS, SEARX_URL, closed_web
 from tests.obedient_model import call, obedient_model
 from tests.promises import world

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.channels import bursts, mail_servers
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.mail_servers import DeltaChatPhone, login_link
-from tests.akshi_mesh.features.channels.world import add_channel, pair_conversational
+from tests.akshi_mesh.assistant.channels import bursts, mail_servers
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.mail_servers import DeltaChatPhone, login_link
+from tests.akshi_mesh.assistant.channels.world import add_channel, pair_conversational
 from tests.promises import world
 from tests.sandbox.reader.photo_files import jpeg, quarters
 

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from tests.akshi_mesh.features.chat.world import CLERK
+from tests.akshi_mesh.assistant.chat.world import CLERK
 from tests.promises import world
 from tests.promises.world import WAIT_S
 

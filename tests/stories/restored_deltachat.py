@@ -5,9 +5,9 @@ import shutil
 import subprocess
 
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.channels import mail_servers
-from tests.akshi_mesh.features.channels.mail_servers import DeltaChatPhone, login_link
-from tests.akshi_mesh.features.channels.world import CLERK, CONFIG, pair_conversational
+from tests.akshi_mesh.assistant.channels import mail_servers
+from tests.akshi_mesh.assistant.channels.mail_servers import DeltaChatPhone, login_link
+from tests.akshi_mesh.assistant.channels.world import CLERK, CONFIG, pair_conversational
 from tests.promises import world
 
 

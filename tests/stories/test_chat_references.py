@@ -11,8 +11,8 @@ import pytest
 from telegram import PhotoSize
 
 from akshi_mesh.features.approvals import operations as approvals
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair_conversational
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 

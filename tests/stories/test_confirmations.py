@@ -12,8 +12,8 @@ from playwright.sync_api import expect
 
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.channels import operations
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture
     find_problems,

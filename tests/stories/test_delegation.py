@@ -7,7 +7,7 @@ import pytest
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.approvals.wording import describe_request
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until

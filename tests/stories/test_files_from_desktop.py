@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf

@@ -10,7 +10,7 @@ import pytest
 
 from akshi_mesh.features.dashboard import operations as dashboard
 from bench.web_server import web_server
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.promises import world
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
 from tests.akshi_mesh.features.mcp import official
 from tests.promises import world

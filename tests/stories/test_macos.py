@@ -20,7 +20,7 @@ from akshi_mesh.features.node import operations as node_operations
 from testnet.processes import NodeProcess
 from tests import readme
 from tests.agents.outside import serving
-from tests.akshi_mesh.features.chat import world as chat
+from tests.akshi_mesh.assistant.chat import world as chat
 from tests.machines import macos_python
 from tests.promises import kill_switches as switches
 from tests.promises import world

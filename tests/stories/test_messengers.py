@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.akshi_mesh.features.channels.mail_servers import needs_dovecot
+from tests.akshi_mesh.assistant.channels.mail_servers import needs_dovecot
 from tests.stories import messengers, restored_deltachat
 from tests.testnet.namespaces import in_namespaces
 

@@ -16,7 +16,7 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from testnet.processes import COMMAND
 from tests import coding
-from tests.akshi_mesh.features.chat.world import CONFIG, Terminal
+from tests.akshi_mesh.assistant.chat.world import CONFIG, Terminal
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 from tests.stories.own_devices import browser, joined

@@ -12,8 +12,8 @@ from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.node import operations as nodes
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair_conversational
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.akshi_mesh.features.devices.world import add_device, wait_trusting
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world

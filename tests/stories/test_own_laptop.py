@@ -20,7 +20,7 @@ from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from bench.web_server import web_server
-from tests.akshi_mesh.features.chat.world import CONFIG, Terminal
+from tests.akshi_mesh.assistant.chat.world import CONFIG, Terminal
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
 from tests.akshi_mesh.features.mcp import official
 from tests.promises import world

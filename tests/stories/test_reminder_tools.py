@@ -8,7 +8,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
-from tests.akshi_mesh.features.channels.bursts import assistant_node
+from tests.akshi_mesh.assistant.channels.bursts import assistant_node
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.assistant_home import call

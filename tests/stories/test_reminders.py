@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture
     confirm,

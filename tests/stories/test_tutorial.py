@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from akshi_mesh.process.home import shared_cache
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, serving
 from tests.howto.page import File, Page
 from tests.howto.workbench import ROOT

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.process.home import Home, shared_cache
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.howto import small_model
 from tests.howto.elision import Elision
 from tests.howto.model_tap import model_tap
@@ -135,7 +135,7 @@ def test_the_laptop_gets_answers_from_the_documents_on_the_server(monkeypatch) -
     if small_model.server() is None or not small_model.FILE.exists():
         assert not os.environ.get("AKSHI_TOOLCHAINS"), "no model: make model"
         pytest.skip("no model: make model")
-    monkeypatch.setattr("tests.akshi_mesh.features.chat.world.WAIT_S", WAIT_S)
+    monkeypatch.setattr("tests.akshi_mesh.assistant.chat.world.WAIT_S", WAIT_S)
     with world.directory() as directory, ExitStack() as stack:
         tap, model, mesh = (stack.enter_context(reserved_port()).getsockname()[1] for _ in range(3))
         may_end = stack.enter_context(model_tap(tap, model))

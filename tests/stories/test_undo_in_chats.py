@@ -7,9 +7,9 @@ import pytest
 from playwright.sync_api import expect
 
 from akshi_mesh.features.approvals import operations as approvals
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.akshi_mesh.gateways.dashboard.browser import (
     PHONE,

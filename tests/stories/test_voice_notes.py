@@ -7,8 +7,8 @@ import pytest
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.spend import operations as spend
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.transcription_server import recording, transcription_server

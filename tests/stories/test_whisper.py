@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.schedule import operations as schedules
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import add_channel
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import add_channel
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 from tests.testnet.pair import reserved_port, wait_until
@@ -75,7 +75,7 @@ def remind_as_heard(messages):
 
 @pytest.mark.timeout(3 * HEARING_S)
 def test_end_of_a_long_note_sets_a_reminder_and_silence_does_not(monkeypatch):
-    monkeypatch.setattr("tests.akshi_mesh.features.channels.fake_telegram.WAIT_S", HEARING_S)
+    monkeypatch.setattr("tests.akshi_mesh.assistant.channels.fake_telegram.WAIT_S", HEARING_S)
     with (
         world.directory() as directory,
         whisper_server(directory) as url,

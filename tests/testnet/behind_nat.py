@@ -17,7 +17,7 @@ from pathlib import Path
 
 from testnet.broker import running_broker
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.brokers import tls_settings
 from tests.promises import world
 from tests.testnet.machines import ip

@@ -8,7 +8,7 @@ from itertools import permutations, takewhile
 
 from akshi_mesh.features.devices import operations
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.devices.world import devices_of, wait_trusting
 from tests.promises import world
 from tests.testnet import homes

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.akshi_mesh.features.chat import world as terminals
+from tests.akshi_mesh.assistant.chat import world as terminals
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 120.0

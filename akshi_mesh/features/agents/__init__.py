@@ -4,7 +4,6 @@ Start with `operations.py` for the API and `service.py` for its implementation.
 
     commands/    CLI commands, which prompt and print but leave changes to operations
     changes/     adds, updates and removes agents and their permissions in runtime.toml
-    assistant/   sets up the built-in assistant: its settings, web access and skills
     running/     runs tasks in a node and stores their results
     authoring/   detects, installs, builds and test-runs agent code
     recipes/     installs third-party coding agents

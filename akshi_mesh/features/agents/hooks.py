@@ -63,18 +63,18 @@ def _note_changed(session: Session, thorough: bool) -> None:
 
 
 def _set_up_assistant(session: Session) -> None:
-    from akshi_mesh.features.agents.commands.first_assistant import set_up_assistant
+    from akshi_mesh.assistant.setup.first_assistant import set_up_assistant
 
     set_up_assistant(session)
 
 
 def _offer_ask_less(session: Session) -> str:
-    from akshi_mesh.features.agents.commands.first_assistant import offer_ask_less
+    from akshi_mesh.assistant.setup.first_assistant import offer_ask_less
 
     return offer_ask_less(session)
 
 
 def _offer_budget(session: Session, suggests_amount: bool) -> None:
-    from akshi_mesh.features.agents.commands.assistant_budget import offer_budget
+    from akshi_mesh.assistant.setup.budget import offer_budget
 
     offer_budget(session, suggests_amount=suggests_amount)

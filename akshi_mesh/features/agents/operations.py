@@ -696,8 +696,8 @@ async def add_builtin(
     The arguments from `instructions` on only apply to `assistant`; see `configure`. Its `memory` is
     shared by the owner's devices, and `notes` is a folder that it may read and write.
     """
-    from akshi_mesh.features.agents.assistant.create import from_builtin
-    from akshi_mesh.features.agents.assistant.settings import AssistantChange
+    from akshi_mesh.assistant.setup.create import from_builtin
+    from akshi_mesh.assistant.setup.settings import AssistantChange
 
     change = AssistantChange(
         instructions,
@@ -724,7 +724,7 @@ async def add_builtin(
 @operations.reads()
 async def settings(agents: "AgentService", name: str) -> AssistantSettings | None:
     """Return the settings of a built-in assistant, or None for any other agent."""
-    from akshi_mesh.features.agents.assistant.settings import settings_of
+    from akshi_mesh.assistant.setup.settings import settings_of
     from sandbox.builtin import ASSISTANT
 
     spec = agents.specs.get(name)
@@ -752,7 +752,7 @@ async def configure(
     With `shared_memory`, this node's user and the group's full devices have the same facts.
     `timezone` is an IANA name, or ``local``.
     """
-    from akshi_mesh.features.agents.assistant.settings import AssistantChange, configure
+    from akshi_mesh.assistant.setup.settings import AssistantChange, configure
 
     change = AssistantChange(
         instructions, model, python, memory, grant_tools, shared_memory, timezone
@@ -771,7 +771,7 @@ async def askable(agents: "StoppedAgents", agent: str) -> list[AskableAgent]:
 @operations.reads(offline=True)
 async def web(agents: "StoppedAgents", agent: str) -> WebAccess:
     """Show whether an agent may read the public web, and which search service it uses."""
-    from akshi_mesh.features.agents.assistant.web_access import web_access
+    from akshi_mesh.assistant.setup.web_access import web_access
 
     return await agents.local.run(web_access, agent)
 
@@ -785,7 +785,7 @@ async def set_web(
     `search` is the URL of a SearXNG instance, or ``brave``. The agent may then ask the built-in
     `research` agent, which is added if necessary. An empty string turns research off.
     """
-    from akshi_mesh.features.agents.assistant.web_access import set_web
+    from akshi_mesh.assistant.setup.web_access import set_web
 
     return await agents.local.run(set_web, agent, is_enabled=enabled, search=search)
 
@@ -793,7 +793,7 @@ async def set_web(
 @operations.reads(offline=True)
 async def skills(agents: "StoppedAgents", agent: str) -> list[SkillInfo]:
     """List the Agent Skills that were added to an agent."""
-    from akshi_mesh.features.agents.assistant.skills.changes import listed
+    from akshi_mesh.assistant.skills.changes import listed
 
     return await agents.local.run(listed, agent)
 
@@ -801,7 +801,7 @@ async def skills(agents: "StoppedAgents", agent: str) -> list[SkillInfo]:
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def preview_skills(agents: "StoppedAgents", agent: str, path: str) -> FoundSkills:
     """Describe the skills that `add_skills` would add from the directory `path` on the node."""
-    from akshi_mesh.features.agents.assistant.skills.changes import preview
+    from akshi_mesh.assistant.skills.changes import preview
 
     return await agents.local.run(preview, agent, path)
 
@@ -814,7 +814,7 @@ async def add_skills(
 
     Pass the `digests` from `preview_skills` to refuse files that have changed since.
     """
-    from akshi_mesh.features.agents.assistant.skills.changes import add
+    from akshi_mesh.assistant.skills.changes import add
 
     return await agents.local.run(add, agent, path, digests)
 
@@ -822,7 +822,7 @@ async def add_skills(
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove_skill(agents: "StoppedAgents", agent: str, skill: str) -> list[SkillInfo]:
     """Remove one of an agent's skills, and return the others."""
-    from akshi_mesh.features.agents.assistant.skills.changes import remove
+    from akshi_mesh.assistant.skills.changes import remove
 
     return await agents.local.run(remove, agent, skill)
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, get_args
 from akshi_mesh.api.operation import Operations
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.channels.service import ChannelService
+    from akshi_mesh.assistant.channels.service import ChannelService
 
 CONNECT_S: Final = 120.0  # covers creating a Delta Chat account on a slow server
 PAIRING_S: Final = 600  # enough to find the phone and install the app

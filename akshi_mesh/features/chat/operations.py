@@ -9,7 +9,7 @@ from akshi_mesh.api.operation import Operations
 from akshi_mesh.presentation.chat_text import quoted_line
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.chat.service import ChatService
+    from akshi_mesh.assistant.chat.service import ChatService
     from akshi_mesh.features.task.operations import Confirmation
 
 COMMAND_S: Final = 120.0  # switching the model reloads the configuration, which may start agents

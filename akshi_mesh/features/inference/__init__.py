@@ -15,12 +15,11 @@ A configured model is called a route. Start with `router.py`.
     lender.py        shares this node's models with peers
     traits.py        a model's context window and image support
     trials.py        the owner's test prompts
-    everyday/        `models test --assistant`, which judges a model on everyday requests
     proposals.py     suggests a route and prices for a provider
     ollama.py        detects models that a local Ollama forwards to the cloud
     adding.py        adds and removes routes
     questions.py     the interactive prompts of `models add`
-    first_model.py   offers `chat` a first model, among those that `finding.py` finds
+    finding.py       finds the models that this machine can use
 
 The providers' wire formats are in `sandbox/models/provider_*.py`.
 """

@@ -148,7 +148,7 @@ def check(
     Example: akshi-node models test anthropic
     """
     if assistant:
-        from akshi_mesh.features.inference.everyday.command import try_assistant
+        from akshi_mesh.assistant.everyday.command import try_assistant
 
         try_assistant(session, name, yes=yes)
     else:

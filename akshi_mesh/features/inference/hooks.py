@@ -23,7 +23,7 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def _offer_first_model(session: Session) -> None:
-    from akshi_mesh.features.inference.first_model import offer_first_model
+    from akshi_mesh.assistant.setup.first_model import offer_first_model
 
     offer_first_model(session)
 

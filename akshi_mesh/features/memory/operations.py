@@ -8,7 +8,7 @@ from akshi_mesh.api.options import Argument
 from akshi_mesh.api.shapes import AddOutcome
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.memory.service import MemoryService
+    from akshi_mesh.assistant.memory.service import MemoryService
 
 STILL_IN_CONVERSATIONS: Final = (
     "Conversations that mention a private fact still contain it, and the assistant can search "

@@ -1,8 +1,7 @@
 """Set reminders, and send tasks to agents on a schedule.
 
 Start with `service.py`, which polls two schedulers: `configured.py` for runtime.toml, and
-`stored.py` for reminders, one-time tasks, and what agents create through `port.py`. Both use
+`stored.py` for reminders, one-time tasks, and what agents create. Both use
 `due.py` for due times, `clock.py` for a clock that may be wrong, and `runs.py` to start tasks and
-deliver their results. `repeats.py` and `moments.py` parse times in English, and `changes.py` lets
-agents move and cancel schedules.
+deliver their results. `repeats.py` and `moments.py` parse times in English.
 """

@@ -16,7 +16,6 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.schedule.adding import ScheduleAdder
-from akshi_mesh.features.schedule.changes import ScheduleChanges
 from akshi_mesh.features.schedule.clock import SCHEMA as CLOCK_SCHEMA
 from akshi_mesh.features.schedule.clock import ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of, schedules_of
@@ -28,20 +27,17 @@ from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.options import AddOptions
-from akshi_mesh.features.schedule.port import AgentSchedules
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, StoredSchedule
 from akshi_mesh.features.schedule.rows import SCHEMA as STORED_SCHEMA
 from akshi_mesh.features.schedule.runs import SCHEMA as RUNS_SCHEMA
 from akshi_mesh.features.schedule.runs import RunTracker
 from akshi_mesh.features.schedule.stored import StoredSchedules
-from akshi_mesh.features.schedule.undoing import ScheduleUndo
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, now_with_sleep
 from sandbox.builtin import ASSISTANT
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
-from sandbox.rules.time_zone import LOCAL
 from sync.errors import StorageUnavailable, SubmitRefused
 from sync.storage.database import Database
 
@@ -372,7 +368,6 @@ def build(node: NodeContext) -> ScheduleService:
         editor=editor,
         adder=ScheduleAdder(node, stored),
     )
-    _fill_ports(node, service, editor)
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
     node.trust.listen(lambda _before, _after: stored.resume_paused())
@@ -385,26 +380,6 @@ def build(node: NodeContext) -> ScheduleService:
     node.runs.append(service.run)
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
     return service
-
-
-def _fill_ports(node: NodeContext, service: ScheduleService, editor: ScheduleEditor) -> None:
-    labels = node.ports.labels
-    assert labels is not None, "a running node has labels"
-    assert node.ports.permissions is not None, "a running node has permissions"
-    undo = ScheduleUndo(service.stored, node.hooks.undoable_turns, node.hooks.confirm)
-    node.hooks.undo_schedule.fill(undo.revert)
-    agent_schedules = AgentSchedules(
-        service.stored,
-        node.ports.permissions,
-        received=node.tasks.received.get,
-        configured=service.configured,
-        confirm=node.hooks.confirm,
-        undo=undo,
-        will_tell_owner=node.hooks.will_tell_owner,
-        zone_of=lambda name: (spec.timezone if (spec := labels.spec_of(name)) else "") or LOCAL,
-    )
-    node.ports.schedules = agent_schedules
-    node.ports.schedule_changes = ScheduleChanges(agent_schedules, editor.set_zone)
 
 
 def build_offline(node: "StoppedNode") -> StoppedSchedules:

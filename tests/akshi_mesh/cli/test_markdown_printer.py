@@ -12,10 +12,10 @@ import regex
 from hypothesis import given
 from hypothesis import strategies as st
 
+from akshi_mesh.assistant.chat.clipboard import copy_from_answer
 from akshi_mesh.cli import markdown_printer, preview
 from akshi_mesh.cli.markdown_printer import MarkdownPrinter
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.chat.clipboard import copy_from_answer
 from akshi_mesh.presentation.escape import MARK, width_of
 from akshi_mesh.presentation.terminal import chunks
 
@@ -250,7 +250,7 @@ def test_dumb_terminal_shows_the_source(monkeypatch):
 @pytest.mark.smoke
 def test_commands_do_not_import_the_renderer_until_they_show_an_answer():
     program = (
-        "import sys, akshi_mesh.features.task.follow, akshi_mesh.features.chat.conversation\n"
+        "import sys, akshi_mesh.features.task.follow, akshi_mesh.assistant.chat.conversation\n"
         "print({'markdown_it', 'pygments'} & set(sys.modules))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"

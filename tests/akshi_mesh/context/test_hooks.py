@@ -30,4 +30,5 @@ def test_features_fill_every_command_hook():
 
 def test_no_feature_loads_another_by_name_or_assigns_to_its_context():
     hidden = re.compile(r"akshi_mesh\.feature import .*\bload\b|^    node\.\w+ = ", re.M)
-    assert [str(path) for path in FEATURES.rglob("*.py") if hidden.search(path.read_text())] == []
+    paths = [*FEATURES.rglob("*.py"), *FEATURES.with_name("assistant").rglob("*.py")]
+    assert [str(path) for path in paths if hidden.search(path.read_text())] == []

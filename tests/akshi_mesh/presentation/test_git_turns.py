@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from akshi_mesh.features.chat.editor import EditorAgent
+from akshi_mesh.assistant.chat.editor import EditorAgent
 from akshi_mesh.gateways.dashboard.pages.chat import _last_asked
 from akshi_mesh.presentation.git_turns import shown_turns
 

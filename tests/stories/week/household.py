@@ -8,8 +8,8 @@ from pathlib import Path
 import telegram
 
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import add_channel
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import add_channel
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 from tests.sandbox.reader.photo_files import jpeg, quarters

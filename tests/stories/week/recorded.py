@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
+from akshi_mesh.assistant.channels.rendering import AGENT_MARK, NODE_MARK
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.channels.rendering import AGENT_MARK, NODE_MARK
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair_conversational
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 from tests.stories.week import shifted_node

@@ -30,7 +30,7 @@ def _run_node(path):
     time.time = lambda: time.time_ns() / 10**9
     time.clock_gettime = shifted
 
-    from akshi_mesh.features.channels import telegram
+    from akshi_mesh.assistant.channels import telegram
     from akshi_mesh.features.schedule import service
     from akshi_mesh.program.main import main
 

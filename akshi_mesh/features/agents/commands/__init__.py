@@ -9,6 +9,8 @@ from typing import Annotated
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.readiness import lacks_of
+from akshi_mesh.assistant.setup.web_command import web as set_web
+from akshi_mesh.assistant.skills.command import skills as change_skills
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
@@ -17,8 +19,6 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.assistant.skills.command import skills as change_skills
-from akshi_mesh.features.agents.assistant.web_command import web as set_web
 from akshi_mesh.features.agents.authoring.dev import dev, print_log_line
 from akshi_mesh.features.agents.commands import changes
 from akshi_mesh.features.agents.commands.labels import labels as show_labels

@@ -227,7 +227,7 @@ def add(
     is_coding = workspace is not None
     choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
     if instructions is not None or python or (model is not None and not is_coding):
-        from akshi_mesh.features.agents.commands.builtin import for_assistant
+        from akshi_mesh.assistant.setup.builtin import for_assistant
 
         is_other = signer is not None or command is not None or is_coding
         choices = for_assistant("" if is_other else file, choices, instructions, model, python)
@@ -246,7 +246,7 @@ def add(
         missing = ""
     _print_added(session, done, notes_labels=interactive and labels is None, missing=missing)
     if not session.as_json:
-        from akshi_mesh.features.agents.commands.documents import hint_assistant
+        from akshi_mesh.assistant.setup.documents import hint_assistant
 
         hint_assistant(session, done.name)
 
@@ -317,11 +317,11 @@ def _add_source(
     session: Session, file: str, choices: "Choices", command: str | None
 ) -> operations.InstalledAgent:
     """Add a built-in agent, a file or a project."""
+    from akshi_mesh.assistant.setup.builtin import is_builtin, write_builtin
     from akshi_mesh.config.load import placed
     from akshi_mesh.features.agents import recipes
     from akshi_mesh.features.agents.authoring.project import needs_process, recognise
     from akshi_mesh.features.agents.commands.add import write_agent, write_program
-    from akshi_mesh.features.agents.commands.builtin import is_builtin, write_builtin
 
     if command is None and is_builtin(file, choices):
         _refuse_copy_env(choices)

@@ -19,7 +19,6 @@ import trio
 from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.features.agents.assistant.skills.store import SkillStore
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
@@ -235,7 +234,6 @@ class AgentHost:
             databases=self.databases,
             readers=readers,
             parking=ParkingAdapter(node.tasks),
-            skills=SkillStore(node.home),
             tracer=tracer,
         )
 

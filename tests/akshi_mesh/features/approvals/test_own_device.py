@@ -6,7 +6,7 @@ import pytest
 
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.task import operations as tasks
-from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.promises import world
 from tests.promises.world import agent, wait_until
 

@@ -4,13 +4,13 @@ import json
 
 import pytest
 
+from akshi_mesh.assistant.channels import deltachat, telegram
+from akshi_mesh.assistant.channels.rendering import approval_messages
+from akshi_mesh.assistant.channels.request_text import request_spans
 from akshi_mesh.features.approvals.lines import request_lines
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.phrases import KINDS
 from akshi_mesh.features.approvals.wording import describe_request
-from akshi_mesh.features.channels import deltachat, telegram
-from akshi_mesh.features.channels.rendering import approval_messages
-from akshi_mesh.features.channels.request_text import request_spans
 from sandbox.capabilities.reserved_urls import GUARDED_FUNCTIONS
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.labels import SPEECH, THE_WEB

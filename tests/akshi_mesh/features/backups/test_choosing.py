@@ -15,8 +15,8 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.transport.streams.errors import StreamRefused
 from bench.local_node import local_node
 from identity.keys import Did
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.backups.sealed_parts import THIEF, deliver, part_maker, stored
-from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
 

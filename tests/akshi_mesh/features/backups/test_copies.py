@@ -15,10 +15,10 @@ from akshi_mesh.process.home import Home, shared_cache
 from identity.files import load_node_key
 from identity.recovery_code import format_recovery_code, recovery_key
 from testnet.broker import mesh_broker, running_broker
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair_conversational
+from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.features.backups.sealed_parts import make_part
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair_conversational
-from tests.akshi_mesh.features.chat.world import Terminal
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import add_device, recovery_code
 from tests.brokers import needs_broker

@@ -13,13 +13,13 @@ from unittest.mock import Mock, patch
 import click
 import pytest
 
+from akshi_mesh.assistant.memory.port import SENDER_FACTS_MAX
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups.contents import BackupContents, SavedFolder
 from akshi_mesh.features.backups.data_only import add_data
 from akshi_mesh.features.backups.inspecting import OpenedBackup
 from akshi_mesh.features.memory import operations as memory
-from akshi_mesh.features.memory.port import SENDER_FACTS_MAX
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.schedule.rows import select
 from akshi_mesh.process.home import Home

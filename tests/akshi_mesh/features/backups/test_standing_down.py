@@ -25,8 +25,8 @@ from identity.device_records import DeviceRole, DeviceRoster, GroupDevice, Signe
 from identity.files import load_node_key
 from identity.keys import Did
 from identity.recovery_code import SECRET_BYTES, format_recovery_code, recovery_key
-from tests.akshi_mesh.features.channels.fake_telegram import TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import pair
 from tests.akshi_mesh.features.devices.world import add_device, wait_trusting
 from tests.forks import ForkedNode
 from tests.promises import world

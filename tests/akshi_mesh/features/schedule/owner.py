@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import trio
 
+from akshi_mesh.assistant.reminders import port
+from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
 from akshi_mesh.context.undoable_turns import UndoableTurns
-from akshi_mesh.features.schedule import port
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import StoredSchedule
 from akshi_mesh.features.schedule.times import Interval
-from akshi_mesh.features.schedule.undoing import ScheduleUndo
 from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.ports import TaskRun

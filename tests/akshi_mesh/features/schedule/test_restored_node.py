@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from tests.akshi_mesh.features.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
-from tests.akshi_mesh.features.channels.world import add_channel, pair
+from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
+from tests.akshi_mesh.assistant.channels.world import add_channel, pair
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")

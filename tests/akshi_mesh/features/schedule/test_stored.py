@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.assistant.reminders import port
 from akshi_mesh.context.hooks import RemovedDevice
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.schedule import port
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.moments import Once

@@ -45,7 +45,8 @@ def test_each_audit_code_in_spec_has_description() -> None:
 def test_each_audit_code_in_source_has_description() -> None:
     files = [
         path
-        for path in (ROOT / "akshi_mesh/features").rglob("*.py")
+        for package in ("features", "assistant")
+        for path in (ROOT / "akshi_mesh" / package).rglob("*.py")
         if re.search(r'AuditEvent\.(TRUST|AGENT|SECRET|NODE)|(host\.|\._)note\("', path.read_text())
     ]
     codes = {code for path in files for code in written_codes(path)}

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from akshi_mesh.features.approvals import operations as approvals
 from sandbox.rules.approvals import PAUSE_MS
-from tests.akshi_mesh.features.chat.world import two_nodes
+from tests.akshi_mesh.assistant.chat.world import two_nodes
 from tests.akshi_mesh.gateways.dashboard.browser import (
     PHONE,
     SCRIPT,

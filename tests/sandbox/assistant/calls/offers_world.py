@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import trio
 
-from akshi_mesh.features.memory.offers import OfferStore
-from akshi_mesh.features.memory.port import AssistantStore
-from akshi_mesh.features.memory.service import TABLES
+from akshi_mesh.assistant.memory.offers import OfferStore
+from akshi_mesh.assistant.memory.port import AssistantStore
+from akshi_mesh.assistant.memory.service import TABLES
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from akshi_mesh.features.memory import offers as stored_offers
-from akshi_mesh.features.memory import port
+from akshi_mesh.assistant.memory import offers as stored_offers
+from akshi_mesh.assistant.memory import port
 from identity.trust import Capability
 from sandbox.assistant.calls.clean_prompt import OwnWords, clean_prompt
 from sandbox.assistant.calls.offers import gets_offers, has_offers

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.assistant.memory.history import HistoryStore
 from akshi_mesh.features.agents.labels.port import attach
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.features.memory.history import HistoryStore
 from akshi_mesh.storage.tables import TABLES
 from identity.keys import SigningKey
 from sandbox.assistant.calls.history import LoadConversation

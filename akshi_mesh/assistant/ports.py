@@ -1,0 +1,31 @@
+"""Serve the assistant's host calls for skills and reminders."""
+
+from akshi_mesh.assistant.reminders.changes import ScheduleChanges
+from akshi_mesh.assistant.reminders.port import AgentSchedules
+from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
+from akshi_mesh.assistant.skills.store import SkillStore
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.schedule.service import ScheduleService
+from sandbox.rules.time_zone import LOCAL
+
+
+def fill_ports(node: NodeContext, service: ScheduleService) -> None:
+    labels = node.ports.labels
+    assert labels is not None, "a running node has labels"
+    assert node.ports.permissions is not None, "a running node has permissions"
+    assert service.editor is not None, "a running node can edit its configuration"
+    undo = ScheduleUndo(service.stored, node.hooks.undoable_turns, node.hooks.confirm)
+    node.hooks.undo_schedule.fill(undo.revert)
+    agent_schedules = AgentSchedules(
+        service.stored,
+        node.ports.permissions,
+        received=node.tasks.received.get,
+        configured=service.configured,
+        confirm=node.hooks.confirm,
+        undo=undo,
+        will_tell_owner=node.hooks.will_tell_owner,
+        zone_of=lambda name: (spec.timezone if (spec := labels.spec_of(name)) else "") or LOCAL,
+    )
+    node.ports.schedules = agent_schedules
+    node.ports.schedule_changes = ScheduleChanges(agent_schedules, service.editor.set_zone)
+    node.ports.skills = SkillStore(node.home)
