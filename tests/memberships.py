@@ -5,7 +5,6 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from akshi_mesh.config.load import load_config
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.process.home import Home
 from identity import cbor
@@ -28,7 +27,7 @@ def members_of(path):
     home = Home(path)
     with closing(Database.open(str(home.database_path), schemas=())) as database:
         node = StoppedNode(home, lambda: load_config(home.config_path, home=path), database)
-        yield home_hooks().trusted_nodes(node).members
+        yield node.trust.members
 
 
 @dataclass

@@ -49,7 +49,9 @@ def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
             path = str(session.home.database_path)
             database = Database.open(path, schemas=(), durability="power")
             stack.callback(database.close)
-            return home_hooks().secrets(StoppedNode(session.home, lambda: config, database))
+            return home_hooks().secrets.open_broker(
+                StoppedNode(session.home, lambda: config, database)
+            )
 
-        home_hooks().use_proxy(config, cast(SecretsPort, _LazySecrets(open_secrets)))
+        home_hooks().proxy.use(config, cast(SecretsPort, _LazySecrets(open_secrets)))
         yield

@@ -1,9 +1,14 @@
-"""Calls into features that work on a home's files, whether or not its node is running."""
+"""Calls into features that work on a home's files, whether or not its node is running.
+
+Each protocol is implemented by the feature's `hooks.py` module, which imports its code lazily.
+That module's `fill` function adds the feature's listeners.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from akshi_mesh.feature import each
@@ -16,7 +21,6 @@ if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
     from akshi_mesh.context.hooks import Encoder
     from akshi_mesh.context.stopped_node import StoppedNode
-    from akshi_mesh.context.trusted_nodes import TrustedNodes
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
     from sandbox.agent_spec import AgentSpec
@@ -63,42 +67,98 @@ class AgentProblem(Protocol):
     def hint(self) -> str: ...
 
 
+class AgentsHomeProvider(Protocol):
+    def problems(self, database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
+        """Return the agents whose code is not approved in `database`, by name."""
+
+    def check_records(self, database: Database) -> list[tuple[str, str]]:
+        """Return an error and a suggested fix for each unreadable agent record."""
+
+
+class ApprovalsHomeProvider(Protocol):
+    def check(self, database: Database) -> list[str]:
+        """Return the errors in the stored approvals."""
+
+
+class AuditHomeProvider(Protocol):
+    def check(self, database: Database) -> list[str]:
+        """Return the errors in the audit log."""
+
+
+class BackupsHomeProvider(Protocol):
+    def stood_down(self, home: Home) -> tuple[str, str] | None:
+        """If another machine took over the node's key, return why it must not run, and a hint."""
+
+
+class DevicesHomeProvider(Protocol):
+    def stored_group(self, home: Home) -> StoredGroup:
+        """Read the device group from its file. Raises IdentityError."""
+
+
+class GrantHomeProvider(Protocol):
+    def withdraw(self, node: StoppedNode, key: bytes) -> bool:
+        """Revoke the grants of `key`, and return whether it had any."""
+
+
+class InferenceHomeProvider(Protocol):
+    def findings(self, config: Config) -> Sequence[Finding]:
+        """Check the configured models, for `doctor`."""
+
+    def local_routes(self, config: Config) -> list[str]:
+        """Return the names of the model routes whose server is on the node's own machine."""
+
+
+class JournalHomeProvider(Protocol):
+    def load_encoder(self, directory: Path) -> Encoder:
+        """Load an embedding model, as [embeddings] does."""
+
+
+class ProxyHomeProvider(Protocol):
+    def use(self, config: Config, secrets: SecretsPort) -> None:
+        """Apply the node's proxy settings to the requests of this process."""
+
+    def unused_notice(self, config: Config) -> str | None:
+        """Return a notice if the environment names a proxy that the node does not use."""
+
+
+class SecretsHomeProvider(Protocol):
+    def open_broker(self, node: StoppedNode) -> SecretsPort:
+        """Open the secrets of a stopped node, for a command that makes requests."""
+
+    def stored_for(self, node: StoppedNode, user: str, url: Url) -> Mapping[SecretBinding, str]:
+        """Return the values in the vault that `user` needs to POST to `url`, and the proxy's.
+
+        Raises PortRefused if a secret is missing, locked or revoked.
+        """
+
+    def write_portable(self, home: Home, folder: Path, note: Callable[[str], None]) -> list[str]:
+        """Write portable versions of `security/` files for a backup, and return their names.
+
+        `note` gets a sentence about anything that is missing.
+        """
+
+
+class ServiceHomeProvider(Protocol):
+    def findings(self, home: Home, config: Config | None) -> Sequence[Finding]:
+        """Check the home's systemd unit, for `doctor`."""
+
+
 class HomeHooks:
-    """Hooks that operate on a node's files, whether or not the node is running."""
+    """The features that work on a home's files, and the listeners for changes to those files."""
+
+    agents: AgentsHomeProvider
+    approvals: ApprovalsHomeProvider
+    audit: AuditHomeProvider
+    backups: BackupsHomeProvider
+    devices: DevicesHomeProvider
+    grant: GrantHomeProvider
+    inference: InferenceHomeProvider
+    journal: JournalHomeProvider
+    proxy: ProxyHomeProvider
+    secrets: SecretsHomeProvider
+    service: ServiceHomeProvider
 
     def __init__(self) -> None:
-        # Opens the trust store of a stopped node.
-        self.trusted_nodes: Hook[[StoppedNode], TrustedNodes] = Hook()
-        # Reads the device group from its file. Raises IdentityError.
-        self.stored_group: Hook[[Home], StoredGroup] = Hook()
-        # Revokes a key's grants on a stopped node. Returns whether it had any.
-        self.withdraw_grants: Hook[[StoppedNode, bytes], bool] = Hook()
-        # The secrets and proxy settings of a stopped node, for commands that make requests.
-        self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
-        self.use_proxy: Hook[[Config, SecretsPort], None] = Hook()
-        # The values in the vault that a user of secrets needs to POST to a URL, including those of
-        # the proxy. Raises PortRefused if a secret is missing, locked or revoked.
-        self.stored_secrets_for: Hook[[StoppedNode, str, Url], Mapping[SecretBinding, str]] = Hook()
-        # Returns a notice if the environment names a proxy that the node does not use.
-        self.unused_proxy: Hook[[Config], str | None] = Hook()
-        # The agents whose code is not approved in the database at this path.
-        self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
-        # Writes portable versions of `security/` files for a backup, and returns their names. The
-        # callback gets a sentence about anything that is missing.
-        self.portable_secrets: Hook[[Home, Path, Callable[[str], None]], list[str]] = Hook()
-        # Return the errors in the audit log and the stored approvals, for `fsck`.
-        self.check_audit: Hook[[Database], list[str]] = Hook()
-        self.check_approvals: Hook[[Database], list[str]] = Hook()
-        # Unreadable agent records, each with a suggested fix.
-        self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
-        # Returns the `doctor` findings about the configured models.
-        self.model_findings: Hook[[Config], Sequence[Finding]] = Hook()
-        # Returns the `doctor` findings about the home's systemd unit.
-        self.service_findings: Hook[[Home, Config | None], Sequence[Finding]] = Hook()
-        # Why a node must not run after another machine took over its key, and a hint, or None.
-        self.stood_down: Hook[[Home], tuple[str, str] | None] = Hook()
-        # Loads an embedding model from a directory, as [embeddings] does.
-        self.load_encoder: Hook[[Path], Encoder] = Hook()
         # Adds a note, unless the flag asks for a preview. Returns its path below the folder, or ""
         # if it is already there. Raises MalformedInput or OSError.
         self.add_note: Hook[[CopiedNote, bool], str] = Hook()
@@ -116,14 +176,13 @@ class HomeHooks:
         self.restore_chats: Hook[[Database, Home, bool], list[str]] = Hook()
         # Called with a backup's database, and the old and new path of a folder that agents write.
         self.on_folder_moved: list[Callable[[Database, str, str], None]] = []
-        # Returns the names of the model routes whose server is on the node's own machine.
-        self.local_routes: Hook[[Config], list[str]] = Hook()
 
 
 @cache
 def home_hooks() -> HomeHooks:
     """Return the hooks that work without a running node, as set by the features."""
     hooks = HomeHooks()
+    import_module("akshi_mesh.hook_providers").fill(hooks)
     for module in each("hooks"):
         if hasattr(module, "fill"):
             module.fill(hooks)

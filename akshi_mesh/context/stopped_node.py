@@ -88,10 +88,11 @@ class StoppedNode:
         me, store = self._names
         if public_key == me:
             return "self"
-        return (self._trust if store.fleets else store).name_of(public_key)
+        return (self.trust if store.fleets else store).name_of(public_key)
 
     @cached_property
-    def _trust(self) -> "TrustedNodes":
+    def trust(self) -> "TrustedNodes":
+        """The trust service. It is shared, so every feature sees every change."""
         trust: TrustedNodes = self.service("trust")
         return trust
 

@@ -49,7 +49,7 @@ def check(session: Session) -> None:
         output.note(str(known))
     _check_agent_files(config)
     for name, problem in (
-        home_hooks().agent_problems(session.home.database_path, config.agents).items()
+        home_hooks().agents.problems(session.home.database_path, config.agents).items()
     ):
         output.note(f"agent {name} cannot run: {problem.why}")
         output.hint(problem.hint)

@@ -13,7 +13,6 @@ import pytest
 
 from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.config.load import load_config
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.fleet import accounts, operations
 from akshi_mesh.features.peers import operations as peers
@@ -172,7 +171,7 @@ def test_scripted_join_works_on_fresh_homes_and_late_node_renews(directory, type
 def _let_membership_end(home: Home, registrar: Home) -> None:
     with closing(Database.open(str(home.database_path), schemas=())) as database:
         node = StoppedNode(home, lambda: load_config(None, home=home.path), database)
-        trust = home_hooks().trusted_nodes(node)
+        trust = node.trust
         own, then_ms = trust.members.own, wall_ms() - 1_000
         ended = make_membership(
             load_node_key(registrar.path),

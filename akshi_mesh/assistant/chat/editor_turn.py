@@ -165,12 +165,14 @@ class EditorTurn:
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
         """Ask about `request`, and offer to approve the other calls of its step with it."""
-        sentence, lines = command_hooks().approval_in_words(request.info)
+        sentence, lines = command_hooks().approvals.describe(request.info)
         # An editor has only one "always" button, so offer no rule broader than the destination.
         rules = [] if request.info["is_cut"] else request.rules()
         rule = next((option for option in rules if option.kind in ("", "destination")), None)
         labels = (
-            {} if request.info["is_cut"] else {"yes": command_hooks().approval_button(request.info)}
+            {}
+            if request.info["is_cut"]
+            else {"yes": command_hooks().approvals.button_label(request.info)}
         )
         if rule is not None:
             labels["always"] = "Allow always"
@@ -181,7 +183,7 @@ class EditorTurn:
             labels = {key: f"{label} (only the first)" for key, label in labels.items()}
             labels["all"] = f"Allow all {len(others) + 1}"
             for other in others:
-                lines += ["", *command_hooks().approval_in_words(other.info)[1]]
+                lines += ["", *command_hooks().approvals.describe(other.info)[1]]
         choice = self._view.choose(
             sentence,
             labels,

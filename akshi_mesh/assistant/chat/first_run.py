@@ -74,7 +74,7 @@ def _prepare(session: Session) -> "list[AgentListing]":
 def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     """Add a model and the assistant. `is_node_unused` means that the node runs only for them."""
     try:
-        command_hooks().offer_first_model(session)
+        command_hooks().inference.offer_first_model(session)
     except UsageError:
         if is_node_unused:
             stop_node(session)
@@ -89,7 +89,7 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     if message := command_hooks().offer_ask_less(session):
         output.hint("to start the node at boot: akshi-node service install")
     else:
-        message = command_hooks().offer_boot(session)
+        message = command_hooks().service.offer_boot(session)
     if message:
         type_ahead(message)
 
@@ -128,7 +128,7 @@ def _complete_assistant(session: Session) -> None:
     from akshi_mesh.features.inference import operations as inference
 
     if not session.call(inference.routes):
-        command_hooks().offer_first_model(session)
+        command_hooks().inference.offer_first_model(session)
     command_hooks().offer_budget(session, True)  # True suggests an amount
 
 

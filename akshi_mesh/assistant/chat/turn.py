@@ -201,10 +201,10 @@ class ChatTurn:
         self._attendance.renew(info["task_id"])  # the request may belong to a subtask
         step = [request, *request.others_of_step()]
         for member in step:
-            command_hooks().print_approval(member.info)
+            command_hooks().approvals.print_request(member.info)
         yes = ""
         if not info["is_cut"]:  # a truncated request can only be denied
-            button = command_hooks().approval_button(info)
+            button = command_hooks().approvals.button_label(info)
             meaning = "once" if button == approvals.ALLOW_ONCE else f"({button.lower()})"
             yes = f"[y]es {meaning}, "
             yes += "[a]lways, " if request.rules() else ""
@@ -245,7 +245,7 @@ class ChatTurn:
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:
             rules = self._session.call(approvals.choices, request.id)
-            if (rule := command_hooks().choose_rule(rules, keyboard.ask)) is None:
+            if (rule := command_hooks().approvals.choose_rule(rules, keyboard.ask)) is None:
                 return False
             request.allow_always(rule)
             return True

@@ -88,6 +88,6 @@ def _secrets_for(route: RouteSpec, session: Session) -> Mapping[SecretBinding, s
     with closing(open_database(session.home, writes=False)) as database:
         node = StoppedNode(session.home, session.last_config, database)
         try:
-            return home_hooks().stored_secrets_for(node, route.user, route.url)
+            return home_hooks().secrets.stored_for(node, route.user, route.url)
         except PortRefused as refusal:
             raise Refused(f"could not use the key of {route.name}: {refusal.why}") from refusal

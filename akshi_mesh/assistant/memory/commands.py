@@ -118,7 +118,7 @@ def _is_watched(session: Session) -> bool:
 
 def _show_facts(session: Session, facts: list[StoredFact], _: Given) -> None:
     empty = "no facts are stored"
-    if not facts and command_hooks().has_other_devices(session):
+    if not facts and command_hooks().devices.has_others(session):
         empty += " on this device; list an assistant's facts on the device that runs it"
     session.rows(facts, _row, empty=empty)
 

@@ -20,7 +20,7 @@ def confirm_model(session: Session, name: str) -> None:
     Raises UsageError if the owner declines.
     """
     if not session.as_json and _can_ask_other_devices(session) and model_of(session) is None:
-        command_hooks().offer_models(session)
+        command_hooks().inference.offer_models(session)
     recipients = _recipients(session)
     question = f"Send passages of your documents to {recipients}?"
     if recipients and not click.confirm(question, err=True):
@@ -36,7 +36,7 @@ def note_readers(session: Session) -> None:
 
 def _can_ask_other_devices(session: Session) -> bool:
     is_running = session.home.is_held()
-    return is_running and command_hooks().has_other_devices(session)
+    return is_running and command_hooks().devices.has_others(session)
 
 
 def _recipients(session: Session) -> str | None:

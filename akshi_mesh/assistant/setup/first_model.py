@@ -36,8 +36,8 @@ _SMALL_MODELS: Final = (
 
 def offer_first_model(session: Session) -> None:
     """Make sure that the node has a default chat model. Raises UsageError if none was added."""
-    if _default_chat_route(session) is None and command_hooks().has_other_devices(session):
-        command_hooks().offer_models(session)
+    if _default_chat_route(session) is None and command_hooks().devices.has_others(session):
+        command_hooks().inference.offer_models(session)
     route = _default_chat_route(session)
     if route is not None and (route.node is None or _is_responding(session, route)):
         return

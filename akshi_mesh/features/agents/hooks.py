@@ -16,27 +16,22 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Register this feature's hooks. Each imports its code lazily, to keep CLI startup fast."""
-    hooks.agent_problems.fill(_problems)
-    hooks.check_agent_records.fill(_check_records)
     hooks.on_backup.append(_copy_labels)
 
 
 def fill_commands(hooks: CommandHooks) -> None:
-    hooks.print_agent_log.fill(_print_log)
-    hooks.note_changed_agents.fill(_note_changed)
     hooks.set_up_assistant.fill(_set_up_assistant)
     hooks.offer_ask_less.fill(_offer_ask_less)
     hooks.offer_budget.fill(_offer_budget)
 
 
-def _problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
+def problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
     from akshi_mesh.features.agents.service import problems_offline
 
     return problems_offline(database, agents)
 
 
-def _check_records(database: Database) -> list[tuple[str, str]]:
+def check_records(database: Database) -> list[tuple[str, str]]:
     from akshi_mesh.features.agents.packages.records import AgentRecords
     from akshi_mesh.process.home import Home
 
@@ -50,16 +45,16 @@ def _copy_labels(database: Database, copy: Database) -> None:
     copy_store_labels(database, copy)
 
 
-def _print_log(session: Session, agent: str, follow: bool) -> None:
+def print_log(session: Session, agent: str, *, follow: bool) -> None:
     from akshi_mesh.features.agents.commands import logs
 
     logs(session, agent, follow=follow)
 
 
-def _note_changed(session: Session, thorough: bool) -> None:
-    from akshi_mesh.features.agents.commands import note_changed
+def note_changed(session: Session, *, thorough: bool) -> None:
+    from akshi_mesh.features.agents import commands
 
-    note_changed(session, thorough=thorough)
+    commands.note_changed(session, thorough=thorough)
 
 
 def _set_up_assistant(session: Session) -> None:

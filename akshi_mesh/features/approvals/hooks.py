@@ -8,49 +8,33 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
     from sync.storage.database import Database
 
 EDITOR_COLUMNS = 72  # editor panels are narrow, and must not hide the end of a line
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.check_approvals.fill(_check)
-
-
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.print_approvals.fill(_print)
-    hooks.print_approval.fill(_print_one)
-    hooks.approval_in_words.fill(_in_words)
-    hooks.approval_button.fill(_button)
-    hooks.choose_rule.fill(_choose_rule)
-
-
-def _check(database: Database) -> list[str]:
+def check(database: Database) -> list[str]:
     from akshi_mesh.features.approvals.store import ApprovalStore
 
     return ApprovalStore(database).check()
 
 
-def _print(session: Session) -> None:
+def print_open(session: Session) -> None:
     from akshi_mesh.features.approvals.commands import list_approvals
 
     list_approvals(session)
 
 
-def _print_one(info: ApprovalInfo) -> None:
+def print_request(info: ApprovalInfo) -> None:
     from akshi_mesh.features.approvals.lines import request_lines
     from akshi_mesh.presentation.escape import columns
 
     print(*request_lines(info, columns()), sep="\n", file=sys.stderr, flush=True)
 
 
-def _choose_rule(
-    rules: Sequence[AlwaysRule], ask: Callable[[str], str | None]
-) -> AlwaysRule | None:
+def choose_rule(rules: Sequence[AlwaysRule], ask: Callable[[str], str | None]) -> AlwaysRule | None:
     from akshi_mesh.features.approvals.lines import choice_prompt, chosen, rule_lines
     from akshi_mesh.presentation.escape import columns
 
@@ -58,14 +42,14 @@ def _choose_rule(
     return chosen(rules, ask(choice_prompt(rules)) or "")
 
 
-def _in_words(info: ApprovalInfo) -> tuple[str, list[str]]:
+def describe(info: ApprovalInfo) -> tuple[str, list[str]]:
     from akshi_mesh.features.approvals.lines import request_lines
     from akshi_mesh.features.approvals.wording import describe_briefly
 
     return describe_briefly(info).sentence, list(request_lines(info, EDITOR_COLUMNS))
 
 
-def _button(info: ApprovalInfo) -> str:
+def button_label(info: ApprovalInfo) -> str:
     from akshi_mesh.features.approvals.wording import describe_request
 
     return describe_request(info).button

@@ -5,15 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.home_hooks import HomeHooks
     from sync.storage.database import Database
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.check_audit.fill(_check)
-
-
-def _check(database: Database) -> list[str]:
+def check(database: Database) -> list[str]:
     from akshi_mesh.features.audit.reader import AuditReader
 
     audit = AuditReader(database)

@@ -44,7 +44,7 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     """
     session.require_home()
     home = session.home
-    group = home_hooks().stored_group(home)
+    group = home_hooks().devices.stored_group(home)
     previous = _settings_if_readable(session)
     folder = previous.folder if previous else ""
     if to:
@@ -202,6 +202,6 @@ def note_copies(session: Session) -> None:
     settings = _settings_if_readable(session)
     if settings is None:
         output.hint(f"to keep copies of this node on your other devices: {TURN_ON}")
-    elif home_hooks().stored_group(session.home).id not in (None, settings.permit.recovery):
+    elif home_hooks().devices.stored_group(session.home).id not in (None, settings.permit.recovery):
         output.note("this node has stopped making copies, because the group has another code")
         output.hint(TURN_ON)

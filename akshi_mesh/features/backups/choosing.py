@@ -133,7 +133,9 @@ def restore_command(session: Session, copy: ChosenCopy) -> str:
 
 
 def _name_of(copy: ChosenCopy) -> str | None:
-    names = (home_hooks().stored_group(home).names.get(copy.device) for home in copy.local_homes)
+    names = (
+        home_hooks().devices.stored_group(home).names.get(copy.device) for home in copy.local_homes
+    )
     return next(filter(None, names), None)
 
 
@@ -155,7 +157,7 @@ def copy_of_device(session: Session, name: str, *, ask_owner: bool) -> ChosenCop
         UsageError: There is no such copy, it is invalid, or the choice is ambiguous.
     """
     session.require_home()
-    devices = held_devices(session.home, home_hooks().stored_group(session.home), name)
+    devices = held_devices(session.home, home_hooks().devices.stored_group(session.home), name)
     if not ask_owner:
         devices = devices[:1]
     copies = [copy for device in devices for copy in store.held_copies(session.home, device)]
@@ -211,7 +213,7 @@ def _ask_devices(session: Session, copy: ChosenCopy) -> list[RemoteCopies]:
     unasked: list[RemoteCopies] = []
     for home in copy.local_homes:
         with suppress(OperatorError, AkshiError):  # a broken neighbor must not block the restore
-            group = home_hooks().stored_group(home)
+            group = home_hooks().devices.stored_group(home)
             if copy.device in group.members:
                 others = set(group.members) - {copy.device, did_of(home).public_key}
                 unasked = [RemoteCopies(name) for name in sorted(map(group.name_of, others))]

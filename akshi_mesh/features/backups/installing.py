@@ -147,7 +147,7 @@ def install(home: Home, staged: Home, options: RestoreOptions) -> Restored:
         # This cannot wait for the owner's repair, or old tasks and pairings would be active.
         damage = damage or f"its database is damaged: {failure.why}"
         notes.append("the database had to be repaired before it could be restored")
-        findings = command_hooks().repair_database(staged)
+        findings = command_hooks().node.repair_database(staged)
         notes += (finding.replace(str(staged.path), str(home.path)) for finding in findings)
         tasks_held, database_notes = _prepare_database(staged, contents, options, moves)
     notes += database_notes

@@ -65,7 +65,7 @@ def list_copies(session: Session) -> None:
 
 
 def _all_copies(home: Home) -> Iterator[CopyInfo]:
-    group = home_hooks().stored_group(home)
+    group = home_hooks().devices.stored_group(home)
     for device in store.devices_in(store.held_folder(home)):
         folder = store.folder_of(store.held_folder(home), device)
         is_frozen = device not in group.members
@@ -129,7 +129,7 @@ def held_devices(home: Home, group: StoredGroup, who: str) -> list[bytes]:
 def delete_copies(session: Session, who: str, *, yes: bool) -> None:
     """Delete the copies held for the device with the name or DID `who`, after confirmation."""
     session.require_home()
-    group = home_hooks().stored_group(session.home)
+    group = home_hooks().devices.stored_group(session.home)
     device, *others = held_devices(session.home, group, who)
     if others:
         dids = ", ".join(str(Did(key)) for key in (device, *others))
@@ -149,7 +149,7 @@ def note_held_copy(session: Session, did: str) -> None:
     """Before a device is removed, point out a copy here that could restore it instead."""
     device = Did.parse(did).public_key
     if copies := store.held_copies(session.home, device):
-        name = shlex.quote(home_hooks().stored_group(session.home).name_of(device))
+        name = shlex.quote(home_hooks().devices.stored_group(session.home).name_of(device))
         output.note(
             f"this device holds a copy of {name} from {output.when(copies[0].received_ms)}; to "
             f"bring it back instead of removing it, run: akshi-node restore --from {name}"
@@ -167,7 +167,7 @@ def findings(session: Session) -> "list[Finding]":
     if settings is None:
         problems = health.problems_without_copies(home, session.last_config().agents, wall_ms())
     else:
-        name_of = home_hooks().stored_group(home).name_of
+        name_of = home_hooks().devices.stored_group(home).name_of
         state = CopyHealth(CopyProgress.load(home, settings), name_of)
         problems = state.problems(wall_ms())
         if last := state.last_copy():

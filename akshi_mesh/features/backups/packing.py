@@ -101,7 +101,7 @@ def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> N
 def _add_security(home: Home, snapshot: HomeSnapshot) -> None:
     """Add `security/` without the API token, and with secrets that another machine can open."""
     # A warning about missing secrets is exempt from the limit of `leave_out`.
-    portable = home_hooks().portable_secrets(home, snapshot.scratch, snapshot.left_out.append)
+    portable = home_hooks().secrets.write_portable(home, snapshot.scratch, snapshot.left_out.append)
     for path in sorted(home.security.iterdir()):
         if path != home.token_path and path.name not in portable:
             snapshot.add(path, f"security/{path.name}")

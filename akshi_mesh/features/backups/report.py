@@ -92,7 +92,7 @@ def _report(session: Session, restored: Restored) -> None:
         output.note(f"the node cannot start until you correct its configuration: {failure}")
         output.note("then check its trust entries, grants and tokens, which are as they were")
         return
-    if routes := home_hooks().local_routes(config):
+    if routes := home_hooks().inference.local_routes(config):
         output.note(
             f"these models were served by the old machine itself: {', '.join(routes)}; on another "
             "machine, install their servers or change their routes, and run: akshi-node doctor"

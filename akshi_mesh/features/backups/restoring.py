@@ -103,13 +103,13 @@ def _offer_start(restored: Session, *, yes: bool) -> None:
     if yes or not click.confirm("Start it now?", default=True, err=True):
         output.hint("akshi-node run --detach")
     elif start_node(restored, listen=None, is_quiet=True):
-        command_hooks().offer_boot(restored)
+        command_hooks().service.offer_boot(restored)
     else:
         raise Unreachable("restored the node, but could not start it", hint="akshi-node doctor")
 
 
 def _second_home(first: Home, device: bytes) -> Home:
-    name = home_hooks().stored_group(first).names.get(device, "restored")
+    name = home_hooks().devices.stored_group(first).names.get(device, "restored")
     return replace(first, path=first.path.with_name(f"{first.path.name}-{name}"))
 
 
@@ -121,7 +121,7 @@ def _data_only_hint(copy: ChosenCopy) -> str:
 
 def _refuse_live_or_removed(session: Session, copy: ChosenCopy) -> None:
     for local in copy.local_homes:
-        group = home_hooks().stored_group(local)
+        group = home_hooks().devices.stored_group(local)
         name = group.name_of(copy.device)
         if copy.device in group.removed:
             why = f"{name} was removed from your devices, so its key must never run again"
@@ -197,7 +197,7 @@ def _introduce(restored: Session, neighbors: Mapping[Did, Address]) -> None:
 
 
 def _note_old_machine(home: Home) -> None:
-    if len(home_hooks().stored_group(home).members) > 1:
+    if len(home_hooks().devices.stored_group(home).members) > 1:
         output.note(
             "if the old machine returns, it stands down when it meets a device on release 0.8 or "
             "later that this node has reached; nothing else can stop it"

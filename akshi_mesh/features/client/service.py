@@ -17,7 +17,6 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.compat.kept_defaults import TOKEN, KeptDefaults
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.context.trusted_nodes import TrustedNodes
@@ -560,7 +559,7 @@ def build_offline(node: StoppedNode) -> ClientService:
     """Create the API client service for a stopped node. It can only list and remove clients."""
     return ClientService(
         node.database,
-        home_hooks().trusted_nodes(node),
+        node.trust,
         node.audit,
         ClientsConfig(enabled=False),
         me=str(did_of(node.home)),

@@ -33,7 +33,7 @@ def register(app: click.Group) -> None:
 
 def _show_removed(session: Session, done: Done, _: Given) -> None:
     session.answer(done, text=done["note"])
-    command_hooks().note_notifications(session)
+    command_hooks().notify.note_webhook(session)
 
 
 def dashboard(

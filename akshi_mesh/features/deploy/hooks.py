@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.process.disk_reserve import DiskReserve
@@ -15,10 +14,6 @@ if TYPE_CHECKING:
 def fill(hooks: HomeHooks) -> None:
     hooks.on_untrust.append(_end_right)
     hooks.on_loss.append(_end_all_rights)
-
-
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.follow_deployment.fill(_follow)
 
 
 def _end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
@@ -42,7 +37,7 @@ def _end_all_rights(database: Database, tables: frozenset[str]) -> str:
     )
 
 
-def _follow(session: Session, agent: str, wait_s: float) -> None:
-    from akshi_mesh.features.deploy.commands import follow
+def follow(session: Session, agent: str, wait_s: float) -> None:
+    from akshi_mesh.features.deploy import commands
 
-    follow(session, agent, wait_s)
+    commands.follow(session, agent, wait_s)

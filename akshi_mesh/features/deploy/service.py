@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, assert_never
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.hooks import DeviceChange
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import as_grantee, hint_for_name, hint_for_tag
@@ -324,4 +323,4 @@ def _receiver(
 
 
 def build_offline(node: "StoppedNode") -> StoppedDeploy:
-    return StoppedDeploy(DeployRights(node.database, node.audit, home_hooks().trusted_nodes(node)))
+    return StoppedDeploy(DeployRights(node.database, node.audit, node.trust))

@@ -94,8 +94,10 @@ def add(
         )
     founder = _founder(identity, own_name, other=name)
     if anywhere or relay:
-        command_hooks().use_relay(session, relay, yes)
-    command_hooks().offer_reachability(session, reachable, founder is not None, yes)
+        command_hooks().invite.use_relay(session, relay, yes=yes)
+    command_hooks().invite.offer_reachability(
+        session, is_agreed=reachable, offers_relay=founder is not None, is_scripted=yes
+    )
     addresses = tuple(address or ())
     _admit(
         session,
@@ -119,7 +121,7 @@ def _admit(
     host_only: bool,
 ) -> None:
     """Let `name` join: with an invitation that expires at `until_ms`, or else as a paired peer."""
-    key = command_hooks().recovery_key_of_copies(session) if founder else None
+    key = command_hooks().backups.recovery_key_of_copies(session) if founder else None
     code = ""
     if key is None:  # only used with a founder
         code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))
@@ -143,9 +145,9 @@ def _admit(
         addresses=addresses,
     )
     if not session.as_json:
-        command_hooks().note_copies(session)
+        command_hooks().backups.note_copies(session)
     if made:
-        command_hooks().print_invitation(session, made)
+        command_hooks().invite.print_invitation(session, made)
         return
     session.answer(done, text=done["note"])
     if host_only:
@@ -229,5 +231,5 @@ def relay(
 
     Example: akshi-node devices relay iroh://relay.example.net
     """
-    used = command_hooks().use_relay(session, url, yes)
+    used = command_hooks().invite.use_relay(session, url, yes=yes)
     session.answer({"relay": url or used}, text=())

@@ -7,23 +7,12 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.home_hooks import HomeHooks, StoredGroup
+    from akshi_mesh.context.home_hooks import StoredGroup
     from akshi_mesh.process.home import Home
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.stored_group.fill(_stored_group)
-
-
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.device_findings.fill(_findings)
-    hooks.note_restricted_device.fill(_note_restricted)
-    hooks.has_other_devices.fill(_has_other_devices)
-
-
-def _stored_group(home: Home) -> StoredGroup:
+def stored_group(home: Home) -> StoredGroup:
     from akshi_mesh.context.home_hooks import StoredGroup
     from akshi_mesh.features.devices.state import FILE_NAME, GroupState
     from akshi_mesh.process.home import did_of
@@ -37,7 +26,7 @@ def _stored_group(home: Home) -> StoredGroup:
     return StoredGroup(group_id, list(members), full_devices, state.removed, names)
 
 
-def _has_other_devices(session: Session) -> bool:
+def has_others(session: Session) -> bool:
     from akshi_mesh.features.devices.state import FILE_NAME, GroupState
     from identity.errors import IdentityError
 
@@ -48,7 +37,7 @@ def _has_other_devices(session: Session) -> bool:
     return any(not device.ended_ms for device in state.known.values())
 
 
-def _findings(session: Session) -> list[Finding]:
+def findings(session: Session) -> list[Finding]:
     from akshi_mesh.api.findings import warned
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.devices import operations
@@ -56,20 +45,20 @@ def _findings(session: Session) -> list[Finding]:
     if not session.home.is_held():
         return []
     has_declined = session.last_config().mesh.reachable is False
-    findings = []
+    found = []
     for route in session.call(operations.routes):
         # Never a failure, because scripts rely on `doctor` passing for such a group.
         finding: Finding = {"what": "devices", "ok": True, "why": route.why, "remedy": route.remedy}
         if route.is_own and not has_declined:
             finding["is_warning"] = True
-        findings.append(finding)
+        found.append(finding)
     with suppress(OperatorError):  # the running node is from an older release
         removals = session.call(operations.removals)
-        findings += [warned("devices", notice.why, notice.remedy) for notice in removals]
-    return findings
+        found += [warned("devices", notice.why, notice.remedy) for notice in removals]
+    return found
 
 
-def _note_restricted(session: Session, who: str) -> None:
+def note_restricted(session: Session, who: str) -> None:
     """List the devices that a restricted member added earlier, which keep their permissions.
 
     This reads the files, because `trust` also works on a stopped node.

@@ -85,7 +85,7 @@ def _agree(
     if retired:
         plan = session.call(operations.plan_removal, names, keep=keep, retired=True)
         for device in plan.removed:
-            command_hooks().note_held_copy(session, device.did)
+            command_hooks().backups.note_held_copy(session, device.did)
     _print_plan(plan)
     if plan.dropped and not yes:
         why = "a thief could have added the devices marked 'drop'"

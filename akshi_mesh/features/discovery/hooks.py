@@ -6,7 +6,6 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
 
 _QUESTION: Final = (
@@ -15,11 +14,7 @@ _QUESTION: Final = (
 )
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.offer_lan.fill(_offer_lan)
-
-
-def _offer_lan(session: Session, is_agreed: bool) -> None:
+def offer_lan(session: Session, *, is_agreed: bool) -> None:
     """Enable `[discovery] lan` if `is_agreed`, or if the user confirms at a prompt."""
     import click
 

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import HomeHooks
     from sync.storage.database import Database
@@ -17,13 +16,7 @@ def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_end_open_lines)
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.join_fleet.fill(_join)
-    hooks.fleet_findings.fill(_findings)
-    hooks.note_unused_tag.fill(_note_unused_tag)
-
-
-def _join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> bool:
+def try_join(session: Session, line: str, name: str | None, *, accept: bool, starts: bool) -> bool:
     from akshi_mesh.features.fleet.commands import join
     from akshi_mesh.features.fleet.operations import LINE_PREFIX
     from identity.pasted import bare_code
@@ -33,17 +26,17 @@ def _join(session: Session, line: str, name: str | None, accept: bool, starts: b
     return is_of_fleet
 
 
-def _note_unused_tag(session: Session, tag: str, did: str) -> None:
-    from akshi_mesh.features.fleet.commands import note_unused_tag
+def note_unused_tag(session: Session, tag: str, *, did: str) -> None:
+    from akshi_mesh.features.fleet import commands
 
-    note_unused_tag(session, tag, did)
+    commands.note_unused_tag(session, tag, did)
 
 
-def _findings(session: Session) -> list[Finding]:
-    from akshi_mesh.features.fleet.operations import findings
+def findings(session: Session) -> list[Finding]:
+    from akshi_mesh.features.fleet import operations
     from identity.files import load_trust
 
-    return session.call(findings) if load_trust(session.home.path).fleets else []
+    return session.call(operations.findings) if load_trust(session.home.path).fleets else []
 
 
 def _end_open_lines(database: Database) -> None:

@@ -392,8 +392,8 @@ def build_offline(node: "StoppedNode") -> FleetService:
     @cache
     def opened_secrets() -> "SecretsPort":
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
-        found = home_hooks().secrets(node)
-        home_hooks().use_proxy(node.config, found)
+        found = home_hooks().secrets.open_broker(node)
+        home_hooks().proxy.use(node.config, found)
         return found
 
     def addresses() -> tuple[Address, ...]:
@@ -406,7 +406,7 @@ def build_offline(node: "StoppedNode") -> FleetService:
             home=node.home,
             database=node.database,
             me=node.me,
-            members=home_hooks().trusted_nodes(node).members,
+            members=node.trust.members,
             key=cache(partial(load_key_asking, node.home.path, passphrase.ask)),
             audit=lambda: node.audit,
             config=lambda: node.config,

@@ -5,15 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.context.stopped_node import StoppedNode
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.withdraw_grants.fill(_withdraw)
-
-
-def _withdraw(node: StoppedNode, key: bytes) -> bool:
+def withdraw(node: StoppedNode, key: bytes) -> bool:
     from akshi_mesh.features.grant.service import open_store
 
     return bool(open_store(node).withdraw_key(key))

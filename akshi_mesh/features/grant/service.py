@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.operations import GrantInfo
@@ -611,4 +610,4 @@ def build(
 def build_offline(node: "StoppedNode") -> StoredGrants:
     """Construct the grant service of a stopped node. The audit log is opened on first use."""
     store = open_store(node, me=node.me)
-    return StoredGrants(store, home_hooks().trusted_nodes(node), lambda: node.audit)
+    return StoredGrants(store, node.trust, lambda: node.audit)

@@ -182,7 +182,7 @@ def vectors(
 
 def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> None:
     empty = "no models; add one: akshi-node models add PROVIDER"
-    if not routes and command_hooks().has_other_devices(session):
+    if not routes and command_hooks().devices.has_others(session):
         empty += "; or use another device's models: akshi-node models add 'NODE/*'"
     with suppress(OperatorError):  # the node may still run an older release
         routes = [*routes, *session.call(operations.transcription)]

@@ -70,7 +70,7 @@ def set_up(session: Session, model: str | None) -> None:
         if route.gives_vectors:
             output.note(f"documents are searched with {route.name} until you remove that model")
     if edit.is_changed and session.home.is_held():
-        command_hooks().restart_node(session)
+        command_hooks().node.restart(session)
     result = {"model_path": str(directory), "file": str(path)}
     session.answer(result, text=f"semantic search now uses {directory.name}")
 
@@ -129,7 +129,7 @@ def _try(directory: Path) -> None:
     A broken model would prevent the node from starting.
     """
     try:
-        home_hooks().load_encoder(directory).vectors(["A sentence."])
+        home_hooks().journal.load_encoder(directory).vectors(["A sentence."])
     except UsageError:
         raise
     except Exception as failure:  # tokenizers and onnxruntime share no exception class

@@ -6,35 +6,23 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.home_hooks import HomeHooks
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.model_findings.fill(_findings)
-    hooks.local_routes.fill(_local_routes)
+def offer_first_model(session: Session) -> None:
+    from akshi_mesh.assistant.setup import first_model
+
+    first_model.offer_first_model(session)
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.offer_models.fill(_offer_models)
-    hooks.offer_first_model.fill(_offer_first_model)
+def offer_models(session: Session) -> None:
+    from akshi_mesh.features.inference.followed import dialog
+
+    dialog.offer_models(session)
 
 
-def _offer_first_model(session: Session) -> None:
-    from akshi_mesh.assistant.setup.first_model import offer_first_model
-
-    offer_first_model(session)
-
-
-def _offer_models(session: Session) -> None:
-    from akshi_mesh.features.inference.followed.dialog import offer_models
-
-    offer_models(session)
-
-
-def _local_routes(config: Config) -> list[str]:
+def local_routes(config: Config) -> list[str]:
     from akshi_mesh.features.inference.config import TRANSCRIPTION, RouterConfig
     from akshi_mesh.features.inference.routes import is_loopback
 
@@ -45,7 +33,7 @@ def _local_routes(config: Config) -> list[str]:
     return [name for name, url in urls.items() if is_loopback(url)]
 
 
-def _findings(config: Config) -> list[Finding]:
+def findings(config: Config) -> list[Finding]:
     from akshi_mesh.features.inference.config import RouterConfig
 
     section = config.section(RouterConfig)

@@ -134,7 +134,7 @@ def _note_environment(session: Session, new: NewRoute, url: Url) -> None:
         output.note(notice)
     if not is_loopback(url):
         with suppress(OperatorError):  # adding the route reports an invalid configuration
-            if notice := home_hooks().unused_proxy(session.last_config()):
+            if notice := home_hooks().proxy.unused_notice(session.last_config()):
                 output.note(notice)
 
 

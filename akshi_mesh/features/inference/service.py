@@ -266,8 +266,8 @@ def build_offline(node: "StoppedNode") -> InferenceService:
     def connect() -> SecretsPort:
         # Silence logging, because the command prints errors itself.
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
-        secrets = home_hooks().secrets(node)
-        home_hooks().use_proxy(node.config, secrets)
+        secrets = home_hooks().secrets.open_broker(node)
+        home_hooks().proxy.use(node.config, secrets)
         return secrets
 
     def name_of(key: bytes) -> str | None:

@@ -114,7 +114,7 @@ def invite(
         approves=own_device,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
-        command_hooks().offer_lan(session, lan)
+        command_hooks().discovery.offer_lan(session, is_agreed=lan)
     session.answer(made, text=made.line)
     if session.as_json:
         return
@@ -128,7 +128,7 @@ def invite(
 def print_device_invitation(session: Session, made: operations.NewInvitation) -> None:
     """Print the invitation that `devices add` created."""
     if not session.as_json and any(map(_is_on_lan, made.addresses)):
-        command_hooks().offer_lan(session, False)
+        command_hooks().discovery.offer_lan(session, is_agreed=False)
     session.answer(made, text=made.line)
     if not session.as_json:
         _print_ways(made, is_for_device=True)
@@ -216,11 +216,11 @@ def join(
     line = _read_invitation(typed)
     if reachable and not Invitation.parse(line).group:
         raise UsageError("--reachable needs an invitation from `devices add`")
-    if command_hooks().join_fleet(session, line, name, accept, start):
+    if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
         if lan:
-            command_hooks().offer_lan(session, lan)
+            command_hooks().discovery.offer_lan(session, is_agreed=lan)
         return
     consent.check_flags(anywhere=anywhere, direct=direct)
     if not start and consent.confirm_group_join(line, yes=accept):
@@ -232,10 +232,10 @@ def join(
             reachability.offer_relay(session)
         joined = _join_devices(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
         if asks:
-            command_hooks().offer_models(session)
-            command_hooks().offer_boot(session)
+            command_hooks().inference.offer_models(session)
+            command_hooks().service.offer_boot(session)
         if not session.as_json:
-            command_hooks().note_copies(session)
+            command_hooks().backups.note_copies(session)
             _print_device_steps(joined, was_asked=asks)
         return
     if accept or start:
@@ -284,7 +284,7 @@ def _join_node(
     session.answer(joined, text=text)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
-        command_hooks().offer_lan(session, lan)
+        command_hooks().discovery.offer_lan(session, is_agreed=lan)
     if not session.as_json:
         _print_next_steps(joined)
 
@@ -301,7 +301,7 @@ def _join_devices(
     for note in joined.notes:
         output.note(note)
     if lan or (not session.as_json and _is_on_lan(joined.address)):
-        command_hooks().offer_lan(session, lan)
+        command_hooks().discovery.offer_lan(session, is_agreed=lan)
     return joined
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.features.invite.operations import NewInvitation
@@ -18,20 +17,14 @@ def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_withdraw_open)
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.use_relay.fill(_use_relay)
-    hooks.offer_reachability.fill(_offer_reachability)
-    hooks.print_invitation.fill(_print_invitation)
+def use_relay(session: Session, url: str | None, *, yes: bool) -> str:
+    from akshi_mesh.features.invite import consent
+
+    return consent.use_relay(session, url, yes=yes)
 
 
-def _use_relay(session: Session, url: str | None, yes: bool) -> str:
-    from akshi_mesh.features.invite.consent import use_relay
-
-    return use_relay(session, url, yes=yes)
-
-
-def _offer_reachability(
-    session: Session, is_agreed: bool, offers_relay: bool, is_scripted: bool
+def offer_reachability(
+    session: Session, *, is_agreed: bool, offers_relay: bool, is_scripted: bool
 ) -> None:
     from akshi_mesh.features.invite import reachability
 
@@ -41,7 +34,7 @@ def _offer_reachability(
         reachability.offer_relay(session)
 
 
-def _print_invitation(session: Session, made: NewInvitation) -> None:
+def print_invitation(session: Session, made: NewInvitation) -> None:
     from akshi_mesh.features.invite.commands import print_device_invitation
 
     print_device_invitation(session, made)

@@ -7,15 +7,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.context.hooks import Encoder
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.load_encoder.fill(_load)
-
-
-def _load(directory: Path) -> Encoder:
+def load_encoder(directory: Path) -> Encoder:
     from akshi_mesh.features.journal.embeddings import OnnxEmbedder
 
     return OnnxEmbedder(directory)

@@ -641,7 +641,7 @@ def build_offline(node: StoppedNode) -> McpService:
     def connected() -> Iterator[None]:
         before = structlog.get_config()
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
-        home_hooks().use_proxy(node.config, home_hooks().secrets(node))
+        home_hooks().proxy.use(node.config, home_hooks().secrets.open_broker(node))
         try:
             yield
         finally:

@@ -89,7 +89,7 @@ def status(
     Example: akshi-node status
     """
     if approvals:
-        command_hooks().print_approvals(session)
+        command_hooks().approvals.print_open(session)
         return
     try:
         now = session.call(operations.status)
@@ -122,7 +122,7 @@ def status(
         output.note(warning)
     if now["agents"]:
         _note_unready_agents(now["agents"])
-        command_hooks().note_changed_agents(session, False)
+        command_hooks().agents.note_changed(session, thorough=False)
 
 
 def _note_unready_agents(agents: "list[AgentInfo]") -> None:
@@ -275,7 +275,7 @@ def restart(session: Session) -> None:
     from akshi_mesh.client import Client, NodeBug, NoNode
     from akshi_mesh.process.restart import manual_restart_hint
 
-    command_hooks().note_changed_agents(session, True)
+    command_hooks().agents.note_changed(session, thorough=True)
     node = session.node()
     began_s = time.monotonic()
     holder = session.home.lock_holder()
@@ -376,7 +376,7 @@ def logs(
     Example: akshi-node logs --follow
     """
     if agent is not None:
-        command_hooks().print_agent_log(session, agent, follow)
+        command_hooks().agents.print_log(session, agent, follow=follow)
         return
     session.require_home()
     path = session.home.log_path

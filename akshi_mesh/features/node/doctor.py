@@ -116,22 +116,22 @@ def _findings(session: Session) -> "Iterator[Finding]":
     else:
         yield check_config(config)
         yield from network_checks.certificate_findings(config)
-        yield from home_hooks().model_findings(config)
-        if notice := home_hooks().unused_proxy(config):
+        yield from home_hooks().inference.findings(config)
+        if notice := home_hooks().proxy.unused_notice(config):
             yield passed("proxy", notice)
         yield from _labels(session, config)
     yield from _isolation(config)
     yield from check_advisories(session.home, config)
     if session.home.exists:
-        yield from home_hooks().service_findings(session.home, config)
+        yield from home_hooks().service.findings(session.home, config)
     yield from _running(session, config)
     if session.home.exists:
         hooks = command_hooks()
         for check in (
-            hooks.fleet_findings,
-            hooks.device_findings,
+            hooks.fleet.findings,
+            hooks.devices.findings,
             hooks.channel_findings,
-            hooks.backup_findings,
+            hooks.backups.findings,
         ):
             with suppress(OperatorError, AkshiError, OSError):  # an earlier finding has the cause
                 yield from check(session)
@@ -246,7 +246,11 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        if config is not None and config.agents and not home_hooks().stood_down(session.home):
+        if (
+            config is not None
+            and config.agents
+            and not home_hooks().backups.stood_down(session.home)
+        ):
             why = "not running, so no agent answers and no reminder is sent"
             yield warned("node", why, NoNode.hint)
         else:

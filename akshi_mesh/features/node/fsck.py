@@ -67,15 +67,15 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     if not pages:
         yield passed("pages", "all checksums match")
     yield from map(_journal, check_journals(reader, network=network).logs)
-    wrong = home_hooks().check_audit(reader)
+    wrong = home_hooks().audit.check(reader)
     # Offer no repair: it could not restore an audit record, and must not hide the loss.
     yield from (failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
         yield passed("audit", "all records verified")
     # An unreadable row approves nothing; the agent asks again.
-    lost = home_hooks().check_approvals(reader)
+    lost = home_hooks().approvals.check(reader)
     yield from (failed("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
-    for why, remedy in home_hooks().check_agent_records(reader):
+    for why, remedy in home_hooks().agents.check_records(reader):
         yield failed("records of agents", why, remedy)
 
 

@@ -5,23 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.process.home import Home
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.restart_node.fill(_restart)
-    hooks.repair_database.fill(_repair_database)
+def restart(session: Session) -> None:
+    from akshi_mesh.features.node import commands
+
+    commands.restart(session)
 
 
-def _restart(session: Session) -> None:
-    from akshi_mesh.features.node.commands import restart
-
-    restart(session)
-
-
-def _repair_database(home: Home) -> list[str]:
+def repair_database(home: Home) -> list[str]:
     from akshi_mesh.config.edit import ConfigEdit
     from akshi_mesh.features.node.fsck import repair_store
     from akshi_mesh.process.machine_clock import wall_ms

@@ -5,12 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-
-
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.note_notifications.fill(note_webhook)
 
 
 def note_webhook(session: Session) -> None:

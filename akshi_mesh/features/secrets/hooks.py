@@ -8,7 +8,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.home import Home
     from sandbox.ports import SecretsPort
@@ -16,18 +15,12 @@ if TYPE_CHECKING:
     from sandbox.rules.secrets import SecretBinding
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.portable_secrets.fill(_portable_secrets)
-    hooks.secrets.fill(_secrets)
-    hooks.stored_secrets_for.fill(_stored_secrets_for)
-
-
-def _secrets(node: StoppedNode) -> SecretsPort:
+def open_broker(node: StoppedNode) -> SecretsPort:
     broker: SecretsPort = node.service("secrets").broker
     return broker
 
 
-def _stored_secrets_for(node: StoppedNode, user: str, url: Url) -> dict[SecretBinding, str]:
+def stored_for(node: StoppedNode, user: str, url: Url) -> dict[SecretBinding, str]:
     from akshi_mesh.http.proxy import SECRETS_USER as PROXY_USER
     from sandbox.rules.secrets import chosen
 
@@ -41,7 +34,7 @@ def _stored_secrets_for(node: StoppedNode, user: str, url: Url) -> dict[SecretBi
     }
 
 
-def _portable_secrets(home: Home, folder: Path, note: Callable[[str], None]) -> list[str]:
+def write_portable(home: Home, folder: Path, note: Callable[[str], None]) -> list[str]:
     """Write the vault and its key to `folder` for a backup, and return the file names.
 
     This is only done if the key is stored outside the home, in a keyring or by systemd.

@@ -6,28 +6,18 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.home_hooks import HomeHooks
     from akshi_mesh.process.home import Home
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.service_findings.fill(_findings)
+def offer_boot(session: Session) -> str:
+    from akshi_mesh.features.service import offer
+
+    return offer.offer_boot(session)
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.offer_boot.fill(_offer_boot)
+def findings(home: Home, config: Config | None) -> list[Finding]:
+    from akshi_mesh.features.service import commands
 
-
-def _offer_boot(session: Session) -> str:
-    from akshi_mesh.features.service.offer import offer_boot
-
-    return offer_boot(session)
-
-
-def _findings(home: Home, config: Config | None) -> list[Finding]:
-    from akshi_mesh.features.service.commands import findings
-
-    return findings(home, config)
+    return commands.findings(home, config)

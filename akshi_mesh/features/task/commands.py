@@ -182,7 +182,7 @@ def send(
         wait_s=min(wait_s, FIRST_POLL_S) if wait else 0.0,
     )
     if task["peer"].startswith("@") and not task["final"]:  # no pool member has been assigned yet
-        command_hooks().note_unused_tag(session, task["peer"][1:], "")
+        command_hooks().fleet.note_unused_tag(session, task["peer"][1:], did="")
     if wait:
         follow(session, task, timeout, saving, stream=stream)
     else:

@@ -43,9 +43,9 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
         )
     if trusted.kind == "fleet":
         for tag in given["tags"] or ():
-            command_hooks().note_unused_tag(session, tag, trusted.did)
+            command_hooks().fleet.note_unused_tag(session, tag, did=trusted.did)
     if any(given[limit] is not None for limit in ("spend", "rate", "until_ms")):
-        command_hooks().note_restricted_device(session, trusted.name or trusted.did)
+        command_hooks().devices.note_restricted(session, trusted.name or trusted.did)
     agents = _agents_here(session) if rights else []
     for missing in _unknown_agents(rights, agents):
         output.note(f"no agent named {missing!r} on this node; there are: {', '.join(agents)}")
@@ -202,7 +202,7 @@ def _show_removed(session: Session, done: Done, given: Given) -> None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
     else:
         session.answer({"removed": right, "from": who}, text=f"{who}: {done['note']}")
-    command_hooks().note_restricted_device(session, who)
+    command_hooks().devices.note_restricted(session, who)
 
 
 def revoked(

@@ -469,7 +469,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
     Changes are written to disk, and take effect when the node next starts.
     """
     database = node.database
-    withdraw = partial(home_hooks().withdraw_grants, node)
+    withdraw = partial(home_hooks().grant.withdraw, node)
 
     def keep_proof(author: bytes, proof: bytes) -> None:
         database.create(TABLES)

@@ -28,6 +28,15 @@ def test_features_fill_every_command_hook():
                 hook.fill(print)
 
 
+@pytest.mark.parametrize("get_hooks", [home_hooks, command_hooks])
+def test_every_provider_is_the_hooks_module_of_its_feature(get_hooks):
+    hooks = get_hooks()
+    features = type(hooks).__annotations__
+    assert features
+    for feature in features:
+        assert getattr(hooks, feature).__name__.endswith(f".{feature}.hooks")
+
+
 def test_no_feature_loads_another_by_name_or_assigns_to_its_context():
     hidden = re.compile(r"akshi_mesh\.feature import .*\bload\b|^    node\.\w+ = ", re.M)
     paths = [*FEATURES.rglob("*.py"), *FEATURES.with_name("assistant").rglob("*.py")]

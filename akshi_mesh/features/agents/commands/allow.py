@@ -88,7 +88,7 @@ def note_missing_model(session: Session, edit: ConfigEdit, name: str) -> None:
     if not (edit.get(("router", "routes")) or edit.get(("router", "follow"))):
         output.note(f"this node has no model, so every model call by {name} will fail")
         output.hint("akshi-node models add PROVIDER")
-        if command_hooks().has_other_devices(session):
+        if command_hooks().devices.has_others(session):
             output.hint("or use another device's: akshi-node models add 'NODE/*' --default")
     elif (currency := _currency(session, edit)) and not edit.get((*edit.agent(name), "spend")):
         output.note(f"{name} has no budget, so it cannot call a paid model")

@@ -15,12 +15,12 @@ from akshi_mesh.features.deploy import operations
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
     with uploaded(session, file) as upload:
         agent = session.call(operations.start, upload, to=to).agent
-    command_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().deploy.follow(session, agent, wait_s)
 
 
 def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
     session.call(operations.rollback, agent, to=to)
-    command_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().deploy.follow(session, agent, wait_s)
 
 
 def remove(
@@ -31,7 +31,7 @@ def remove(
     if is_asked:
         confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
     session.call(operations.remove, agent, to=to)
-    command_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().deploy.follow(session, agent, wait_s)
 
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:

@@ -115,7 +115,7 @@ def files_offline(node: "StoppedNode") -> AgentFiles:
     def cleaner() -> Callable[[str], str]:
         from akshi_mesh.context.home_hooks import home_hooks
 
-        home_hooks().secrets(node)
+        home_hooks().secrets.open_broker(node)
         return node.cleaned
 
     return AgentFiles(node.home, key, cleaner)

@@ -49,7 +49,10 @@ def findings(home: Home) -> list[Finding]:
         return [failed("generation", str(error), error.hint or "")]
     if stored.superseded_by:
         why = notice_of(stored.superseded_by).why
-    elif stored.has_conflict and stored.within(home_hooks().stored_group(home).id).has_conflict:
+    elif (
+        stored.has_conflict
+        and stored.within(home_hooks().devices.stored_group(home).id).has_conflict
+    ):
         why = CONFLICT
     else:
         return []

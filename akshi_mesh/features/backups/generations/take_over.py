@@ -20,7 +20,7 @@ def take_over(session: Session) -> None:
     """Ask for the recovery code, and sign a generation that supersedes all that the home knows."""
     session.require_home()
     home = session.home
-    group = home_hooks().stored_group(home).id or Generations.load(home).group
+    group = home_hooks().devices.stored_group(home).id or Generations.load(home).group
     if not group:
         why = "this node is not in a device group, so no other machine can have replaced it"
         raise Refused(why)

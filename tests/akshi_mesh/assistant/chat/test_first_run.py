@@ -182,10 +182,10 @@ def test_started_node_waits_for_the_assistant_on_another_device(monkeypatch):
 
 @pytest.mark.parametrize(("typed", "is_offered"), [("", True), ("a first message", False)])
 def test_chat_that_creates_the_assistant_offers_the_service_last(monkeypatch, typed, is_offered):
-    hooks = Mock(**{"offer_ask_less.return_value": typed, "offer_boot.return_value": ""})
+    hooks = Mock(**{"offer_ask_less.return_value": typed, "service.offer_boot.return_value": ""})
     monkeypatch.setattr(first_run, "type_ahead", hooks.type_ahead)
     steps = prepare(monkeypatch, [[NONE_HERE], [listing("self")]], "", hooks=hooks)
-    assert steps[-2:] == ["offer_ask_less", "offer_boot" if is_offered else "type_ahead"]
+    assert steps[-2:] == ["offer_ask_less", "service.offer_boot" if is_offered else "type_ahead"]
 
 
 def test_enter_adds_no_second_assistant_while_a_device_is_offline(monkeypatch):
@@ -196,7 +196,7 @@ def test_enter_adds_no_second_assistant_while_a_device_is_offline(monkeypatch):
     ("state", "routes", "steps"),
     [
         ("ready", [], []),
-        ("no-model", [], ["offer_first_model", "offer_budget"]),
+        ("no-model", [], ["inference.offer_first_model", "offer_budget"]),
         ("no-model", ["paid"], ["offer_budget"]),
     ],
 )

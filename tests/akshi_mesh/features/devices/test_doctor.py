@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.cli.hooks import CommandHooks
 from akshi_mesh.features.devices import hooks
 from akshi_mesh.features.devices.operations import IndirectRoute, routes
 
@@ -20,8 +19,6 @@ def test_indirect_route_is_at_most_a_warning(reachable, is_own, is_warning):
         last_config=lambda: SimpleNamespace(mesh=SimpleNamespace(reachable=reachable)),
         call=lambda operation: [route] if operation is routes else [],
     )
-    filled = CommandHooks()
-    hooks.fill_commands(filled)
-    (finding,) = filled.device_findings(session)
+    (finding,) = hooks.findings(session)
     assert finding["ok"]
     assert ("is_warning" in finding) is is_warning

@@ -25,5 +25,5 @@ def test_lan_discovery_is_enabled_only_by_yes_or_flag(
     for stream in (sys.stdin, sys.stdout):
         monkeypatch.setattr(stream, "isatty", lambda: typed is not None)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: typed)
-    command_hooks().offer_lan(session, has_flag)
+    command_hooks().discovery.offer_lan(session, is_agreed=has_flag)
     assert session.config().section(DiscoveryConfig).lan == is_on

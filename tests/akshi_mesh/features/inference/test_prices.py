@@ -107,7 +107,7 @@ def test_price_notes_report_future_or_higher_list_price(route, day, notes):
 
 def test_doctor_names_a_route_that_is_priced_below_the_list():
     lines = [f'{key} = "{value}"' for key, value in (FLASH | {"price_in": "0.01USD"}).items()]
-    (finding,) = home_hooks().model_findings(read("\n".join(["[[router.routes]]", *lines])))
+    (finding,) = home_hooks().inference.findings(read("\n".join(["[[router.routes]]", *lines])))
     assert (finding["what"], finding["ok"]) == ("model flash", True)
     assert TOO_LITTLE in finding["why"]
 

@@ -75,7 +75,7 @@ def offer(session, *answers, is_typed_ahead=False):
     waiting = (["stdin"] if is_typed_ahead else [], [], [])
     with terminal(*answers), patch("akshi_mesh.cli.late_question.select") as select:
         select.select.return_value = waiting
-        return command_hooks().offer_boot(session)
+        return command_hooks().service.offer_boot(session)
 
 
 def test_install_takes_over_from_a_background_node(session, systemd):
