@@ -5,6 +5,7 @@
 
 from typing import TYPE_CHECKING
 
+from akshi_mesh.feature import HAS_ASSISTANT
 from akshi_mesh.features.agents import hooks as agents
 from akshi_mesh.features.approvals import hooks as approvals
 from akshi_mesh.features.audit import hooks as audit
@@ -23,6 +24,8 @@ from akshi_mesh.features.proxy import hooks as proxy
 from akshi_mesh.features.secrets import hooks as secrets
 from akshi_mesh.features.service import hooks as service
 
+if HAS_ASSISTANT:
+    from akshi_mesh.assistant import hooks as assistant
 if TYPE_CHECKING:
     from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.context.home_hooks import HomeHooks
@@ -40,6 +43,7 @@ def fill(hooks: "HomeHooks") -> None:
     hooks.proxy = proxy
     hooks.secrets = secrets
     hooks.service = service
+    hooks.assistant = assistant if HAS_ASSISTANT else None
 
 
 def fill_commands(hooks: "CommandHooks") -> None:
@@ -55,3 +59,4 @@ def fill_commands(hooks: "CommandHooks") -> None:
     hooks.node = node
     hooks.notify = notify
     hooks.service = service
+    hooks.assistant = assistant if HAS_ASSISTANT else None

@@ -11,9 +11,6 @@ from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
-from akshi_mesh.feature import each
-from sync.hook import Hook
-
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.cli.session import Session
@@ -102,9 +99,6 @@ class InferenceCommandProvider(Protocol):
     def offer_models(self, session: Session) -> None:
         """Ask whether to use the models of the owner's other devices."""
 
-    def offer_first_model(self, session: Session) -> None:
-        """Find and add a default model, unless the node has one. Raise if none was added."""
-
 
 class InviteCommandProvider(Protocol):
     def use_relay(self, session: Session, url: str | None, *, yes: bool) -> str:
@@ -137,6 +131,14 @@ class ServiceCommandProvider(Protocol):
         """Offer to start the node at boot. Return the typed line if it was not an answer."""
 
 
+class AssistantCommandProvider(Protocol):
+    def channel_findings(self, session: Session) -> Sequence[Finding]:
+        """Check the node's messengers, for `doctor`."""
+
+    def offer_budget(self, session: Session) -> None:
+        """Ask for a budget for each assistant that has none, if its model is paid."""
+
+
 class CommandHooks:
     """The features that a command can use without importing them."""
 
@@ -152,19 +154,7 @@ class CommandHooks:
     node: NodeCommandProvider
     notify: NotifyCommandProvider
     service: ServiceCommandProvider
-
-    def __init__(self) -> None:
-        # Returns the `doctor` findings about the node's messengers.
-        self.channel_findings: Hook[[Session], Sequence[Finding]] = Hook()
-        # Asks for the settings of a first assistant, and adds it.
-        self.set_up_assistant: Hook[[Session], None] = Hook()
-        # Asks for a budget for each assistant that has none, if its model is paid. The flag says
-        # whether Enter accepts a suggested amount.
-        self.offer_budget: Hook[[Session, bool], None] = Hook()
-        # Offers to connect a messenger to the assistant.
-        self.offer_messenger: Hook[[Session], None] = Hook()
-        # Offers `ask_less` for the new assistant. Returns the typed line if it was not an answer.
-        self.offer_ask_less: Hook[[Session], str] = Hook()
+    assistant: AssistantCommandProvider | None = None  # None if its package is absent
 
 
 @cache
@@ -172,7 +162,4 @@ def command_hooks() -> CommandHooks:
     """Return the command hooks, filled by the features."""
     hooks = CommandHooks()
     import_module("akshi_mesh.hook_providers").fill_commands(hooks)
-    for module in each("hooks"):
-        if hasattr(module, "fill_commands"):
-            module.fill_commands(hooks)
     return hooks

@@ -12,7 +12,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from akshi_mesh.feature import each
-from sync.hook import Hook
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -143,6 +142,17 @@ class ServiceHomeProvider(Protocol):
         """Check the home's systemd unit, for `doctor`."""
 
 
+class AssistantHomeProvider(Protocol):
+    def add_note(self, note: CopiedNote, *, is_preview: bool) -> str:
+        """Add a note, and return its path below the folder, or "" if it is already there.
+
+        A preview writes nothing. Raises MalformedInput or OSError.
+        """
+
+    def restore_chats(self, database: Database, home: Home, *, keeps_chats: bool) -> list[str]:
+        """Unpair a backup's messenger chats, unless `keeps_chats`. Return notes for the owner."""
+
+
 class HomeHooks:
     """The features that work on a home's files, and the listeners for changes to those files."""
 
@@ -157,11 +167,9 @@ class HomeHooks:
     proxy: ProxyHomeProvider
     secrets: SecretsHomeProvider
     service: ServiceHomeProvider
+    assistant: AssistantHomeProvider | None = None  # None if its package is absent
 
     def __init__(self) -> None:
-        # Adds a note, unless the flag asks for a preview. Returns its path below the folder, or ""
-        # if it is already there. Raises MalformedInput or OSError.
-        self.add_note: Hook[[CopiedNote, bool], str] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with a repaired database and the tables that lost rows. Returns a message about
@@ -172,8 +180,6 @@ class HomeHooks:
         self.on_backup: list[Callable[[Database, Database], None]] = []
         # Called with a backup's database before it is put in place. May return notes for the owner.
         self.on_restore: list[Callable[[Database], Sequence[str] | None]] = []
-        # The same for the messenger chats, with the unpacked home and whether they stay paired.
-        self.restore_chats: Hook[[Database, Home, bool], list[str]] = Hook()
         # Called with a backup's database, and the old and new path of a folder that agents write.
         self.on_folder_moved: list[Callable[[Database, str, str], None]] = []
 

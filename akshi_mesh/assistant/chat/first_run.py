@@ -73,20 +73,23 @@ def _prepare(session: Session) -> "list[AgentListing]":
 
 def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     """Add a model and the assistant. `is_node_unused` means that the node runs only for them."""
+    from akshi_mesh.assistant.setup.first_assistant import offer_ask_less, set_up_assistant
+    from akshi_mesh.assistant.setup.first_model import offer_first_model
+
     try:
-        command_hooks().inference.offer_first_model(session)
+        offer_first_model(session)
     except UsageError:
         if is_node_unused:
             stop_node(session)
             output.note("stopped the node, which has nothing to do without a model")
         raise
-    command_hooks().set_up_assistant(session)
+    set_up_assistant(session)
     if session.home.revocation_path.exists():
         init.hint_revocation(session.home)
     _offer_messenger(session)
     # A script may not expect these two questions, and send its first chat message instead of an
-    # answer. Each hook returns such a line, which is then passed on to the chat.
-    if message := command_hooks().offer_ask_less(session):
+    # answer. Each offer returns such a line, which is then passed on to the chat.
+    if message := offer_ask_less(session):
         output.hint("to start the node at boot: akshi-node service install")
     else:
         message = command_hooks().service.offer_boot(session)
@@ -125,11 +128,13 @@ def _wants_assistant(listings: "list[AgentListing]") -> bool:
 
 def _complete_assistant(session: Session) -> None:
     """Offer the model or the budget that this node's assistant lacks."""
+    from akshi_mesh.assistant.setup.budget import offer_budget
+    from akshi_mesh.assistant.setup.first_model import offer_first_model
     from akshi_mesh.features.inference import operations as inference
 
     if not session.call(inference.routes):
-        command_hooks().inference.offer_first_model(session)
-    command_hooks().offer_budget(session, True)  # True suggests an amount
+        offer_first_model(session)
+    offer_budget(session, suggests_amount=True)
 
 
 def _offer_node(session: Session, *, is_new: bool) -> None:
@@ -163,8 +168,10 @@ def _avoid_taken_port(session: Session) -> None:
 
 def _offer_messenger(session: Session) -> None:
     """Offer a messenger. The assistant works without one, so a failure does not end the chat."""
+    from akshi_mesh.assistant.channels.commands import offer_messenger
+
     try:
-        command_hooks().offer_messenger(session)
+        offer_messenger(session)
     except OperatorError as failure:
         output.error(str(failure))
         if failure.hint:

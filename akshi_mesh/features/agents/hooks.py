@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
     from akshi_mesh.context.home_hooks import AgentProblem, HomeHooks
     from sandbox.agent_spec import AgentSpec
@@ -17,12 +16,6 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_backup.append(_copy_labels)
-
-
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.set_up_assistant.fill(_set_up_assistant)
-    hooks.offer_ask_less.fill(_offer_ask_less)
-    hooks.offer_budget.fill(_offer_budget)
 
 
 def problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
@@ -55,21 +48,3 @@ def note_changed(session: Session, *, thorough: bool) -> None:
     from akshi_mesh.features.agents import commands
 
     commands.note_changed(session, thorough=thorough)
-
-
-def _set_up_assistant(session: Session) -> None:
-    from akshi_mesh.assistant.setup.first_assistant import set_up_assistant
-
-    set_up_assistant(session)
-
-
-def _offer_ask_less(session: Session) -> str:
-    from akshi_mesh.assistant.setup.first_assistant import offer_ask_less
-
-    return offer_ask_less(session)
-
-
-def _offer_budget(session: Session, suggests_amount: bool) -> None:
-    from akshi_mesh.assistant.setup.budget import offer_budget
-
-    offer_budget(session, suggests_amount=suggests_amount)

@@ -195,8 +195,11 @@ def _preview_notes(
 
 
 def _offer_note(note: CopiedNote, tally: _Tally) -> None:
+    if (assistant := home_hooks().assistant) is None:
+        tally.left_out[_Kind.NOTE, "the assistant is not installed"] += 1
+        return
     try:
-        stored_path = home_hooks().add_note(note, tally.is_preview)
+        stored_path = assistant.add_note(note, is_preview=tally.is_preview)
     except (MalformedInput, OSError) as refusal:
         why = refusal.why if isinstance(refusal, MalformedInput) else refusal.strerror
         tally.left_out[_Kind.NOTE, f"{exact(note.below)}: {why}"] += 1

@@ -248,7 +248,9 @@ def _prepare_database(
         made = f"as it was at {output.when(contents.made_ms)}"
         log = AuditLog(database, draw=secrets.token_bytes, wall_ms=wall_ms)
         log.note(AuditEvent.NODE, subject=str(did_of(staged)), code="restored", detail=made)
-        notes = hooks.restore_chats(database, staged, options.keeps_chats)
+        notes = []
+        if hooks.assistant:
+            notes = hooks.assistant.restore_chats(database, staged, keeps_chats=options.keeps_chats)
         for on_restore in hooks.on_restore:
             notes += on_restore(database) or ()
         with database.transaction():

@@ -10,12 +10,6 @@ if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
 
 
-def offer_first_model(session: Session) -> None:
-    from akshi_mesh.assistant.setup import first_model
-
-    first_model.offer_first_model(session)
-
-
 def offer_models(session: Session) -> None:
     from akshi_mesh.features.inference.followed import dialog
 

@@ -63,9 +63,9 @@ def add(session: Session, new: NewRoute) -> None:
         return
     added = add_route(session, new)
     _print_added(session, added)
-    if added.budget and _was_dialog(session, new, added):
+    if added.budget and _was_dialog(session, new, added) and (setup := command_hooks().assistant):
         with suppress(click.Abort):  # the model was added regardless
-            command_hooks().offer_budget(session, False)
+            setup.offer_budget(session)
     _note_budgets(session, added)
 
 

@@ -271,8 +271,7 @@ def build_offline(node: "StoppedNode") -> InferenceService:
         return secrets
 
     def name_of(key: bytes) -> str | None:
-        trust: TrustedNodes = node.service("trust")
-        return trust.name_of(key) if trust.may_dial(key) else None
+        return node.trust.name_of(key) if node.trust.may_dial(key) else None
 
     hidden = (str(node.home.security), str(node.home.database_path))
     section = ModelCatalog(node.database).merged(node.config.section(RouterConfig), name_of)

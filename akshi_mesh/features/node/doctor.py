@@ -127,12 +127,10 @@ def _findings(session: Session) -> "Iterator[Finding]":
     yield from _running(session, config)
     if session.home.exists:
         hooks = command_hooks()
-        for check in (
-            hooks.fleet.findings,
-            hooks.devices.findings,
-            hooks.channel_findings,
-            hooks.backups.findings,
-        ):
+        checks = [hooks.fleet.findings, hooks.devices.findings]
+        if hooks.assistant:
+            checks.append(hooks.assistant.channel_findings)
+        for check in (*checks, hooks.backups.findings):
             with suppress(OperatorError, AkshiError, OSError):  # an earlier finding has the cause
                 yield from check(session)
 

@@ -21,13 +21,6 @@ def test_hook_uses_default_until_filled_and_can_be_filled_only_once():
     assert hook("budget") == "BUDGET"
 
 
-def test_features_fill_every_command_hook():
-    for hook in (vars(home_hooks()) | vars(command_hooks())).values():
-        if isinstance(hook, Hook):
-            with pytest.raises(AssertionError, match="already set"):
-                hook.fill(print)
-
-
 @pytest.mark.parametrize("get_hooks", [home_hooks, command_hooks])
 def test_every_provider_is_the_hooks_module_of_its_feature(get_hooks):
     hooks = get_hooks()

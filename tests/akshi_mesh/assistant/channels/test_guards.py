@@ -80,7 +80,7 @@ def test_restored_backup_has_no_paired_chat_and_no_queued_messages(tmp_path):
         store.save(ChannelRow("telegram", "telegram", "did/agent", is_trusted=True, owner="1"))
         store.receive({"text": "again"})
         store.enqueue("answer", {"text": "Done"})
-        (note,) = home_hooks().restore_chats(database, Home(tmp_path), False)
+        (note,) = home_hooks().assistant.restore_chats(database, Home(tmp_path), keeps_chats=False)
         assert "1 unsent message" in note
         assert (store.row.owner, store.inbox(1)) == ("", [])
 

@@ -325,7 +325,9 @@ def test_revoked_token_is_reported_rotated_and_never_shown(node, phone):
 
 
 def test_dashboard_and_doctor_show_channel_and_remove_deletes_token(node, phone):
-    findings = command_hooks().channel_findings(SimpleNamespace(call=node.process.client.call))
+    findings = command_hooks().assistant.channel_findings(
+        SimpleNamespace(call=node.process.client.call)
+    )
     assert [finding["ok"] for finding in findings] == [True]
     with browser(call(node, dashboard.open_)) as web:
         assert "Ann chats with self/clerk" in web.get("/channels").text

@@ -163,6 +163,14 @@ def prepare(monkeypatch, results, *answers, is_running=True, hooks=None):
     session = Mock(call=Mock(side_effect=results))
     session.home.is_held.return_value = is_running
     monkeypatch.setattr(first_run, "command_hooks", lambda: hooks)
+    for module, step in (
+        ("setup.first_model", "offer_first_model"),
+        ("setup.first_assistant", "set_up_assistant"),
+        ("setup.first_assistant", "offer_ask_less"),
+        ("setup.budget", "offer_budget"),
+        ("channels.commands", "offer_messenger"),
+    ):
+        monkeypatch.setattr(f"akshi_mesh.assistant.{module}.{step}", getattr(hooks, step))
     monkeypatch.setattr(first_run.init, "has_node", lambda _home: True)
     monkeypatch.setattr(first_run, "_offer_node", hooks.offer_node)
     with terminal(*answers):
@@ -196,7 +204,7 @@ def test_enter_adds_no_second_assistant_while_a_device_is_offline(monkeypatch):
     ("state", "routes", "steps"),
     [
         ("ready", [], []),
-        ("no-model", [], ["inference.offer_first_model", "offer_budget"]),
+        ("no-model", [], ["offer_first_model", "offer_budget"]),
         ("no-model", ["paid"], ["offer_budget"]),
     ],
 )

@@ -1,4 +1,4 @@
-"""Report channels in `doctor`, offer one in `chat`, and reset them when a backup is restored."""
+"""The assistant's part in the mesh's commands: `models add`, `restore` and `doctor`."""
 
 from __future__ import annotations
 
@@ -7,35 +7,31 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
-    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.context.home_hooks import HomeHooks
+    from akshi_mesh.context.home_hooks import CopiedNote
     from akshi_mesh.process.home import Home
     from sync.storage.database import Database
 
 
-def fill(hooks: HomeHooks) -> None:
-    hooks.restore_chats.fill(_restore_chats)
+def offer_budget(session: Session) -> None:
+    from akshi_mesh.assistant.setup import budget
+
+    budget.offer_budget(session, suggests_amount=False)
 
 
-def fill_commands(hooks: CommandHooks) -> None:
-    hooks.channel_findings.fill(_findings)
-    hooks.offer_messenger.fill(_offer_messenger)
+def add_note(note: CopiedNote, *, is_preview: bool) -> str:
+    from akshi_mesh.assistant.documents.notes import adding
+
+    return adding.add_note(note, is_preview=is_preview)
 
 
-def _offer_messenger(session: Session) -> None:
-    from akshi_mesh.assistant.channels.commands import offer_messenger
+def restore_chats(database: Database, home: Home, *, keeps_chats: bool) -> list[str]:
+    from akshi_mesh.assistant.channels import restore
 
-    offer_messenger(session)
-
-
-def _restore_chats(database: Database, home: Home, keeps_chats: bool) -> list[str]:
-    from akshi_mesh.assistant.channels.restore import restore_chats
-
-    return restore_chats(database, home, keeps_chats)
+    return restore.restore_chats(database, home, keeps_chats)
 
 
-def _findings(session: Session) -> list[Finding]:
+def channel_findings(session: Session) -> list[Finding]:
     from akshi_mesh.assistant.channels.commands import enabling_command, is_assistant
     from akshi_mesh.errors import OperatorError
     from akshi_mesh.features.channels import operations
