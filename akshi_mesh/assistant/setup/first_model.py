@@ -10,12 +10,13 @@ from typing import Final
 import click
 import trio
 
+from akshi_mesh.assistant.setup import finding
+from akshi_mesh.assistant.setup.finding import FoundModel
 from akshi_mesh.cli import output
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.features.inference import finding, ollama, operations, questions
-from akshi_mesh.features.inference.finding import FoundModel
+from akshi_mesh.features.inference import ollama, operations, questions
 from akshi_mesh.features.inference.operations import RouteInfo
 from akshi_mesh.features.inference.proposals import THINKING_TOKENS
 from akshi_mesh.features.inference.providers import is_embedding_model

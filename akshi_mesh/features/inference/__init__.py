@@ -19,7 +19,6 @@ A configured model is called a route. Start with `router.py`.
     ollama.py        detects models that a local Ollama forwards to the cloud
     adding.py        adds and removes routes
     questions.py     the interactive prompts of `models add`
-    finding.py       finds the models that this machine can use
 
 The providers' wire formats are in `sandbox/models/provider_*.py`.
 """

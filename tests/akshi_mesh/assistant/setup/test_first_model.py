@@ -9,13 +9,13 @@ import click
 import pytest
 import trio
 
+from akshi_mesh.assistant.setup import finding
 from akshi_mesh.assistant.setup.first_assistant import set_up_assistant
 from akshi_mesh.assistant.setup.first_model import offer_first_model
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.inference import finding
 from akshi_mesh.features.inference.operations import RouteTest, check
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main

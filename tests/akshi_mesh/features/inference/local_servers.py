@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
-from akshi_mesh.features.inference.finding import SUGGESTED
+from akshi_mesh.assistant.setup.finding import SUGGESTED
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
 
 TOOLS = ["completion", "tools"]
