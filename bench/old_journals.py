@@ -19,7 +19,8 @@ from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.journal.engine import JournalEngine
 from sync.journal.messages import Effect, PeerSupports, Received, SendSync
-from sync.journal.store import JOURNALS_SCHEMA, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.journal.writer import JournalWriter
 from sync.messages import LinkUp

@@ -18,14 +18,10 @@ from identity.membership import Membership
 from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import Checkpoint, Entry, ForkProof
 from sync.journal.members import open_any_time
-from sync.journal.store import (
-    COUNT_HOLES,
-    Batch,
-    Hole,
-    JournalStore,
-    Log,
-    complete_subtrees,
-)
+from sync.journal.store import JournalStore
+from sync.journal.tables.entries import complete_subtrees
+from sync.journal.tables.holes import COUNT_HOLES
+from sync.journal.tables.rows import Batch, Hole, Log
 from sync.journal.unsynced import UnsyncedEntries
 from sync.merkle import Frontier, leaf_hash
 from sync.sql import SqlConnection
@@ -107,9 +103,9 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
         check, edge = _check(database, store, log, network)
         checks.append(check)
         if check.why == _BAD_MEMBERSHIP:  # the entries verify without the membership
-            store.forget_membership(store.node_of(log.name.author))
+            store.authors.forget_membership(store.authors.node_of(log.name.author))
         elif not check.is_sound:
-            _cut(database, log, store.holes(log), edge)
+            _cut(database, log, store.holes.of(log), edge)
             store.forget_received_bytes()  # peers must be able to send the lost entries again
     return JournalCheck(tuple(checks))
 
@@ -132,7 +128,7 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
         check, edge = _check(damaged, source, log, network)
         checks.append(check)
         copy = target.create(log.name, log.previous, None)
-        holes = source.holes(log) if edge.size else []
+        holes = source.holes.of(log) if edge.size else []
         for base, batch, checkpoint in _batches(damaged, log, holes, edge.size, network):
             if copy.size < log.removed <= base.size:
                 copy = target.skip(copy, holes[0].after, is_removed=True)
@@ -140,22 +136,22 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
                 copy = target.skip(copy, base)
             copy = target.extend(copy, batch, checkpoint)
         if check.membership is not None:
-            target.keep_membership(check.membership.key, check.membership.raw)
+            target.authors.keep_membership(check.membership.key, check.membership.raw)
         with suppress(DatabaseDamaged):
             first = UnsyncedEntries(damaged).first_of(log) if knows_unsynced else copy.size
             if first < copy.size:
                 UnsyncedEntries(fresh).written(copy, first)
         try:
-            proof = source.proof(log)
+            proof = source.forks.proof(log)
             if proof is not None:
                 target.freeze(copy, ForkProof.parse(proof, network=network))
-            vouched = source.attestation(log.name.author)
-            node = source.vouched_by(log.name.author)
+            vouched = source.authors.attestation(log.name.author)
+            node = source.authors.vouched_by(log.name.author)
         except (DatabaseDamaged, JournalError, IdentityError):
             continue  # peers will resend the fork proof and the attestation
         if vouched is not None and node is not None:
-            is_mutual = source.is_mutual(log.name.author)
-            target.keep_attestation(log.name.author, node, vouched, is_mutual=is_mutual)
+            is_mutual = source.authors.is_mutual(log.name.author)
+            target.authors.keep_attestation(log.name.author, node, vouched, is_mutual=is_mutual)
     return JournalCheck(tuple(checks))
 
 
@@ -166,7 +162,7 @@ def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Me
     """
     if not database.has_table("journal_members"):  # older releases did not create it
         return None
-    chain = JournalStore(database, network=network).membership(node)
+    chain = JournalStore(database, network=network).authors.membership(node)
     return None if chain is None else open_any_time(chain, network=network, holder=node)
 
 
@@ -184,7 +180,7 @@ def _check(
     why = None
     holes: list[Hole] = []
     try:
-        holes = store.holes(log)
+        holes = store.holes.of(log)
         for _, batch, _ in _batches(database, log, holes, log.size, network):
             proven = batch.frontier
         if proven != log.frontier and not log.disputed:
@@ -196,7 +192,7 @@ def _check(
     name = log.name
     membership = None
     try:
-        membership = kept_membership(database, store.node_of(name.author), network=network)
+        membership = kept_membership(database, store.authors.node_of(name.author), network=network)
     except (DatabaseDamaged, IdentityError):
         why = why or _BAD_MEMBERSHIP
     held, sound = (
@@ -251,11 +247,11 @@ def _by_proof(
     conflict. `proven` is the Merkle frontier of the entries verified so far. Return the new
     frontier, and an error message or None.
     """
-    raw = store.proof(log)
+    raw = store.forks.proof(log)
     if raw is None:
         return proven, f"no signature covers entries {proven.size} to {log.size - 1}"
     proof = ForkProof.parse(raw, network=network)
-    edge = store.holes(log)[-1].after if proven.size < log.whole_from == log.removed else proven
+    edge = store.holes.of(log)[-1].after if proven.size < log.whole_from == log.removed else proven
     entries = _entries(database, log, edge.size, log.size)
     grown = edge.extended([leaf_hash(data) for data in entries])
     if grown == log.frontier == proof.frontier:

@@ -19,7 +19,8 @@ from typing import Final, TypeAlias
 from sync.errors import DatabaseDamaged, EntriesRemoved
 from sync.journal.entry import Branch, Checkpoint, ForkProof
 from sync.journal.messages import Leaf, Probe
-from sync.journal.store import JournalStore, Log
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log
 from sync.merkle import inclusion_path, peak_ranges, root_from_path, split_path
 
 # Concurrent searches; others wait for the next reconciliation. A peer may start one only while it
@@ -133,16 +134,16 @@ class ForkSearch:
         before, rights = split_path(leaf.path, index=leaf.index, size=theirs.size)
         # The leftmost subtree that differs contains the fork. Probe its last leaf next.
         for (start, count), peak in zip(peak_ranges(leaf.index), before.peaks, strict=True):
-            if self._store.subtree(log, start, start + count) != peak:
+            if self._store.entries.subtree(log, start, start + count) != peak:
                 index = start + count - 1
                 if index < log.whole_from:
                     raise EntriesRemoved(f"entry {index} is not stored on this node")
                 self._searches[peer, log.id] = _Search(index, search.accuses, now_s + ANSWER_S)
                 return Probe(log.id, index)
-        mine = self._store.subtree(log, leaf.index, leaf.index + 1)
+        mine = self._store.entries.subtree(log, leaf.index, leaf.index + 1)
         if mine == leaf.leaf:
             return UnsignedEntries() if search.accuses else None
-        own_path = inclusion_path(partial(self._store.subtree, log), leaf.index, ours.size)
+        own_path = inclusion_path(partial(self._store.entries.subtree, log), leaf.index, ours.size)
         if root_from_path(mine, own_path, index=leaf.index, size=ours.size) != ours.root:
             raise DatabaseDamaged(
                 f"journal {log.name.journal}", "entries do not match their signed root"
@@ -172,5 +173,5 @@ def leaf_at(store: JournalStore, log: Log, index: int) -> Leaf | None:
     over = store.checkpoint_over(log, index)
     if over is None or index < log.whole_from:
         return None
-    path = inclusion_path(partial(store.subtree, log), index, over.size)
-    return Leaf(over.raw, index, store.subtree(log, index, index + 1), tuple(path))
+    path = inclusion_path(partial(store.entries.subtree, log), index, over.size)
+    return Leaf(over.raw, index, store.entries.subtree(log, index, index + 1), tuple(path))

@@ -86,7 +86,7 @@ class NodeQuotas:
         return self._charge(author, LOG_OVERHEAD_BYTES, reserve_bytes=PROOFS_RESERVE_BYTES)
 
     def _charge(self, author: bytes, size: int, *, reserve_bytes: int = 0) -> Full | None:
-        node = self._store.node_of(author)
+        node = self._store.authors.node_of(author)
         # This node gets its own entries back after a restore, and must not lose any of them.
         if node == self._me or not size:
             return None
@@ -101,7 +101,7 @@ class NodeQuotas:
 
     def release(self, author: bytes, size: int) -> None:
         """Refund `size` bytes of quota after removing entries by `author`."""
-        node = self._store.node_of(author)
+        node = self._store.authors.node_of(author)
         if node != self._me:
             self._store.count_received_bytes(self._policy.sponsor_of(node), -size)
 

@@ -18,7 +18,8 @@ from sync.journal.entry import Checkpoint, Entry, ForkProof, LogName
 from sync.journal.members import EntrySource, MemberPolicy
 from sync.journal.messages import Entries, Policy
 from sync.journal.quota import Full, NodeQuotas
-from sync.journal.store import Batch, JournalStore, Log
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Batch, Log
 from sync.merkle import Frontier, leaf_hash
 
 HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
@@ -96,7 +97,7 @@ class Admission:
         self._new_author: bytes | None = None  # the last new author whose attestation was stored
 
     def admits(self, journal: str, author: bytes) -> bool:
-        return self.admits_node(journal, self._store.node_of(author))
+        return self.admits_node(journal, self._store.authors.node_of(author))
 
     def admits_node(self, journal: str, node: bytes) -> bool:
         return node == self._me or self._policy.author_admitted(journal, node)
@@ -106,8 +107,8 @@ class Admission:
 
         Logs of former fleet members may be forwarded too.
         """
-        node = self._store.node_of(author)
-        return self.admits_node(journal, node) or self._store.membership(node) is not None
+        node = self._store.authors.node_of(author)
+        return self.admits_node(journal, node) or self._store.authors.membership(node) is not None
 
     def takes(self, journal: str, author: bytes, source: EntrySource) -> bool:
         """Return whether this node accepts `author`'s entries in `journal` from `source`.
@@ -115,11 +116,11 @@ class Admission:
         `source` is the sending peer, and the fleet membership certificate sent with the entries.
         """
         return self.admits(journal, author) or self._takes_member(
-            journal, self._store.node_of(author), source
+            journal, self._store.authors.node_of(author), source
         )
 
     def _takes_member(self, journal: str, node: bytes, source: EntrySource) -> bool:
-        membership = self._latest(node, source.chain, self._store.membership(node))
+        membership = self._latest(node, source.chain, self._store.authors.membership(node))
         if membership is None or self._members.is_reader(membership, journal):
             return False
         return self._members.is_keeper(source.peer, journal) or self._members.may_write(
@@ -128,12 +129,12 @@ class Admission:
 
     def keep_membership(self, author: bytes, source: EntrySource) -> None:
         """Store the newest known membership for `author`'s node."""
-        node = self._store.node_of(author)
+        node = self._store.authors.node_of(author)
         if chains := {self._members.chain_of(node), source.chain or b""} - {b""}:
-            kept = self._store.membership(node)
+            kept = self._store.authors.membership(node)
             latest = None if chains == {kept} else self._latest(node, kept, *sorted(chains))
             if latest is not None and latest.raw != kept:
-                self._store.keep_membership(node, latest.raw)
+                self._store.authors.keep_membership(node, latest.raw)
 
     def _latest(self, node: bytes, *chains: bytes | None) -> Membership | None:
         opened = (self._members.open(chain, node) for chain in chains if chain)
@@ -149,7 +150,7 @@ class Admission:
         Raises:
             IdentityError: The attestation is malformed or has a bad signature.
         """
-        if attestation == self._store.attestation(log.author) and self.admits(
+        if attestation == self._store.authors.attestation(log.author) and self.admits(
             log.journal, log.author
         ):
             return  # it accompanies each of the agent's logs, and was verified with the first
@@ -160,11 +161,11 @@ class Admission:
             if len(self.claims) < CLAIMS_MAX:
                 self.claims.setdefault(log.author, attested.node)
             return
-        before = self._store.vouched_by(log.author)
+        before = self._store.authors.vouched_by(log.author)
         # If an agent signed for two nodes, the first one keeps it while it is admitted.
         is_free = (
             before in (None, attested.node)
-            or not self._store.is_mutual(log.author)
+            or not self._store.authors.is_mutual(log.author)
             or not self.passes_on(log.journal, log.author)
         )
         is_of_use = self.admits_node(log.journal, attested.node) or self._takes_member(
@@ -173,7 +174,9 @@ class Admission:
         if not is_of_use and len(self.claims) < CLAIMS_MAX:
             self.claims[log.author] = attested.node
         if is_free and is_of_use:
-            self._store.keep_attestation(log.author, attested.node, attestation, is_mutual=True)
+            self._store.authors.keep_attestation(
+                log.author, attested.node, attestation, is_mutual=True
+            )
             if before is None:
                 self._new_author = log.author
 
@@ -190,7 +193,7 @@ class Admission:
         except FromTheFuture:
             return None
         except Expired:
-            if self._store.vouched_by(log.author) is not None:
+            if self._store.authors.vouched_by(log.author) is not None:
                 return None
         issued_ms = own_payload(attestation)[0]
         try:
@@ -207,7 +210,7 @@ class Admission:
         attestations could otherwise fill the disk.
         """
         if self._new_author is not None:
-            self._store.forget_attestation(self._new_author)
+            self._store.authors.forget_attestation(self._new_author)
             self._new_author = None
 
 
@@ -237,7 +240,7 @@ class EntryReceiver:
 
     def fill(self, message: Entries, log: Log) -> Stored | Full | None:
         """Verify and store any entries in `message` that fall within a gap in `log`."""
-        holes = self._store.holes(log)
+        holes = self._store.holes.of(log)
         start = max(message.start, log.removed)
         hole = next((gap for gap in holes if start < gap.end and gap.start < message.end), None)
         if hole is None or message.checkpoint is None or message.end > log.size:
@@ -258,7 +261,7 @@ class EntryReceiver:
         if over != Checkpoint(log.name, head.size, head.root, log.previous):
             return None
         if message.end >= hole.end and not (
-            batch.frontier == hole.after and self._store.has_entries(log, hole.end, rest)
+            batch.frontier == hole.after and self._store.entries.matches(log, hole.end, rest)
         ):
             return None  # these entries are from a different history than our later ones
         full = self._quotas.claim(log.name.author, batch.entries)
@@ -329,7 +332,7 @@ class EntryReceiver:
         return Stored(self._checked_at_fork(grown), tuple(batch.times))
 
     def _may_skip(self, log: Log | None) -> bool:
-        return log is None or (log.frozen_at is None and len(self._store.holes(log)) < HOLES_MAX)
+        return log is None or (log.frozen_at is None and len(self._store.holes.of(log)) < HOLES_MAX)
 
     def _checked_at_fork(self, log: Log) -> Log:
         """Check a log whose author signed two conflicting histories, and return the updated log.
@@ -337,7 +340,7 @@ class EntryReceiver:
         Once all entries before the conflict are stored, they must match the common prefix recorded
         in the proof of the conflict. Otherwise the log is marked as disputed.
         """
-        raw = self._store.proof(log) if log.size == log.frozen_at else None
+        raw = self._store.forks.proof(log) if log.size == log.frozen_at else None
         if raw is None:
             return log
         proof = ForkProof.parse(raw, network=self._network)
@@ -350,7 +353,7 @@ class EntryReceiver:
                 return full
             log = self._store.create(proof.log, proof.previous, None)
         proof = self._two_heads(log, proof.head) or proof
-        if self._store.lacks(log, proof):
+        if self._store.forks.lacks(log, proof):
             log = self._store.freeze(log, proof)
             fresh = proof
         times: tuple[int, ...] = ()
@@ -380,7 +383,7 @@ class EntryReceiver:
         if other is None:
             return None
         proof = ForkProof.of_heads(other, head, network=self._network)
-        return proof if self._store.lacks(log, proof) else None
+        return proof if self._store.forks.lacks(log, proof) else None
 
 
 def _batch(message: Entries, edge: Frontier) -> Batch:

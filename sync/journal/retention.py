@@ -9,7 +9,8 @@ from typing import Final
 
 from sync.journal.entry import due_until, time_at
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
-from sync.journal.store import JournalStore, Log
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log
 from sync.journal.unsynced import UnsyncedEntries
 from sync.keep import Keep
 
@@ -95,7 +96,7 @@ class JournalRetention:
         due = due_until(now_ms)
         for log in self._old_logs(journal, before, due, if_synced=if_synced):
             end = 0
-            for seq, time in self._store.first_times(log, REMOVED_MAX):
+            for seq, time in self._store.entries.first_times(log, REMOVED_MAX):
                 if time < before:
                     end = seq + 1
                 elif time <= due:
@@ -125,7 +126,9 @@ class JournalRetention:
         if surplus <= 0:
             return
         ends: dict[bytes, int] = {}
-        for key, seq, length in self._store.oldest(journal, REMOVED_MAX, if_synced=if_synced):
+        for key, seq, length in self._store.entries.oldest(
+            journal, REMOVED_MAX, if_synced=if_synced
+        ):
             ends[key] = max(seq + 1, ends.get(key, 0))
             surplus -= length + ENTRY_OVERHEAD_BYTES
             if surplus <= 0:

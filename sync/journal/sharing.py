@@ -28,8 +28,9 @@ from sync.journal.messages import (
 from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
-from sync.journal.store import JournalStore, Log
+from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
+from sync.journal.tables.rows import Log
 
 ANNOUNCE_S: Final = 0.2  # announcement delay; a guess at how long pushes take to arrive
 KNOWN_MAX: Final = 8_192  # log sizes cached per peer; the cache is cleared when full
@@ -178,7 +179,7 @@ class Sharing:
     def refusal(self, link: "JournalLink", name: LogName) -> Effect:
         """Build the message that refuses the author of the log `name`."""
         held = 0
-        if link.reads_ranges and self._store.node_of(name.author) == link.peer:
+        if link.reads_ranges and self._store.authors.node_of(name.author) == link.peer:
             self.logs.refresh()
             held = self.logs.summary({LogSource(name.journal, name.author, link.peer)}).entries
         refusal = messages.Refuse(name.journal, name.author, min(held, SIZE_MAX) or None)
@@ -225,7 +226,7 @@ class Sharing:
             name.journal in link.shared
             and key not in link.refused
             and self.admission.passes_on(*key)
-            and self._carries(link, name.journal, self._store.node_of(name.author))
+            and self._carries(link, name.journal, self._store.authors.node_of(name.author))
         )
 
     def is_level(self, link: "JournalLink", journal: str) -> bool:
@@ -236,7 +237,7 @@ class Sharing:
         return link.is_level and journal in link.shared and not self.is_refused(link, journal)
 
     def send_proof(self, link: "JournalLink", log: Log) -> Effect:
-        proof = self._store.proof(log)
+        proof = self._store.forks.proof(log)
         assert proof is not None, "a frozen log has a fork proof"
         return link.send_effect(self.proof_message(link, log, proof))
 
@@ -256,10 +257,10 @@ class Sharing:
         attestation = membership = None
         if again or author not in link.attested:
             # Older peers cannot parse it.
-            if link.reads_mutual or not self._store.is_mutual(author):
-                attestation = self._store.attestation(author)
+            if link.reads_mutual or not self._store.authors.is_mutual(author):
+                attestation = self._store.authors.attestation(author)
             if link.reads_members and message.has_room_for_membership:
-                membership = self._store.membership(self._store.node_of(author))
+                membership = self._store.authors.membership(self._store.authors.node_of(author))
         if (attestation or membership) and len(link.attested) < messages.ROWS_MAX:
             link.attested.add(author)
         return replace(message, attestation=attestation, membership=membership)
@@ -297,7 +298,7 @@ class Sharing:
         writer = journal, author = (log.name.journal, log.name.author)
         if not self.admission.passes_on(journal, author):
             return []
-        node = self._store.node_of(author)
+        node = self._store.authors.node_of(author)
         sharing = [
             link
             for link in self.links.values()

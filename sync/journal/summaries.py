@@ -16,7 +16,8 @@ from typing import Final, NamedTuple, Self
 
 from sync.journal.entry import LOG_ID_BYTES
 from sync.journal.messages import TAG_BYTES, Row, pack_rows
-from sync.journal.store import JournalStore, Log, LogState
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log, LogState
 
 FIRST_LOG: Final = bytes(LOG_ID_BYTES)
 LAST_LOG: Final = b"\xff" * LOG_ID_BYTES

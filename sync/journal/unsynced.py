@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Collection
 from typing import Final
 
-from sync.journal.store import Log
+from sync.journal.tables.rows import Log
 from sync.sql import SqlConnection
 
 UNKNOWN: Final = -1  # for a log from a release that did not record confirmations

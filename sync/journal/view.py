@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sync.journal.entry import Cursor, Entry, due_until, wall_of
-from sync.journal.store import Staged
+from sync.journal.tables.pending import Staged
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time

@@ -37,7 +37,9 @@ from sync.journal.quota import (
     Quota,
     counted_bytes,
 )
-from sync.journal.store import Batch, JournalStore, Log, Staged
+from sync.journal.store import JournalStore
+from sync.journal.tables.pending import Staged
+from sync.journal.tables.rows import Batch, Log
 from sync.merkle import leaf_hash
 from sync.messages import Randomness
 
@@ -70,13 +72,13 @@ class JournalWriter:
         self._run = run
         self._authors = authors
         self._random = random
-        self.clock: Final = HybridClock(store.last_time(due_until(now.wall_ms)))
+        self.clock: Final = HybridClock(store.entries.last_time(due_until(now.wall_ms)))
         # False only when the database was checked and had nothing to sign, so that unrelated
         # transactions need not check again.
         self.may_have_unsealed = True
         self.has_more = False  # finished tasks still have entries for the next flush
         self._quota_mb = quota_mb
-        self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
+        self._staged_bytes = Quota(STAGED_BYTES_MAX, store.pending.staged_bytes)
         self._written_bytes = Quota(quota_mb << 20, self._count_written_bytes)
         self._staging: set[bytes] | None = None  # see `_staging_tasks`
 
@@ -115,7 +117,7 @@ class JournalWriter:
             nonce = self._random.randbytes(NONCE_BYTES)
             entry = Entry(self.clock.tick(now.wall_ms), nonce, originator, tag, text)
             try:
-                self.store.append(journal, author, entry)
+                self.store.pending.append(journal, author, entry)
             except JournalError as failure:
                 if len(texts) == 1:
                     raise
@@ -147,12 +149,12 @@ class JournalWriter:
         encoded = _entry(staged, task_id, self.clock.tick(now.wall_ms)).encode()
         self._claim_quotas(task_id, staged, encoded)
         self._staging_tasks().add(task_id)
-        return self.store.stage(task_id, number, staged).nonce.hex()
+        return self.store.pending.stage(task_id, number, staged).nonce.hex()
 
     def _staging_tasks(self) -> set[bytes]:
         """Return the tasks that may have staged entries. Most have none."""
         if self._staging is None:
-            self._staging = self.store.staging_tasks()
+            self._staging = self.store.pending.staging_tasks()
         return self._staging
 
     def _claim_quotas(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
@@ -180,7 +182,7 @@ class JournalWriter:
         if task_id not in self._staging_tasks():
             return []
         self._staging_tasks().remove(task_id)
-        ids = [nonce.hex() for nonce in self.store.commit(task_id)]
+        ids = [nonce.hex() for nonce in self.store.pending.commit(task_id)]
         if ids:
             self.may_have_unsealed = True
         return ids
@@ -189,21 +191,21 @@ class JournalWriter:
         """Discard the staged entries of a task that has failed."""
         self._staged_bytes.forget(task_id)
         self._staging_tasks().discard(task_id)
-        self.store.drop_staged(task_id)
+        self.store.pending.drop_staged(task_id)
 
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
         """Store the signed statement that `node` runs the local agent `agent`.
 
         Peers receive this attestation before the agent's journal entries.
         """
-        self.store.keep_attestation(agent, node, attestation, is_mutual=True)
+        self.store.authors.keep_attestation(agent, node, attestation, is_mutual=True)
 
     def accept_fork(self, author: bytes) -> None:
         """Record that the operator accepts the conflicting log histories that `author` has signed.
 
         The author's later logs, which were hidden because of the conflict, become visible again.
         """
-        self.store.accept_forks(author)
+        self.store.forks.accept(author)
 
     def rolled_back(self) -> None:
         """Invalidate the cached state of unsigned and staged entries after a rollback."""
@@ -219,12 +221,12 @@ class JournalWriter:
             return
         self._release(now)
         waiting: dict[tuple[str, bytes], list[_Unsealed]] = {}
-        for journal, author, time, data in self.store.unsealed():
+        for journal, author, time, data in self.store.pending.unsealed():
             waiting.setdefault((journal, author), []).append((time, data))
         if not waiting:
             self.may_have_unsealed = False
             return
-        self.store.forget_unsealed()
+        self.store.pending.forget_unsealed()
         # Fsync before sending. Otherwise a peer could keep entries that this node loses in a crash
         # and then writes again.
         self.store.database.require_flush()
@@ -236,11 +238,13 @@ class JournalWriter:
 
     def _release(self, now: Moment) -> None:
         """Move the next batch of committed entries to the unsealed ones."""
-        released = self.store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
+        released = self.store.pending.release(
+            entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX
+        )
         self.has_more = not released.is_all
         for task_id, staged in released.entries:
             entry = _entry(staged, task_id, self.clock.tick(now.wall_ms))
-            self.store.append(staged.journal, staged.author, entry)
+            self.store.pending.append(staged.journal, staged.author, entry)
 
     def _own_log(self, journal: str, author: bytes) -> Log:
         """Return the log to which `author` appends `journal` entries, creating it on first use."""

@@ -13,7 +13,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.rules.endpoint import EndpointRule
 from sync.clock import Moment
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import MEMORY, Database, Durability
 from sync.tasks.schema import SCHEMA as TASKS_SCHEMA
 from testnet.world.guest import Job

@@ -9,8 +9,8 @@ from sync.engine import SyncEngine
 from sync.errors import StoreFull
 from sync.journal.engine import JournalEngine
 from sync.journal.messages import ForkFound
-from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.store import JournalStore as JournalTables
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import StartAttempt

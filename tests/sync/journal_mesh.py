@@ -10,8 +10,8 @@ from sync.clock import Moment
 from sync.journal.engine import JournalEngine
 from sync.journal.messages import Effect, Event, Received, SendSync
 from sync.journal.quota import QUOTA_MB_DEFAULT
-from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.store import JournalStore as Store
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.messages import LinkDown, LinkUp
 from sync.storage.database import Database

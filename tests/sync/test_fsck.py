@@ -3,7 +3,7 @@
 import pytest
 
 from sync.journal.check import check_journals, repair_journals, salvage_journals
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 from tests.sync.journal_mesh import NETWORK, Mesh, Node

@@ -31,7 +31,7 @@ def test_staged_entries_of_a_killed_attempt_are_deleted() -> None:
     alice.mesh.handle_task_event(TrustLost(BOB.public_key))
 
     assert alice.mesh.tasks.views.get(task_id, "received").is_ended
-    assert journals.store.staged(task_id) == []
+    assert journals.store.pending.staged(task_id) == []
 
 
 def test_staged_entries_outlive_an_end_that_was_rolled_back() -> None:

@@ -5,10 +5,10 @@ from functools import cache
 
 from sync.clock import Moment
 from sync.journal import messages
-from sync.journal.engine import JournalEngine
 from sync.journal.entry import Entry, LogName
 from sync.journal.messages import PolicyChanged
 from sync.journal.receiver import Admission, EntryReceiver
+from sync.journal.reconciler import JournalReconciler
 from sync.journal.view import JournalView
 from sync.messages import SYNC, LinkDown, LinkUp
 from tests.forging import one_bit_off
@@ -163,6 +163,8 @@ MODEL = Model(
             "False",
         ),
         CodeFault("revoked author", Admission.admits_node, "node == self._me or", "True or"),
-        CodeFault("fork not searched", JournalEngine._compare, "if probe is not None", "if False"),
+        CodeFault(
+            "fork not searched", JournalReconciler._compare, "if probe is not None", "if False"
+        ),
     ],
 )

@@ -8,7 +8,8 @@ from identity.envelope import Author, Kind, seal
 from identity.keys import SigningKey
 from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
-from sync.journal.store import JOURNALS_SCHEMA, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import MEMORY, Database
 from sync.tasks.engine import DEFAULT_LIMITS, TaskEngine
 from sync.tasks.messages import TaskBody, text_parts, user_message

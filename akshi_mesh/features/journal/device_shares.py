@@ -60,7 +60,7 @@ class DeviceShares:
 
         Raises StorageUnavailable if the trust file cannot be written.
         """
-        for peer, names in self._engine.offered_to_devices().items():
+        for peer, names in self._engine.peers.offered_to_devices().items():
             if not self._trust.is_own_device(peer):
                 continue
             store = self._trust.store

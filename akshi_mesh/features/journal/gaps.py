@@ -39,7 +39,7 @@ class JournalGaps:
     def with_peer(self, peer: bytes) -> list[JournalGap]:
         """Return what is missing, although this node and `peer` may have nothing to exchange."""
         gaps: list[JournalGap] = []
-        for journal in sorted(self.engine.shared_with(peer)):
+        for journal in sorted(self.engine.peers.shared_with(peer)):
             gaps += self._lost(journal)
             gaps += self.removed(journal)
             if lacking := self._absent_from(journal)[1]:
@@ -47,7 +47,7 @@ class JournalGaps:
                 gaps.append({"text": text, "hint": ""})
         strangers = [
             (journal, node)
-            for journal, node in self.engine.left_out(peer)
+            for journal, node in self.engine.peers.left_out(peer)
             if not self.trust.covers(node, "reader", journal)
             and not self.trust.store.is_revoked(node)
         ]
@@ -72,7 +72,7 @@ class JournalGaps:
         """Describe what a journal's `keep` has done, or will do, to entries that no peer has."""
         journal = config.name
         yield from self._lost(journal)
-        if config.keep is None or self.engine.accepting(journal):
+        if config.keep is None or self.engine.peers.accepting(journal):
             return
         count = self.engine.retention.unsynced.count(journal)
         waiting = f"no peer has confirmed {plural(count, 'entry')} of {journal!r}"

@@ -247,7 +247,7 @@ class Keepers:
                 found[key] = Member(key, self.trust.name_of(key), self.trust.tags_of(key))
             found |= {member.key: member for member in await self._member_list(tag)}
         found.pop(self.mesh.me, None)
-        linked = self.mesh.journals.announced()
+        linked = self.mesh.journals.peers.announced()
 
         def rank(keeper: Member) -> tuple[bool, bool, bytes]:
             # The hash spreads the members evenly over the keepers.
@@ -365,13 +365,13 @@ class Keepers:
                 except (DialFailed, StorageUnavailable) as failure:
                     why = f"no link to the keeper {keeper.name}: {failure}"
                     raise JournalOutOfSync(why, hint=failure.hint) from failure
-                if journals.offered(journal).get(key):
+                if journals.peers.offered(journal).get(key):
                     self._failed.discard(key)
                 await trio.sleep(pause_s)
-                if journals.is_level(key, journal):
+                if journals.peers.is_level(key, journal):
                     self._failed.discard(key)
                     return
-                if pause_s == ASK_MAX_S and not journals.offered(journal).get(key, True):
+                if pause_s == ASK_MAX_S and not journals.peers.offered(journal).get(key, True):
                     raise self._not_shared(journal, keeper)
         self._failed.add(key)
         why = f"the keeper {keeper.name} did not accept all entries"

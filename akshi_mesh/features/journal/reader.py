@@ -200,12 +200,14 @@ class JournalReader:
 
     def _attested(self, author: bytes) -> str | None:
         tables = JournalTables(self.database, network=self.network)
-        data = tables.attestation(author)
+        data = tables.authors.attestation(author)
         if data is None:
             return None
         try:
             # A former member's attestation is never renewed, so verify it as of its issue time.
-            is_member = kept_membership(self.database, tables.node_of(author), network=self.network)
+            is_member = kept_membership(
+                self.database, tables.authors.node_of(author), network=self.network
+            )
             at_ms = own_payload(data)[0] if is_member else self.now_ms
             attestation = open_attestation(data, network=self.network, now_ms=at_ms)
         except IdentityError:  # the attestation has expired; it was checked when it arrived

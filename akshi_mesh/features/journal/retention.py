@@ -80,7 +80,7 @@ class JournalTrimmer:
         name = journal.name
         now_ms = self.settled_ms()
         trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms)
-        if journal.keep_unsynced or engine.accepting(name):
+        if journal.keep_unsynced or engine.peers.accepting(name):
             await self._repeat(journal, partial(trim, spare_unsynced=True))
             if journal.keep_unsynced or not engine.retention.unsynced.count(name):
                 return
@@ -111,7 +111,7 @@ class JournalTrimmer:
 
     async def _store_confirmations(self, journal: str) -> None:
         """Store all that peers have confirmed. The engine stores only one batch for each digest."""
-        peers = self.mesh.journals.progress_in(journal)
+        peers = self.mesh.journals.peers.progress_in(journal)
         compared_ms = [peer.compared_ms for peer in peers]
         if not peers or compared_ms == self._compared_ms.get(journal):
             return
@@ -129,7 +129,7 @@ class JournalTrimmer:
         engine = self.mesh.journals
         with trio.move_on_after(CONFIRM_S):
             while engine.retention.unsynced.count(journal):
-                for peer in engine.accepting(journal):
+                for peer in engine.peers.accepting(journal):
                     with self.mesh.transaction():
                         self.mesh.after_commit(engine.ask_progress(peer, now()))
                     await trio.lowlevel.checkpoint()

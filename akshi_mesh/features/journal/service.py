@@ -39,7 +39,7 @@ from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
 from sync.journal.entry import check_name
 from sync.journal.quota import RAISE_QUOTA
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
@@ -140,7 +140,7 @@ class JournalService:
         found = {info["name"]: info for info in self.reader().journals()}
         for name, shares in self._shares().items():
             found.setdefault(name, self._empty(name))["shares"] = shares
-        announced = self.mesh.journals.announced() if self.mesh else {}
+        announced = self.mesh.journals.peers.announced() if self.mesh else {}
         for peer, (mine, theirs) in sorted(announced.items()):
             for name in theirs:
                 info = found.setdefault(name, self._empty(name))
@@ -244,14 +244,14 @@ class JournalService:
         trust.add(str(Did(peer)), allow=[str(given)], as_member=as_member)
         if (entry := trust.store.get(peer)) and replaced in entry.rights:
             trust.replace(trust.store.without_right(peer, replaced))
-        if read_only and mesh.journals.may_write(peer, journal):
+        if read_only and mesh.journals.peers.may_write(peer, journal):
             trust.replace(before)
             raise Denied(
                 f"could not share {journal!r} read-only: {who} may write to it as an own device, "
                 "or through a wildcard, tag or grant",
                 hint="akshi-node journal list",
             )
-        announced = mesh.journals.announced().get(peer)
+        announced = mesh.journals.peers.announced().get(peer)
         state: Literal["shared", "offered", "away"] = "away"
         if announced is not None:
             state = "shared" if journal in announced[1] else "offered"
@@ -323,8 +323,8 @@ class JournalService:
         engine = self.mesh.journals
         peers = [
             peer
-            for peer in engine.announced()
-            if journal in engine.offers_of(peer) and wanted in (None, peer)
+            for peer in engine.peers.announced()
+            if journal in engine.peers.offers_of(peer) and wanted in (None, peer)
         ]
         if not peers:
             raise NotFound(
@@ -340,7 +340,7 @@ class JournalService:
         if why := self.why_private(journal):
             is_for_devices = (
                 self.trust.is_own_device(peers[0])
-                and journal in engine.offered_to_devices()[peers[0]]
+                and journal in engine.peers.offered_to_devices()[peers[0]]
             )
             raise Denied(
                 f"cannot accept the offer: the journal {journal!r} {why}, and {names[0]} "
@@ -499,8 +499,8 @@ class JournalService:
         if self.mesh is None:
             return []
         support = self.mesh.support
-        offering = self.mesh.journals.offered(journal)
-        refused = self.mesh.journals.rejected_authors(journal)
+        offering = self.mesh.journals.peers.offered(journal)
+        refused = self.mesh.journals.peers.rejected_authors(journal)
         # Do not suggest adding trust for a node whose release cannot attest its agents.
         older = {
             node
@@ -516,7 +516,7 @@ class JournalService:
         readers = {
             node for node in refused.values() if trust and trust.covers(node, "reader", journal)
         }
-        refusing = set(self.mesh.journals.refusing(journal)) - older
+        refusing = set(self.mesh.journals.peers.refusing(journal)) - older
         read_only = refusal_notes(
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
@@ -529,7 +529,9 @@ class JournalService:
             + shared_notes(
                 journal,
                 is_mesh=self._scopes.get(journal) == "mesh"
-                or any(journal in mine for mine, _ in self.mesh.journals.announced().values()),
+                or any(
+                    journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
+                ),
                 is_empty=is_empty and not (self.keepers and self.keepers.policy.keeps(journal)),
                 refused={
                     author: node
@@ -569,9 +571,9 @@ def quota_warnings(
 def _old_peer_warnings(node: "NodeContext") -> Iterator[str]:
     """Yield a warning for each peer whose release will soon refuse this node's new logs."""
     mesh = node.mesh
-    peers = {*(entry.public_key for entry in node.trust.store), *mesh.journals.announced()}
+    peers = {*(entry.public_key for entry in node.trust.store), *mesh.journals.peers.announced()}
     older = (peer for peer in sorted(peers) if mesh.support.lacks(peer, Feature.JOURNAL_RANGES))
-    for peer in islice(filter(mesh.journals.nears_old_limits, older), SHOWN_MAX):
+    for peer in islice(filter(mesh.journals.peers.nears_old_limits, older), SHOWN_MAX):
         name = node.name_of(peer)
         yield (
             f"{name} runs release {mesh.support.release_of(peer)}, which refuses journal entries "

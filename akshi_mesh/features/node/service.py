@@ -103,10 +103,10 @@ class Peers:
         mesh = self._mesh
 
         def is_behind(key: bytes) -> bool:
-            return self._links.is_linked(key) and bool(mesh.journals.backlog(key).entries)
+            return self._links.is_linked(key) and bool(mesh.journals.peers.backlog(key).entries)
 
         asked = []
-        for key in filter(is_behind, mesh.journals.announced()):
+        for key in filter(is_behind, mesh.journals.peers.announced()):
             with suppress(StorageUnavailable), mesh.transaction():
                 if effects := mesh.journals.ask_progress(key, now()):
                     mesh.after_commit(effects)
@@ -169,7 +169,7 @@ class Peers:
         name = self._trust.name_of(key)
         trip_s = link.round_trip_s if link else None
         cause, why, hint = self._why_down(key, link)
-        backlog = self._mesh.journals.backlog(key)
+        backlog = self._mesh.journals.peers.backlog(key)
         address = self._address(key, link, trusted)
         sources = self._addresses.sources_of(key, address) if address else set()
         lacks = [feature.wire_name for feature in self._mesh.support.lacking(key)]
@@ -189,7 +189,7 @@ class Peers:
             "bytes_in": link.bytes_received if link else 0,
             "bytes_out": link.bytes_sent if link else 0,
             "tasks": task_counts(self._mesh, key),
-            "offers": self._mesh.journals.offers_of(key),
+            "offers": self._mesh.journals.peers.offers_of(key),
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",

@@ -479,12 +479,12 @@ def build_offline(node: "StoppedNode") -> TrustService:
         noting(node.audit)(before, after)  # lazy: read-only commands have no audit log
 
     def accept_forks(before: TrustStore, after: TrustStore) -> None:
-        from sync.journal.store import JournalStore
+        from sync.journal.tables.forks import ForkTable
 
-        journals = JournalStore(database, network="")  # the network only matters for signatures
+        forks = ForkTable(database)
         for author in after.accepted_forks - before.accepted_forks:
             with database.transaction(fsync=True):
-                journals.accept_forks(author)
+                forks.accept(author)
 
     service = TrustService(
         node.home.path,
@@ -530,6 +530,6 @@ def _withdraw_of_removed(
 
 
 def _has_forked(database: Database, author: bytes) -> bool:
-    from sync.journal.store import has_forked  # slow to import, and few commands need it
+    from sync.journal.tables.forks import has_forked  # slow to import, and few commands need it
 
     return has_forked(database, author)

@@ -36,9 +36,9 @@ class Team:
 
     def assert_up_to_date(self) -> None:
         for node, other in ((self.sharer, self.peer), (self.peer, self.sharer)):
-            backlog = node.engine.backlog(other.id)
+            backlog = node.engine.peers.backlog(other.id)
             assert (backlog.entries, backlog.refused) == (0, ())
-            assert node.engine.rejected_authors("notes") == {}
+            assert node.engine.peers.rejected_authors("notes") == {}
         self.mesh.sent.clear()
         self.mesh.settle(30)
         assert sent_bytes(self.mesh) < 200, "only matching digests are sent"
@@ -69,7 +69,7 @@ def test_new_entries_of_a_reader_are_refused_until_it_may_write_again(team: Team
         team.mesh.write(team.peer, "refused")
     team.restart()
     assert "refused" not in team.sharer.texts(team.mesh.now)
-    backlog = team.peer.engine.backlog(team.sharer.id)
+    backlog = team.peer.engine.peers.backlog(team.sharer.id)
     assert (backlog.entries, backlog.refused) == (3 if team.ranges else 5, ("notes",))
     team.admit_all_but()
     assert "refused" in team.sharer.texts(team.mesh.now)

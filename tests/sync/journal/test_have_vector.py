@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from sync.journal.entry import Previous
 from sync.journal.messages import ROWS_MAX, Have, Row, encode, parse
 from sync.journal.sharing import parts, rows_to_send
-from sync.journal.store import LogState
 from sync.journal.summaries import Summary, tag
+from sync.journal.tables.rows import LogState
 
 rows = st.lists(
     st.builds(

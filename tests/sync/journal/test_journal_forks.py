@@ -8,7 +8,7 @@ from sync.clock import Moment
 from sync.journal.check import check_journals
 from sync.journal.entry import Branch, Checkpoint, Entry, ForkProof, LogName, Previous
 from sync.journal.messages import Entries, ForkFound, Misbehaved, Names, Received, encode
-from sync.journal.store import Batch
+from sync.journal.tables.rows import Batch
 from sync.merkle import Frontier, leaf_hash
 from sync.messages import LinkUp
 from tests.sync.journal.forks import forked
@@ -132,10 +132,10 @@ def test_new_peer_gets_the_common_part_of_a_forked_log(common: int) -> None:
     # The copy signs the same first entries, and then others, under one checkpoint.
     two.become(author, image_before, one.run, mesh.now)
     with two.database.transaction():
-        rows = two.store.unsealed()[:common]
-        two.store.forget_unsealed()
+        rows = two.store.pending.unsealed()[:common]
+        two.store.pending.forget_unsealed()
         for journal, writer, _, data in rows:
-            two.store.append(journal, writer, Entry.parse(data))
+            two.store.pending.append(journal, writer, Entry.parse(data))
         for number in range(7):
             two.engine.append(
                 "notes", author.public_key, tag="", text=f"x{number}", originator="", now=mesh.now

@@ -12,7 +12,6 @@ from identity.cid import wasm_cid
 from identity.envelope import Author, Kind, seal
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.journal.engine import SOON_S
 from sync.journal.entry import Entry, LogName, Previous
 from sync.journal.messages import (
     Digest,
@@ -28,6 +27,7 @@ from sync.journal.messages import (
     encode,
     parse,
 )
+from sync.journal.reconciler import SOON_S
 from sync.journal.sharing import SERVED_MAX
 from sync.journal.summaries import Summary
 from sync.journal.writer import RELEASED_MAX
@@ -83,7 +83,7 @@ def test_comparison_shares_agent_log_based_on_its_attesting_node() -> None:
     ):
         one.store.create(LogName("notes", agent, bytes(16)), None, None)
         for node, count in ((two, 0), (one, 1), (two, 0)):
-            one.store.keep_attestation(agent, node.id, b"", is_mutual=True)
+            one.store.authors.keep_attestation(agent, node.id, b"", is_mutual=True)
             assert len(shown(one, two)) == count
 
 
@@ -304,7 +304,7 @@ def test_attested_agent_is_accepted() -> None:
     mesh.settle(30)
     assert three.texts(mesh.now) == ["by an agent"]
     mesh.assert_converged()
-    assert three.store.vouched_by(agent.public_key) == one.id
+    assert three.store.authors.vouched_by(agent.public_key) == one.id
 
 
 def test_another_node_cannot_claim_an_agent() -> None:
@@ -319,11 +319,11 @@ def test_another_node_cannot_claim_an_agent() -> None:
     mesh.cut_all()
     mesh.connect(mallory, ada)
     mesh.settle(30)
-    assert ada.store.vouched_by(agent.public_key) is None
+    assert ada.store.authors.vouched_by(agent.public_key) is None
     assert ada.texts(mesh.now) == [], "nobody has vouched for it"
     mesh.connect(carol, ada)
     mesh.settle(30)
-    assert ada.store.vouched_by(agent.public_key) == carol.id
+    assert ada.store.authors.vouched_by(agent.public_key) == carol.id
     assert ada.texts(mesh.now) == ["by carol's agent"]
 
 
@@ -334,12 +334,12 @@ def test_mutual_attestation_replaces_an_older_one() -> None:
     agent = agent_of(mesh, carol)
     claim = claim_of(mallory, agent.public_key, mesh.now.wall_ms)
     with ada.database.transaction():
-        ada.store.keep_attestation(agent.public_key, mallory.id, claim, is_mutual=False)
+        ada.store.authors.keep_attestation(agent.public_key, mallory.id, claim, is_mutual=False)
     mesh.perform(carol, carol.write("first", mesh.now, author=agent.public_key))
     mesh.connect(carol, ada)
     mesh.settle(30)
     assert ada.texts(mesh.now) == ["first"]
-    assert ada.store.vouched_by(agent.public_key) == carol.id
+    assert ada.store.authors.vouched_by(agent.public_key) == carol.id
 
 
 def test_accepted_authors_follow_changes_of_trust() -> None:
@@ -352,7 +352,7 @@ def test_accepted_authors_follow_changes_of_trust() -> None:
     mesh.settle(30)
     claim = claim_of(mallory, agent.public_key, mesh.now.wall_ms)
     with ada.database.transaction():
-        ada.store.keep_attestation(agent.public_key, mallory.id, claim, is_mutual=False)
+        ada.store.authors.keep_attestation(agent.public_key, mallory.id, claim, is_mutual=False)
     ada.policy.strangers.add(mallory.id)
     mesh.perform(ada, ada.handle(PolicyChanged(), mesh.now))
     mesh.settle(1)
@@ -421,8 +421,8 @@ def test_staged_entries_are_seen_by_their_task_only_and_committed_once() -> None
         first = stage("a", 1)
         assert stage("changed", 1) == first
         stage("b", 2)
-    assert [staged.text for staged in one.store.staged(task)] == ["a", "b"]
-    assert one.view.staged("notes", task) == one.store.staged(task)
+    assert [staged.text for staged in one.store.pending.staged(task)] == ["a", "b"]
+    assert one.view.staged("notes", task) == one.store.pending.staged(task)
     assert one.view.staged("other", task) == []
     assert one.texts(mesh.now) == []
     with one.database.transaction():
@@ -433,7 +433,7 @@ def test_staged_entries_are_seen_by_their_task_only_and_committed_once() -> None
     with one.database.transaction():
         stage("c", 3)
         one.engine.drop_staged(task)
-    assert one.store.staged(task) == []
+    assert one.store.pending.staged(task) == []
 
 
 def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
@@ -455,7 +455,7 @@ def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
         flushes, last = flushes + 1, len(one.texts(mesh.now))
     assert flushes > 3
     assert sorted(one.texts(mesh.now)) == sorted(texts)
-    assert one.store.staged(bytes(32)) == []
+    assert one.store.pending.staged(bytes(32)) == []
 
 
 def test_one_task_writes_a_bounded_number_of_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -514,7 +514,7 @@ def test_an_attestation_is_kept_only_with_a_log_of_its_agent(
     mesh.perform(one, one.write("by an agent", mesh.now, author=agent.public_key))
     mesh.settle(1)
     assert any(isinstance(effect, EntryNotKept) for effect in two.effects)
-    assert two.store.attestation(agent.public_key) is None
+    assert two.store.authors.attestation(agent.public_key) is None
 
 
 def test_entries_not_matching_their_checkpoint_are_rejected_as_misbehavior() -> None:

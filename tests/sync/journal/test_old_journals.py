@@ -67,7 +67,7 @@ def test_migration_charges_stored_logs_to_their_nodes_and_sponsors() -> None:
     for author, count in ((node, 1), (peer, 2), (agent, 4), (delegate, 8)):
         add_empty_logs(node, author.id, count)
     with node.database.transaction():
-        node.store.keep_attestation(agent.id, peer.id, b"attestation", is_mutual=True)
+        node.store.authors.keep_attestation(agent.id, peer.id, b"attestation", is_mutual=True)
         node.store.count_received_bytes(peer.id, 500)
         node.database.execute("CREATE TABLE journal_sponsors (sponsor, logs)")
         node.database.execute("INSERT INTO journal_sponsors VALUES (?, 8)", (peer.id,))
@@ -88,7 +88,7 @@ def test_only_the_agents_own_node_introduces_it_after_its_attestation_expired() 
     mesh.connect(home, late)
     mesh.settle(30)
     assert late.texts(mesh.now) == ["by an agent"]
-    assert late.engine.backlog(relay.id).entries == 0
+    assert late.engine.peers.backlog(relay.id).entries == 0
 
 
 def test_node_that_may_not_write_cannot_introduce_its_former_agent() -> None:

@@ -4,10 +4,10 @@ from unittest import mock
 
 import pytest
 
-from sync.journal import engine
-from sync.journal.engine import RECONCILE_S
+from sync.journal import peers
 from sync.journal.messages import PeerSupports, Received, Refuse, Row, encode
 from sync.journal.progress import REPORTED_MAX, Backlog, PeerProgress
+from sync.journal.reconciler import RECONCILE_S
 from sync.journal.summaries import Summary
 from tests.sync.journal_mesh import Mesh, Node
 
@@ -33,9 +33,9 @@ def test_pushed_entry_counts_only_once_confirmed(pair: tuple[Mesh, Node, Node]) 
     mesh, writer, reader = pair
     mesh.write(writer, "lost")
     mesh.queue.clear()
-    assert writer.engine.backlog(reader.id).entries == 1
+    assert writer.engine.peers.backlog(reader.id).entries == 1
     mesh.settle(3 * RECONCILE_S)
-    assert writer.engine.backlog(reader.id).entries == 0
+    assert writer.engine.peers.backlog(reader.id).entries == 0
     assert reader.texts(mesh.now) == ["lost"]
 
 
@@ -43,12 +43,12 @@ def test_disconnected_peer_falls_behind_as_of_last_report(pair: tuple[Mesh, Node
     mesh, writer, reader = pair
     mesh.write(writer, "seen")
     mesh.settle(1.3 * RECONCILE_S)
-    compared_ms = writer.engine.backlog(reader.id).compared_ms
+    compared_ms = writer.engine.peers.backlog(reader.id).compared_ms
     mesh.cut_all()
     mesh.settle(100)
     for text in "abc":
         mesh.write(writer, text)
-    assert writer.engine.backlog(reader.id) == Backlog(3, compared_ms)
+    assert writer.engine.peers.backlog(reader.id) == Backlog(3, compared_ms)
 
 
 def test_answer_confirms_entries_although_more_were_written(pair: tuple[Mesh, Node, Node]) -> None:
@@ -59,7 +59,7 @@ def test_answer_confirms_entries_although_more_were_written(pair: tuple[Mesh, No
     assert writer.engine.ask_progress(reader.id, mesh.now) == [], "it was just asked"
     mesh.write(writer, "d")
     mesh.settle()
-    assert writer.engine.backlog(reader.id).entries in (0, 1)
+    assert writer.engine.peers.backlog(reader.id).entries in (0, 1)
 
 
 def test_peer_that_lost_entries_is_behind_again(pair: tuple[Mesh, Node, Node]) -> None:
@@ -72,7 +72,7 @@ def test_peer_that_lost_entries_is_behind_again(pair: tuple[Mesh, Node, Node]) -
     mesh.by_id[reader.id] = restored
     connect(mesh)
     mesh.settle()
-    assert writer.engine.backlog(reader.id).entries == 1
+    assert writer.engine.peers.backlog(reader.id).entries == 1
 
 
 def test_journal_that_the_peer_does_not_share_is_not_up_to_date() -> None:
@@ -82,7 +82,7 @@ def test_journal_that_the_peer_does_not_share_is_not_up_to_date() -> None:
     connect(mesh)
     mesh.write(writer, "a")
     mesh.settle(3 * RECONCILE_S)
-    assert writer.engine.backlog(reader.id) == Backlog(unaccepted=("notes",))
+    assert writer.engine.peers.backlog(reader.id) == Backlog(unaccepted=("notes",))
 
 
 def test_reported_sizes_are_bounded() -> None:
@@ -101,10 +101,10 @@ def test_peer_that_refuses_own_entries_is_not_up_to_date(pair: tuple[Mesh, Node,
         mesh.write(writer, text)
     mesh.settle(3 * RECONCILE_S)
     assert refuser.texts(mesh.now) == ["published"]
-    assert writer.engine.backlog(refuser.id).entries == 2
-    assert refuser.engine.backlog(writer.id).entries == 0
+    assert writer.engine.peers.backlog(refuser.id).entries == 2
+    assert refuser.engine.peers.backlog(writer.id).entries == 0
     mesh.cut_all()
-    assert writer.engine.backlog(refuser.id).entries == 2
+    assert writer.engine.peers.backlog(refuser.id).entries == 2
 
 
 def crowd_with_logs(mesh: Mesh, node: Node, count: int) -> None:
@@ -115,7 +115,7 @@ def crowd_with_logs(mesh: Mesh, node: Node, count: int) -> None:
 
 
 def test_backlog_examines_only_own_logs_in_a_large_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine, "BACKLOG_LOGS_MAX", 4)
+    monkeypatch.setattr(peers, "BACKLOG_LOGS_MAX", 4)
     mesh = Mesh(2)
     writer, flooder = mesh.nodes
     crowd_with_logs(mesh, flooder, 10)
@@ -131,12 +131,12 @@ def test_backlog_examines_only_own_logs_in_a_large_store(monkeypatch: pytest.Mon
         return unconfirmed(progress, rows)
 
     monkeypatch.setattr(PeerProgress, "unconfirmed", recording)
-    assert writer.engine.backlog(flooder.id).entries == 1
+    assert writer.engine.peers.backlog(flooder.id).entries == 1
     assert len(examined) == 1
 
 
 def test_large_store_counts_other_logs_at_each_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine, "BACKLOG_LOGS_MAX", 4)
+    monkeypatch.setattr(peers, "BACKLOG_LOGS_MAX", 4)
     mesh = Mesh(3)
     keeper, reader, flooder = mesh.nodes
     crowd_with_logs(mesh, flooder, 10)
@@ -147,10 +147,10 @@ def test_large_store_counts_other_logs_at_each_comparison(monkeypatch: pytest.Mo
     mesh.connect(keeper, flooder)
     mesh.settle()
     keeper.engine.ask_progress(reader.id, mesh.now)
-    assert keeper.engine.backlog(reader.id).entries == 10
+    assert keeper.engine.peers.backlog(reader.id).entries == 10
     mesh.up.add((keeper.id, reader.id))
     mesh.settle(3 * RECONCILE_S)
-    assert keeper.engine.backlog(reader.id).entries == 0
+    assert keeper.engine.peers.backlog(reader.id).entries == 0
 
 
 def test_refusals_of_a_peer_cost_no_queries(pair: tuple[Mesh, Node, Node]) -> None:
@@ -158,6 +158,6 @@ def test_refusals_of_a_peer_cost_no_queries(pair: tuple[Mesh, Node, Node]) -> No
     for number in range(100):
         writer.handle(Received(refuser.id, encode(Refuse("notes", number.to_bytes(32)))), mesh.now)
     with mock.patch.object(writer.database, "execute", wraps=writer.database.execute) as execute:
-        assert writer.engine.backlog(refuser.id).refused == ()
-        assert writer.engine.refusing("notes") == []
+        assert writer.engine.peers.backlog(refuser.id).refused == ()
+        assert writer.engine.peers.refusing("notes") == []
     assert execute.call_count == 0

@@ -68,13 +68,13 @@ def test_restored_peer_is_behind_by_exactly_what_it_lost() -> None:
     backup = base.database.image()
     write_runs(mesh, station, 7)
     mesh.settle(30)
-    assert station.engine.backlog(base.id).entries == 0
+    assert station.engine.peers.backlog(base.id).entries == 0
     mesh.cut_all()
     base.database.restore(backup)
     base.start(mesh.now, quota_mb=0)  # so that it stays behind
     link(mesh, station, base)
     mesh.settle(30)
-    assert station.engine.backlog(base.id).entries == 7
+    assert station.engine.peers.backlog(base.id).entries == 7
 
 
 @pytest.mark.parametrize("seed", range(4))

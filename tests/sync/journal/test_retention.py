@@ -8,7 +8,7 @@ import pytest
 from sync.journal import messages
 from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.messages import Misbehaved, PeerSupports, Received
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.keep import Keep
 from sync.search import HashingEmbedder, SearchIndex

@@ -10,7 +10,8 @@ import pytest
 from akshi_mesh.storage.tables import TABLES
 from identity.errors import NewerFormat
 from sync import errors
-from sync.journal.store import JOURNALS_SCHEMA, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage import migrations
 from sync.storage.database import Database, _connect
 from sync.tasks.schema import SCHEMA as TASKS_SCHEMA
@@ -165,8 +166,8 @@ def test_a_store_from_before_formats_keeps_its_journals(tmp_path: Path) -> None:
         raw.close()
     database = Database.open(str(path), schemas=JOURNALS_SCHEMA)
     store = JournalStore(database, network="test")
-    assert store.vouched_by(b"\x01") == b"\x02"
-    assert not store.is_mutual(b"\x01")
+    assert store.authors.vouched_by(b"\x01") == b"\x02"
+    assert not store.authors.is_mutual(b"\x01")
     assert database.rows("SELECT * FROM journal_logs") == []
     names = {name for (name,) in database.rows("SELECT name FROM sqlite_schema")}
     assert not {"journal_text", "journal_ids", "journal_logs_unindexed"} & names

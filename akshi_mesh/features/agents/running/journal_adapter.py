@@ -19,7 +19,7 @@ from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import JournalError, StoreStopped
 from sync.journal.entry import wall_of
-from sync.journal.store import Staged
+from sync.journal.tables.pending import Staged
 from sync.journal.view import JournalView, ViewedEntry
 from sync.search import SearchHit
 from sync.storage.database import Database

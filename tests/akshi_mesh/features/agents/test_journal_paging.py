@@ -16,7 +16,7 @@ from identity.keys import Did, SigningKey
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.ports import EndedTask
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database

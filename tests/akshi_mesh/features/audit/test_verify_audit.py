@@ -25,7 +25,7 @@ from akshi_mesh.program.main import main
 from identity import cbor
 from identity.keys import Did, SigningKey
 from sync.journal.entry import ForkProof
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
 from tests.akshi_mesh.features.audit.logs import KEY, SmallLog
 from tests.forging import one_bit_off

@@ -82,7 +82,7 @@ class Fleet(Mesh):
         self.settle(12)
         self.perform(one, one.handle(LevelAsked(two.id), self.now))
         self.settle()
-        is_level = one.engine.is_level(two.id, "notes")
+        is_level = one.engine.peers.is_level(two.id, "notes")
         self.cut(one, two)
         return is_level
 

@@ -8,14 +8,10 @@ from identity.trust import Right
 from sync.journal import messages
 from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.messages import LevelAsked, Misbehaved, PolicyChanged, Received
-from sync.journal.store import JOURNALS_SCHEMA, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
-from tests.akshi_mesh.features.journal.fleet import (
-    AGENT,
-    OTHER,
-    WRITES,
-    Fleet,
-)
+from tests.akshi_mesh.features.journal.fleet import AGENT, OTHER, WRITES, Fleet
 from tests.forging import one_bit_off
 from tests.sync.journal_mesh import NETWORK
 
@@ -99,7 +95,7 @@ def test_agent_of_revoked_member_cannot_move_to_another_member(written):
     fleet.write(fleet.bob, "moved", author=AGENT.public_key)
     assert not fleet.meet(fleet.bob, fleet.one)
     assert fleet.at(fleet.one) == ["ann", "clerk"]
-    assert fleet.one.store.vouched_by(AGENT.public_key) == fleet.ann.id
+    assert fleet.one.store.authors.vouched_by(AGENT.public_key) == fleet.ann.id
 
 
 def test_a_revoked_member_cannot_hide_its_entries_by_a_fork(fleet):
@@ -110,7 +106,7 @@ def test_a_revoked_member_cannot_hide_its_entries_by_a_fork(fleet):
     fleet.bob.become(fleet.ann.key, image, run, fleet.now)
     fleet.write(fleet.bob, "other", author=fleet.ann.id)
     with fleet.bob.database.transaction():
-        fleet.bob.store.keep_membership(fleet.ann.id, fleet.chains[fleet.ann])
+        fleet.bob.store.authors.keep_membership(fleet.ann.id, fleet.chains[fleet.ann])
     fleet.bob.start(fleet.now)
     fleet.bob.members.read_until["notes"] = 1.0
     fleet.revoke(fleet.ann)
@@ -154,7 +150,7 @@ def test_entries_from_keeper_need_valid_author_membership(fleet, kind):
     body = messages.encode(replace(fleet.last_entries(fleet.ann), membership=chain))
     fleet.late.handle(Received(fleet.two.id, body), fleet.now)
     assert fleet.at(fleet.late) == (["ann"] if kind == "true" else [])
-    assert (fleet.late.store.membership(fleet.ann.id) is not None) == (kind == "true")
+    assert (fleet.late.store.authors.membership(fleet.ann.id) is not None) == (kind == "true")
 
 
 def test_older_node_gets_no_membership_field(written):
@@ -177,9 +173,12 @@ def test_fsck_keeps_valid_membership_and_reports_corrupt_one(written):
     fresh = Database.open(":memory:", schemas=JOURNALS_SCHEMA)
     with fresh.transaction():
         assert salvage_journals(database, fresh, network=NETWORK).is_sound
-    assert JournalStore(fresh, network=NETWORK).membership(fleet.ann.id) == fleet.chains[fleet.ann]
+    assert (
+        JournalStore(fresh, network=NETWORK).authors.membership(fleet.ann.id)
+        == fleet.chains[fleet.ann]
+    )
     with database.transaction():
-        fleet.one.store.keep_membership(fleet.ann.id, one_bit_off(fleet.chains[fleet.ann]))
+        fleet.one.store.authors.keep_membership(fleet.ann.id, one_bit_off(fleet.chains[fleet.ann]))
     assert {log.why for log in check_journals(database, network=NETWORK).logs} == {
         "the author's membership is corrupt"
     }

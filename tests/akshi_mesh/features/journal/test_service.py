@@ -17,7 +17,8 @@ from identity.envelope import Author
 from identity.keys import Did, SigningKey
 from sync.clock import Moment
 from sync.journal.entry import Checkpoint, Entry, LogName, time_at
-from sync.journal.store import Batch, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Batch
 from sync.merkle import Frontier, leaf_hash
 from tests.akshi_mesh.features.journal.world import journal_service
 from tests.sync.engine_node import NOW as AT_ANN
@@ -93,10 +94,10 @@ def test_engine_lists_refused_authors_and_offering_peers() -> None:
     mesh.connect(two, three)
     mesh.settle(30)
     assert three.texts(mesh.now) == []
-    assert three.engine.rejected_authors("notes") == {one.id: one.id}
-    assert three.engine.rejected_authors("other") == {}
-    assert three.engine.offered("notes") == {two.id: True}
-    assert three.engine.offered("other") == {two.id: False}
+    assert three.engine.peers.rejected_authors("notes") == {one.id: one.id}
+    assert three.engine.peers.rejected_authors("other") == {}
+    assert three.engine.peers.offered("notes") == {two.id: True}
+    assert three.engine.peers.offered("other") == {two.id: False}
 
 
 def test_entries_from_the_future_are_counted() -> None:

@@ -69,7 +69,7 @@ def test_readers_entries_are_refused_from_any_node(mesh, is_direct):
     mesh.settle(30)
     assert sorted(ada.texts(mesh.now)) == ["ada", "eve"]
     assert sorted(bob.texts(mesh.now)) == sorted(eve.texts(mesh.now)) == ["ada", "bob", "eve"]
-    assert bob.engine.refusing("notes") == ([ada.id] if is_direct else [])
+    assert bob.engine.peers.refusing("notes") == ([ada.id] if is_direct else [])
 
 
 def test_both_kinds_of_share_count_for_labels_unless_the_scope_is_local(mesh):
@@ -96,7 +96,7 @@ def test_device_journals_are_announced_only_to_own_devices_that_read_them(mesh, 
     mesh.perform(ada, ada.handle(PeerSupports(bob.id, True, True, True, supports), mesh.now))
     mesh.settle()
     expected = {"notes"} if is_own and supports else set()
-    assert bob.engine.offered_to_devices() == {ada.id: expected}
+    assert bob.engine.peers.offered_to_devices() == {ada.id: expected}
 
 
 def test_node_joins_only_unused_journals_of_own_devices(mesh):

@@ -11,7 +11,7 @@ from akshi_mesh.storage import audit_log
 from identity.keys import Did
 from sync.clock import Moment
 from sync.errors import DatabaseDamaged
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
 from sync.tasks import schema
 from tests.sync.journal_mesh import NETWORK, START_MS, Node

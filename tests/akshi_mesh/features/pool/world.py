@@ -16,7 +16,8 @@ from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
-from sync.journal.store import JOURNALS_SCHEMA, JournalStore
+from sync.journal.store import JournalStore
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import MEMORY, Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import AgentReady, AttemptEnded, TaskHeld

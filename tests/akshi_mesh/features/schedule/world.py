@@ -20,8 +20,8 @@ from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StoreFull
 from sync.journal.engine import JournalEngine
-from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.store import JournalStore as JournalTables
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database, Rows
 from sync.tasks.engine import TaskEngine
 from sync.tasks.schema import SCHEMA

@@ -22,7 +22,7 @@ from identity.files import load_trust
 from identity.grants import make_grant
 from identity.keys import SigningKey
 from identity.trust import NOTHING, Right
-from sync.journal.store import JOURNALS_SCHEMA
+from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.storage.database import Database
 from tests.akshi_mesh.features.trust.world import ME, new_service, service_at
 

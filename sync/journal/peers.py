@@ -1,0 +1,156 @@
+"""Report which journals each peer syncs, and how far it has got. Nothing here sends a message."""
+
+from dataclasses import replace
+from itertools import islice
+from typing import Final
+
+from sync.journal.progress import Backlog, PeerProgress
+from sync.journal.sharing import JournalLink, Sharing
+from sync.journal.store import JournalStore
+from sync.journal.summaries import FIRST_LOG, LAST_LOG
+
+LEFT_OUT_MAX: Final = 64  # refused authors that `left_out` looks up for each peer
+FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
+# The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
+# peer, and a single peer can create thousands of authors.
+BACKLOG_LOGS_MAX: Final = 2_048
+# A peer on release 0.8 or earlier refuses new logs beyond these limits.
+EPOCHS_PER_AUTHOR_MAX: Final = 4_096
+LOGS_PER_NODE_MAX: Final = 16_384  # including those of the node's agents
+WARNED_SHARE: Final = 0.8  # a month's notice for a node that restarts every hour
+
+
+class JournalPeers:
+    """Answers questions about the connected peers, and about those whose links have closed."""
+
+    def __init__(self, store: JournalStore, sharing: Sharing) -> None:
+        self._store = store
+        self._sharing = sharing
+        self.former: dict[bytes, JournalLink] = {}  # closed links; the oldest comes first
+
+    def keep_progress(self, link: JournalLink) -> None:
+        """Remember what the peer had confirmed when `link` closed."""
+        if link.progress.compared_ms is not None:
+            self.former[link.peer] = replace(
+                link, known={}, pushed={}, answered={}, announced=set()
+            )
+            if len(self.former) > FORMER_LINKS_MAX:
+                del self.former[next(iter(self.former))]
+
+    def rejected_authors(self, journal: str) -> dict[bytes, bytes]:
+        """Return the authors whose entries in `journal` were offered by peers but rejected here.
+
+        Each author's key maps to the key of the node that claims to run that author. If no such
+        node is known, the key maps to itself.
+        """
+        admission = self._sharing.admission
+        authors = {
+            author
+            for link in self._sharing.links.values()
+            for name, author in link.refusals_sent
+            if name == journal and not admission.passes_on(journal, author)
+        }
+        return {author: admission.claims.get(author, author) for author in authors}
+
+    def is_level(self, peer: bytes, journal: str) -> bool:
+        """Return whether this node and `peer` are known to have the same entries in `journal`.
+
+        Only comparisons since the last `LevelAsked` event count. If one of the two nodes is
+        write-only for the journal, only the entries written by that node are compared.
+        """
+        link = self._sharing.links.get(peer)
+        return link is not None and self._sharing.is_level(link, journal)
+
+    def backlog(self, peer: bytes) -> Backlog:
+        """Return how far behind `peer` is, which is also known after its link has closed.
+
+        With more than BACKLOG_LOGS_MAX stored logs, the count is approximate: other nodes' entries
+        are only counted when a digest is sent to `peer`.
+        """
+        sharing = self._sharing
+        link = sharing.links.get(peer) or self.former.get(peer)
+        if link is None or link.theirs is None:
+            return Backlog()
+        unaccepted = tuple(name for name in link.mine if name not in link.theirs)
+        refused = tuple(name for name in link.mine if sharing.is_refused(link, name))
+        progress = link.progress
+        if not link.shared or progress.compared_ms is None:
+            return Backlog(unaccepted=unaccepted, refused=refused)
+        if sharing.log_count <= BACKLOG_LOGS_MAX:
+            entries = progress.unconfirmed(sharing.rows_within(link, FIRST_LOG, LAST_LOG))
+        else:
+            entries = max(progress.unconfirmed(sharing.own_rows(link)), progress.last_unconfirmed)
+        # Digests omit the refused logs, but the peer is still missing their entries.
+        entries += sharing.refused_entries(link)
+        return Backlog(entries, progress.compared_ms, unaccepted, refused)
+
+    def offered(self, journal: str) -> dict[bytes, bool]:
+        """Return the connected peers, and whether each one shares `journal` with this node."""
+        return {
+            peer: link.theirs is not None and journal in link.theirs
+            for peer, link in self._sharing.links.items()
+        }
+
+    def announced(self) -> dict[bytes, tuple[frozenset[str], frozenset[str]]]:
+        """Map each connected peer to (journals that we offer it, journals that it offers us)."""
+        return {
+            peer: (frozenset(link.mine), link.theirs or frozenset())
+            for peer, link in self._sharing.links.items()
+        }
+
+    def offered_to_devices(self) -> dict[bytes, frozenset[str]]:
+        """Map each connected peer to the journals that it claims to share with all own devices."""
+        return {peer: link.for_devices for peer, link in self._sharing.links.items()}
+
+    def may_write(self, node: bytes, journal: str) -> bool:
+        """Return whether a permission lets `node` write to `journal`."""
+        return self._sharing.admission.admits_node(journal, node)
+
+    def refusing(self, journal: str) -> list[bytes]:
+        """Return the connected peers that refuse `journal` entries of this node or its agents."""
+        links = self._sharing.links.values()
+        return [link.peer for link in links if self._sharing.is_refused(link, journal)]
+
+    def accepting(self, journal: str) -> list[bytes]:
+        """Return the connected peers that sync `journal`, and accept this node's entries."""
+        links = (link for link in self._sharing.links.values() if journal in link.shared)
+        return [link.peer for link in links if not self._sharing.is_refused(link, journal)]
+
+    def shared_with(self, peer: bytes) -> frozenset[str]:
+        """Return the journals that `peer` syncs, or synced until its link closed."""
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        return link.shared if link else frozenset()
+
+    def progress_in(self, journal: str) -> list[PeerProgress]:
+        """Return what each peer that has synced `journal` in this run has confirmed."""
+        links = (*self._sharing.links.values(), *self.former.values())
+        return [link.progress for link in links if journal in link.shared]
+
+    def left_out(self, peer: bytes) -> list[tuple[str, bytes]]:
+        """Return (journal, node) for the authors that `peer` has, and this node never accepted."""
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        admission = self._sharing.admission
+        found = {
+            (journal, admission.claims.get(author, author))
+            for journal, author in islice(link.refusals_sent if link else (), LEFT_OUT_MAX)
+            if not self._store.has_log(journal, author)
+        }
+        return sorted(pair for pair in found if not admission.admits_node(*pair))
+
+    def nears_old_limits(self, peer: bytes) -> bool:
+        """Return whether `peer` would soon refuse this node's logs if it ran release 0.8."""
+        epochs = round(WARNED_SHARE * EPOCHS_PER_AUTHOR_MAX)
+        if self._sharing.log_count < epochs:
+            return False
+        counts = self._sharing.own_sources(self._sharing.names(peer))
+        logs = sum(counts.values())
+        if logs >= WARNED_SHARE * LOGS_PER_NODE_MAX:
+            return True
+        return logs >= epochs and any(
+            self._store.epochs(source.author) >= epochs for source in counts
+        )
+
+    def offers_of(self, peer: bytes) -> list[str]:
+        """Return the journals that `peer` offers but this node does not share with it."""
+        mine, theirs = self.announced().get(peer, (frozenset(), frozenset()))
+        return sorted(theirs - mine)

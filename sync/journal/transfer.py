@@ -1,0 +1,249 @@
+"""Request missing entries, answer peers' requests, and act on the entries that arrive."""
+
+from dataclasses import dataclass, replace
+from typing import Final, assert_never
+
+from sync.clock import Moment
+from sync.journal import messages
+from sync.journal.entry import SIZE_MAX, HybridClock, LogName
+from sync.journal.fork_search import ForkSearch
+from sync.journal.members import EntrySource
+from sync.journal.messages import Effect, EntriesAppended, EntryNotKept, Misbehaved
+from sync.journal.quota import Full
+from sync.journal.ranges import RangeSearch
+from sync.journal.receiver import (
+    Diverges,
+    EntryReceiver,
+    Gap,
+    NotAdmitted,
+    NothingNew,
+    ProtocolViolation,
+    Stored,
+)
+from sync.journal.sharing import JournalLink, Sharing, remember
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Log
+from sync.journal.wants import Wants
+
+HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
+
+
+@dataclass(eq=False, repr=False)
+class EntryTransfer:
+    """Handles `Want` and `Entries`. `receiver` verifies and stores what arrives."""
+
+    store: JournalStore
+    sharing: Sharing
+    receiver: EntryReceiver
+    wants: Wants
+    ranges: RangeSearch
+    search: ForkSearch
+    clock: HybridClock
+
+    def on_want(self, link: JournalLink, want: messages.Want) -> list[Effect]:
+        log = self.store.log(want.log)
+        if log is None or not self.sharing.is_shared(link, log.name):
+            return [] if log is None or want.fills_hole else self.sharing.decline(link, log.name)
+        start = want.start
+        if want.until is not None:
+            start = max(start, link.answered.get(log.id, 0))
+            if start >= want.until:
+                return []
+        if not link.budget.may_serve(want.log, start):
+            return []
+        if want.log in link.announced:
+            link.announced.remove(want.log)
+            self.sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer sent them
+        link.note_size(want.log, want.start)
+        stretch = self.store.stretch(log, start)
+        if stretch is None or (stretch.base is not None and not link.reads_holes):
+            # For a forked log, this node may have only the proof.
+            return [] if log.frozen_at is None else [self.sharing.send_proof(link, log)]
+        if want.fills_hole and not stretch.entries:
+            return []
+        bare = messages.Entries(log.id, start, stretch.entries, stretch.checkpoint, stretch.proof)
+        entries = self.sharing.vouched(link, log.name.author, bare, again=want.needs_attestation)
+        if stretch.base is not None:
+            entries = replace(entries, start=stretch.base.size, peaks=bytes(stretch.base))
+        return [link.answer_effect(entries, has_more=entries.end < log.size)]
+
+    def on_entries(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
+        known = self.store.shared_log(message.log, link.shared)
+        self.wants.answered(message.log, link.peer, message.start, now.mono_s)
+        if known is not None:
+            # Known entries are not verified again, so strip them rather than forward them
+            # unchecked.
+            message = message.beyond(known.size)
+        link.note_size(message.log, message.end)
+        is_new = known is None or not self.store.forks.is_open(known)
+        outcome = self.receiver.take(message, peer=link.peer, shared=link.shared, now=now)
+        match outcome:
+            case Stored(log, times, _):
+                # Any later message may confirm these entries, and their writer may then trim them.
+                self.store.database.require_flush()
+                self.clock.saw(*times, wall_ms=now.wall_ms)
+                more = self._ask_ahead(link, log, len(times), now)
+                self.wants.arrived(log.id, _held(log))
+                stored = self._stored(link, message, outcome, now, is_new=is_new)
+                if known is None:
+                    stored += self.sharing.withdraw_refusals(log.name)
+                return more + stored + self.ask(now)
+            case NothingNew():
+                if known is not None:
+                    was_asked = self.wants.is_asked(known.id, link.peer)
+                    self.wants.arrived(known.id, _held(known))
+                    if was_asked:
+                        self.wants.doubt(known.id, link.peer)
+                    elif message.end <= known.size:
+                        return self.sharing.report_duplicate_push(link, known) + self.ask(now)
+            case Gap(size):
+                self.wants.note(message.log, link.peer, size)
+            case Full(why):
+                self.wants.skip(message.log)
+                return [EntryNotKept(link.peer, why), *self.ask(now)]
+            case NotAdmitted(name):
+                return self._not_admitted(link, message, name) + self.ask(now)
+            case Diverges(log):
+                self.wants.failed(log.id, link.peer)
+                probe = self.search.begin(
+                    link.peer, log, size=log.size, accuses=True, now_s=now.mono_s
+                )
+                return [] if probe is None else [link.send_effect(probe)]
+            case ProtocolViolation(why):
+                return [Misbehaved(link.peer, why)]
+            case _:
+                assert_never(outcome)
+        return self.ask(now)
+
+    def _not_admitted(
+        self, link: JournalLink, message: messages.Entries, name: LogName
+    ) -> list[Effect]:
+        self.wants.failed(message.log, link.peer)
+        key = (name.journal, name.author)
+        if name.journal not in link.shared:
+            return []
+        if message.attestation is None and remember(link.asked, key):
+            # A node that we trust may vouch for this key. Ask even if we have an attestation,
+            # because the node that signed it may have lost our trust.
+            log = self.store.log(message.log)
+            start = 0 if log is None else log.size
+            return [link.send_effect(messages.Want(message.log, start, needs_attestation=True))]
+        if not remember(link.refusals_sent, key):
+            return []
+        return [self.sharing.refusal(link, name)]
+
+    def _stored(
+        self,
+        link: JournalLink,
+        message: messages.Entries,
+        stored: Stored,
+        now: Moment,
+        *,
+        is_new: bool,
+    ) -> list[Effect]:
+        log = stored.log
+        effects: list[Effect] = [EntriesAppended(log.name.journal)] if stored.times else []
+        if stored.proof is not None:
+            return effects + self.sharing.fork_found(log, stored.proof.raw, is_new=is_new)
+        if message.peaks is not None:
+            return effects  # do not push across a gap; peers will request what they need
+        is_complete = not self.wants.expects_more(log.id)
+        return effects + self.sharing.spread(
+            log, message, now.mono_s, but=link.peer, is_complete=is_complete
+        )
+
+    def is_closed_to(self, link: JournalLink, log: Log) -> bool:
+        """Return whether the peer on `link` is barred from extending a former fleet member's log.
+
+        Return False if `log` was not written by a former fleet member or one of its agents.
+        """
+        admission = self.sharing.admission
+        name = log.name
+        is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
+        return not is_taken and admission.passes_on(name.journal, name.author)
+
+    # --- holes --------------------------------------------------------------------------------
+
+    def ask_for_holes(self, link: JournalLink) -> list[Effect]:
+        """Ask the peer on `link` for the next ranges of entries that are missing from our logs.
+
+        Each gap is requested once per link. If the peer has filled any, the rest are requested once
+        more, because a busy link drops responses.
+        """
+        if not link.shared or not link.may_look(HOLES_ASKED_MAX):
+            return []
+        if link.filling_at is not None and self.wants.is_in_transit(link.peer, link.filling_at):
+            return []  # the rest of that gap has a new ID, and would be requested twice
+        if link.has_filled and not self.store.holes.to_fill(link.asked_holes, 1):
+            link.has_filled = False
+            link.asked_holes = 0
+        return self._next_holes(link, HOLES_ASKED_MAX)
+
+    def _next_holes(self, link: JournalLink, count: int) -> list[Effect]:
+        effects: list[Effect] = []
+        holes = self.store.holes.to_fill(link.asked_holes, count)
+        # Also pass the gaps that retention has made, of which there can be one in every log.
+        link.asked_holes = holes[-1][0] if len(holes) == count else self.store.holes.last_id()
+        for _, key, start in holes:
+            log = self.store.log(key)
+            if log is not None and self.sharing.is_shared(link, log.name):
+                want = messages.Want(key, start, fills_hole=link.reads_ranges)
+                effects.append(link.send_effect(want))
+        return effects
+
+    def fill_hole(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
+        """Store any entries in `message` that fill a gap, and request the next ones."""
+        log = self.store.shared_log(message.log, link.shared)
+        if log is None or max(message.start, log.removed) >= log.whole_from:
+            return []
+        if log.frozen_at is not None or not self.sharing.is_shared(link, log.name):
+            return []
+        if self.is_closed_to(link, log):
+            return []
+        match self.receiver.fill(message, log):
+            case Stored(filled):
+                effects: list[Effect] = [EntriesAppended(log.name.journal)]
+                if message.end < filled.whole_from:
+                    effects.append(link.send_effect(messages.Want(log.id, message.end)))
+                    link.filling_at = now.mono_s
+                else:
+                    link.filling_at = None
+                    effects += self._next_holes(link, 1)
+                link.has_filled = True
+                return effects
+            case Full(why):
+                return [EntryNotKept(link.peer, why)]
+            case None:
+                return []
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def _ask_ahead(self, link: JournalLink, log: Log, count: int, now: Moment) -> list[Effect]:
+        """Pipeline requests for a log's next batches, after receiving `count` new entries."""
+        requests, until = self.wants.ahead(log.id, link.peer, _held(log), count, now.mono_s)
+        if not requests:
+            return []
+        return [link.send_effect(messages.Want(log.id, log.size, until=until))] * requests
+
+    def ask(self, now: Moment) -> list[Effect]:
+        """Return the requests for entries and for ranges of logs that can be sent now."""
+        effects: list[Effect] = []
+        links = self.sharing.links
+        for peer, log_id in self.wants.asks(now.mono_s, lambda peer, _: peer in links):
+            log = self.store.shared_log(log_id, links[peer].shared)
+            start = 0 if log is None else log.size
+            want = messages.Want(log_id, start, needs_attestation=log is None)
+            effects.append(links[peer].send_effect(want))
+        return effects + self.ranges.requests(self.wants.held_by, now)
+
+
+def _held(log: Log) -> int:
+    """Return the size of `log` to compare with a peer's, when deciding whether to request more.
+
+    This is normally the number of entries. If the author signed two conflicting histories and all
+    entries before the conflict are stored, it is SIZE_MAX, so that no more are requested. The
+    minimum is 1: an empty log is requested as if it had one entry, and storing a proof of such a
+    conflict must satisfy that request.
+    """
+    is_whole = log.frozen_at is not None and log.size >= log.frozen_at
+    return SIZE_MAX if is_whole else max(log.size, 1)
