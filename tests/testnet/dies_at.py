@@ -27,7 +27,7 @@ from sandbox.agents.databases import Databases
 from sandbox.kernel import libc
 from sync.engine import SyncEngine
 from sync.storage.database import Database
-from tests.forks import load_node
+from tests.preloaded import load_node
 
 
 class KillSchedule:
