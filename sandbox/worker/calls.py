@@ -4,14 +4,7 @@ import json
 from dataclasses import replace
 
 from sandbox.errors import Fault, FaultCode, ProtocolBroken
-from sandbox.hostcall import (
-    FUNCTIONS,
-    STARTABLE,
-    STARTED_MAX,
-    Answer,
-    Call,
-    arguments_bytes_max,
-)
+from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Answer, Call, arguments_bytes_max
 from sandbox.worker.channel import Channel
 
 Argument = str | int
@@ -19,7 +12,15 @@ _U32_MAX = (1 << 32) - 1
 
 
 def is_import_note(function: str, arguments: tuple[Argument, ...]) -> bool:
-    """Return whether the call is the Python runtime announcing which module it is importing."""
+    """Return whether the call is the Python runtime announcing which module it is importing.
+
+    The guest's `akshi_imports.py` sends these notes, so that the worker can name a module that
+    makes a host call during its import. Wrapping the loader would add a frame to the traceback of
+    every failed import. Instead, the guest observes the private `ModuleSpec._initializing`, which
+    importlib sets before a module's code runs and clears afterward. Observing it takes a property,
+    and so a subclass. The prebuilt runtime's finder creates the specs, so the guest swaps their
+    `__class__`. That runtime pins CPython, so the attribute can only change when it is rebuilt.
+    """
     return function == "task.log" and arguments[0] == "akshi:import"
 
 
