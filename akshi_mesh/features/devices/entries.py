@@ -2,6 +2,19 @@
 
 An entry is written once, when its device joins. Whatever the owner then changes with `trust`,
 even while the node is stopped, takes precedence. Spec: docs/spec/devices.md §5.
+
+    State           Meaning                                             Trust entry
+    member          The group lists it.                                 Has its role's permissions
+      restricted    The owner has reduced its permissions here.         As the owner set it
+      limited       Its sponsor is restricted or limited.               Follows the sponsor's
+      blocked       This node does not trust it.                        None that is valid
+    former          It was a member until `ended_ms`.                   Deleted
+      departed      It left by itself, and can be added again.
+      dropped       A new roster omits it. It can be added again.
+      removed       A roster bans its key: it is lost, or else retired.
+
+In addition, a key is *held* if no admission may give it more trust until the owner accepts it.
+`GroupState.held` stores such keys, and `_held_by_descent` finds those held because of a sponsor.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -50,8 +63,8 @@ class GroupEntries:
     def __post_init__(self) -> None:
         self.limits = SharedLimits(self.state, self.trust, self.me)
         self.names = LocalNames(self.state, self.trust, self.me, self.reserved_names)
-        self._evicted: set[bytes] = set()
-        self._reported = self.state.removed
+        self._applied_removals: set[bytes] = set()
+        self._reported_removals = self.state.removed
 
     def apply(self, *, is_joining: bool = False) -> None:
         """Make the trust store match the device group's membership, and save the group.
@@ -66,9 +79,9 @@ class GroupEntries:
         if members:
             self._follow_budget()
         self.limits.follow()
-        withheld = set() if is_joining else self._withheld()
+        held = set() if is_joining else self._held_by_descent()
         for key, device in members.items():
-            if key != self.me and key not in withheld:
+            if key != self.me and key not in held:
                 with suppress(IdentityError):  # such as a revoked key; it is listed as blocked
                     self._admit(device, is_joining=is_joining)
         self.names.apply_renames()
@@ -172,7 +185,7 @@ class GroupEntries:
             if known.role is DeviceRole.FULL and not self.trust.is_trusted(key)
         }
 
-    def _withheld(self) -> set[bytes]:
+    def _held_by_descent(self) -> set[bytes]:
         """Return the keys of devices that must not be trusted because of who added them.
 
         They were added by a device whose trust the owner has reduced or removed on this node. That
@@ -183,9 +196,9 @@ class GroupEntries:
         own = {self.me, *filter(self.trust.is_own_device, self.state.known)}
         sponsors = self.state.admitted_keys()
         revoked = filter(self.trust.store.is_revoked, sponsors)
-        restricted = sponsors.intersection(self.state.known).union(revoked, self.state.held) - own
-        restricted.add(self.state.group.id)  # stands for the sponsors that have left
-        return self.state.group.descendants(restricted, sparing=own)
+        not_own = sponsors.intersection(self.state.known).union(revoked, self.state.held) - own
+        not_own.add(self.state.group.id)  # stands for the departed sponsors
+        return self.state.group.descendants(not_own, sparing=own)
 
     def _hold_if_restricted(self, known: KnownDevice) -> None:
         """Keep a device from shedding a block or a restriction by being admitted again."""
@@ -196,7 +209,7 @@ class GroupEntries:
     def _delete_former(self, members: Collection[bytes]) -> None:
         known = self.state.known
         admitted = self.state.admitted_keys()
-        left_out = set(self.state.removed - self._reported)
+        removed_or_dropped = set(self.state.removed - self._reported_removals)
         for key, device in list(known.items()):
             if not device.ended_ms and key not in members:
                 entry = self.trust.store.get(key)
@@ -208,13 +221,13 @@ class GroupEntries:
                 known[key] = replace(device, name=name, ended_ms=now_ms, is_dropped=is_dropped)
                 log.warning("device.removed", did=str(Did(key)), name=name)
                 if self.state.group and key not in admitted:
-                    left_out.add(key)
+                    removed_or_dropped.add(key)
         # A removed key may have an entry or a grant that does not come from the group.
-        for key in self.state.removed - self._evicted:
+        for key in self.state.removed - self._applied_removals:
             self._distrust(key)
-        self._evicted = set(self.state.removed)
-        self._reported = self.state.removed
-        for key in left_out.intersection(known):
+        self._applied_removals = set(self.state.removed)
+        self._reported_removals = self.state.removed
+        for key in removed_or_dropped.intersection(known):
             is_retired = self.state.group is not None and self.state.group.is_retired(key)
             self.on_removed(RemovedDevice(key, known[key].name, is_lost=not is_retired))
         self.state.held -= self.state.removed
