@@ -57,7 +57,7 @@ class JournalStore:
         self._uncommitted: set[bytes] = set()  # logs already reported that a rollback may revert
         self._commits = 0  # the database's commit count when they were returned
         self.holes = HoleTable(database)
-        self.entries = EntryTable(database, self.holes.of)
+        self.entries = EntryTable(database, self.holes)
         self.forks = ForkTable(database)
         self.authors = AuthorTable(database, self.changed)
         self.pending = PendingEntries(database)
