@@ -14,20 +14,12 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
-from sandbox.assistant.calls.base import AssistantPort
-from sandbox.assistant.calls.delegation import DelegationPort
-from sandbox.assistant.calls.notes import NotePort
-from sandbox.assistant.calls.offers import OfferPort
-from sandbox.assistant.calls.recall import RecallPort
-from sandbox.assistant.calls.schedule_changes import ScheduleChangePort
-from sandbox.assistant.calls.schedules import SchedulePort
-from sandbox.assistant.calls.skills import SkillPort
 from sandbox.audit import AuditRecord
-from sandbox.capabilities.a2a import TaskPort
+from sandbox.capabilities.a2a import DelegationPort, TaskPort
 from sandbox.capabilities.blobs import BlobPort
 from sandbox.capabilities.confirmations import ConfirmationPort
 from sandbox.capabilities.conversation import ConversationPort
@@ -39,6 +31,7 @@ from sandbox.capabilities.labels import LabelPort
 from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.reader import ReaderPort
+from sandbox.capabilities.reserved_urls import CORE_ROUTES, Routes
 from sandbox.capabilities.spend import SpendPort
 from sandbox.capabilities.steps import StepPort
 from sandbox.errors import Fault
@@ -51,6 +44,13 @@ from sandbox.rules.permissions import Permissions
 from sandbox.rules.secrets import Injection, Redactor
 
 if TYPE_CHECKING:
+    from sandbox.assistant.calls.base import AssistantPort
+    from sandbox.assistant.calls.notes import NotePort
+    from sandbox.assistant.calls.offers import OfferPort
+    from sandbox.assistant.calls.recall import RecallPort
+    from sandbox.assistant.calls.schedule_changes import ScheduleChangePort
+    from sandbox.assistant.calls.schedules import SchedulePort
+    from sandbox.assistant.calls.skills import SkillPort
     from sandbox.pacing.drain import OpenActs
 
 
@@ -149,6 +149,20 @@ class EndedTask:
 
     id: str
     task_json: str
+
+
+class RunTerms(NamedTuple):
+    """What applies to a task because a schedule started it.
+
+    Attributes:
+        timezone: The schedule's time zone, or "" if it has none.
+        wait_until_ms: Until when a prompt waits for a model that is unreachable.
+        typed_urls: The URLs that the owner typed when they asked for the schedule.
+    """
+
+    timezone: str
+    wait_until_ms: int
+    typed_urls: str = ""
 
 
 class CallMemory(Protocol):
@@ -423,14 +437,16 @@ class Ports:
     workspaces: WorkspacePort | None = None
     steps: StepPort | None = None
     confirmations: ConfirmationPort | None = field(default=None, kw_only=True)
-    assistant: AssistantPort | None = field(default=None, kw_only=True)
-    recall: RecallPort | None = field(default=None, kw_only=True)
-    notes: NotePort | None = field(default=None, kw_only=True)
-    offers: OfferPort | None = field(default=None, kw_only=True)
-    skills: SkillPort | None = field(default=None, kw_only=True)
-    schedules: SchedulePort | None = field(default=None, kw_only=True)
-    schedule_changes: ScheduleChangePort | None = field(default=None, kw_only=True)
+    assistant: "AssistantPort | None" = field(default=None, kw_only=True)
+    recall: "RecallPort | None" = field(default=None, kw_only=True)
+    notes: "NotePort | None" = field(default=None, kw_only=True)
+    offers: "OfferPort | None" = field(default=None, kw_only=True)
+    skills: "SkillPort | None" = field(default=None, kw_only=True)
+    schedules: "SchedulePort | None" = field(default=None, kw_only=True)
+    schedule_changes: "ScheduleChangePort | None" = field(default=None, kw_only=True)
     delegations: DelegationPort | None = field(default=None, kw_only=True)
     devices: DevicePort | None = field(default=None, kw_only=True)
+    run_terms: Callable[[bytes], RunTerms | None] | None = field(default=None, kw_only=True)
+    routes: Routes = field(default=CORE_ROUTES, kw_only=True)
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

@@ -1,4 +1,4 @@
-"""Serve the assistant's host calls for skills and reminders."""
+"""Route the assistant's host calls, and serve those for skills and reminders."""
 
 from akshi_mesh.assistant.reminders.changes import ScheduleChanges
 from akshi_mesh.assistant.reminders.port import AgentSchedules
@@ -6,6 +6,7 @@ from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
 from akshi_mesh.assistant.skills.store import SkillStore
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.schedule.service import ScheduleService
+from sandbox.assistant.calls.routes import ROUTES
 from sandbox.rules.time_zone import LOCAL
 
 
@@ -26,6 +27,7 @@ def fill_ports(node: NodeContext, service: ScheduleService) -> None:
         will_tell_owner=node.hooks.will_tell_owner,
         zone_of=lambda name: (spec.timezone if (spec := labels.spec_of(name)) else "") or LOCAL,
     )
+    node.ports.routes = ROUTES
     node.ports.schedules = agent_schedules
     node.ports.schedule_changes = ScheduleChanges(agent_schedules, service.editor.set_zone)
     node.ports.skills = SkillStore(node.home)

@@ -303,13 +303,14 @@ class Attempt:
     async def _read(self, call: Call) -> Request:
         share = self.agent_context.share
         with share:
-            function = function_of(call)
+            function = function_of(call, self._ports.routes)
             is_held = function is not None and holds(self.context.agent, function)
+            read = partial(read_request, call, is_held=is_held, routes=self._ports.routes)
             # Parse small calls on the event loop. Every value takes at least one byte, so a short
             # prompt cannot contain more values than other calls may.
             if call.size <= (VALUES_MAX if is_long(call.function) else _INLINE_BYTES_MAX):
-                return read_request(call, is_held=is_held)
-        return await in_thread(partial(read_request, call, is_held=is_held), share.charge)
+                return read()
+        return await in_thread(read, share.charge)
 
     def trace(self, end: tuple[str, str]) -> bytes | None:
         """Serialize the recording of this attempt's host calls and of its outcome, `end`.

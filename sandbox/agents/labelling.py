@@ -15,11 +15,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.assistant.calls.schedules import SchedulePort
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelPort, LabelStep, TaskLabel
 from sandbox.errors import PortRefused
-from sandbox.ports import OpenWorkspace, TaskRun
+from sandbox.ports import OpenWorkspace, RunTerms, TaskRun
 from sandbox.rules import destinations
 from sandbox.rules.labels import (
     ATTACHMENT,
@@ -48,7 +47,7 @@ _NO_RULES: Final = LabelRules()
 class LabelTracker:
     """Tracks a task attempt's label: the untrusted and private sources that it has read.
 
-    `spec` returns the agent's current configuration, and `schedules` knows the typed URLs of a
+    `spec` returns the agent's current configuration, and `run_terms` gives the typed URLs of a
     scheduled run. Methods that write to storage raise PortRefused.
     """
 
@@ -57,9 +56,9 @@ class LabelTracker:
         task: TaskRun,
         port: LabelPort,
         spec: Callable[[], AgentSpec],
-        schedules: SchedulePort | None = None,
+        run_terms: Callable[[bytes], RunTerms | None] | None = None,
     ) -> None:
-        self._schedules = schedules
+        self._run_terms = run_terms
         self._task = task
         self._port = port
         self._spec = spec
@@ -85,11 +84,7 @@ class LabelTracker:
             self._provenance = stored.provenance
         self._sender = self._port.sender(self._task)
         self.grow(self._of_message(json.loads(self._task.message_json), None), "its message")
-        if (
-            self._schedules
-            and not self._sender
-            and (run := self._schedules.terms_of(self._task.id))
-        ):
+        if self._run_terms and not self._sender and (run := self._run_terms(self._task.id)):
             self._scheduled_urls = run.typed_urls
         if self._spec().world:  # its result is untrusted, whatever it goes on to read
             self.grow(Label.from_outside(THE_WEB), "its role as a web agent")

@@ -63,7 +63,8 @@ class Rerun:
                 f"call {call.number} is {call.function}, but the trace has no more calls"
             )
         recorded = self._trace.calls[call.number]
-        request = read_request(call, is_held=False)
+        routes = self.agent_context.host_context.ports.routes
+        request = read_request(call, is_held=False, routes=routes)
         if request.function.name != recorded.function:
             raise AgentFault(
                 f"call {call.number} is {call.function}, but the trace has {recorded.function}"

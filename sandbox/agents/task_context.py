@@ -37,7 +37,6 @@ from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.assistant.calls.offers import gets_offers
 from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
 from sandbox.capabilities import RISKS
 from sandbox.capabilities.base import (
@@ -46,6 +45,7 @@ from sandbox.capabilities.base import (
     Resolve,
     Rules,
 )
+from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.plain_text import truncate
@@ -365,7 +365,7 @@ class TaskContext:
     def _new_tracker(self) -> LabelTracker:
         assert self.ports.labels is not None, "a node with agents has a label store"
         return LabelTracker(
-            self.task, self.ports.labels, lambda: self.agent_context.spec, self.ports.schedules
+            self.task, self.ports.labels, lambda: self.agent_context.spec, self.ports.run_terms
         )
 
     def join_process(self, process: ProcessLabel) -> None:

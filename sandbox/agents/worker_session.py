@@ -263,7 +263,7 @@ class WorkerSession(Generic[AnswererT]):
             why = f"the agent has more than {STARTED_MAX} started calls in the background"
             raise ProtocolBroken("worker", why=why)
         self.attempt.accept(call)
-        function = function_of(call)
+        function = function_of(call, self.attempt.agent_context.host_context.ports.routes)
         is_external = function is not None and function.effect is Effect.OUTSIDE
         self._started[call.number] = started = _StartedCall(is_external)
         self.nursery.start_soon(self._answer_started, call, started)

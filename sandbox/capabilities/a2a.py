@@ -11,7 +11,7 @@ chain, which would deadlock until the task expires.
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol, Self, cast
@@ -48,8 +48,7 @@ from sandbox.rules.names import CLIENT, NAME_PATTERN
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
-    from sandbox.assistant.calls.delegation import DelegationPort
-    from sandbox.ports import EndedTask
+    from sandbox.ports import EndedTask, TaskRun
 
 
 SELF = "self"
@@ -220,7 +219,45 @@ class TaskPort(Protocol):
         """Report progress to the sender of `task_id`, in the open transaction."""
 
 
-def delegations_of(context: CallContext) -> "DelegationPort":
+class DelegationPort(Protocol):
+    """Tracks subtasks sent with `continue`. `number` is the index of a host call within its task.
+
+    The node chooses the context ID, so an agent cannot reach a conversation other than its own.
+    """
+
+    def send(
+        self,
+        task: "TaskRun",
+        number: int,
+        *,
+        target: str,
+        parts_json: str,
+        start: Callable[[str | None], str],
+    ) -> str:
+        """Send a message in the task's conversation with `target`, and return the subtask's ID.
+
+        If a subtask of an earlier turn waits for a reply, the message is that reply. Otherwise,
+        `start` is called with the context ID to create a subtask. This writes in the open
+        transaction.
+        """
+
+    def conversation_of(self, subtask: str) -> Mapping[str, str] | None:
+        """Return the `target` and `context_id` by which the owner reaches a subtask's conversation.
+
+        Return None if the owner cannot reach it.
+        """
+
+    def ask_sender(self, task: "TaskRun", number: int, subtask: str) -> None:
+        """Put a subtask's open question, if any, to the task's sender, in the open transaction."""
+
+    def is_still_asked(self, task: "TaskRun", number: int, subtask: str) -> bool:
+        """Return whether the subtask still waits for a reply to the question from `ask_sender`."""
+
+    def pass_reply(self, task: "TaskRun", number: int, subtask: str, message_json: str) -> None:
+        """Give the sender's reply to the subtask, in the open transaction. This is idempotent."""
+
+
+def delegations_of(context: CallContext) -> DelegationPort:
     """Return the node's delegation service, or raise `ActFailed` if it has none."""
     why = "this node cannot continue a subtask's conversation"
     return require_port(context.ports.delegations, why)

@@ -140,6 +140,14 @@ class LabelPort(Protocol):
         """Return a node's display name. A pool's `@tag` is returned unchanged."""
 
 
+def gets_offers(agent: AgentSpec) -> bool:
+    """Return whether an agent's tasks may get offers.
+
+    A native agent's tasks share a process, so an offer could not be confined to one of them.
+    """
+    return agent.labels is not None and agent.labels.ask_less and not agent.command
+
+
 def labels_of(context: CallContext) -> LabelPort:
     """Return the node's store of data flow labels. The agent must have labels enabled."""
     assert context.ports.labels is not None, "a node that has agents has labels"

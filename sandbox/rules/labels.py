@@ -32,6 +32,7 @@ CONVERSATIONS: Final = "conversations"  # `_SOURCE` omits it, so nobody can vouc
 HISTORY: Final = "history"
 LOCATION: Final = "location"
 MEMORY: Final = "memory"
+SCHEDULES: Final = "schedules"
 THE_WEB: Final = "the web"  # where a question to a web agent goes
 # A transcript of the owner's speech. It may be misheard, so it must not become a trusted fact
 # without approval. For every other call, it is the owner's request.

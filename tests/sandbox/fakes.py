@@ -13,6 +13,7 @@ from identity.keys import SigningKey
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.task_context import HostContext
+from sandbox.assistant.calls.routes import ROUTES
 from sandbox.audit import AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.formats import json_cbor
@@ -36,7 +37,7 @@ def arrived(text: str) -> Any:
 
 def asked(number: int, name: str, arguments: Sequence[str | int]) -> Request:
     """Return the request that a guest makes with these arguments."""
-    return read_request(Call.of_guest(number, name, tuple(arguments)))
+    return read_request(Call.of_guest(number, name, tuple(arguments)), routes=ROUTES)
 
 
 @dataclass
@@ -209,7 +210,14 @@ class FakeNode:
     ) -> HostContext:
         return HostContext(
             Ports(
-                memory=self, tasks=self, journals=self, audit=self, log=self, modules=self, **more
+                memory=self,
+                tasks=self,
+                journals=self,
+                audit=self,
+                log=self,
+                modules=self,
+                routes=ROUTES,
+                **more,
             ),
             me=ME,
             resolve=self.trusted.get,

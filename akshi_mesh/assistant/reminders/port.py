@@ -21,7 +21,7 @@ from akshi_mesh.features.schedule.times import EndingRule, Interval
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from identity.trust import Scope
-from sandbox.assistant.calls.schedules import RunTerms, ScheduleRequest
+from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import NOUNS, describe_rule
@@ -74,14 +74,10 @@ class AgentSchedules:
     )
 
     @refuse_without_storage()
-    def terms_of(self, task_id: bytes) -> RunTerms | None:
-        return self.stored.runs.terms_of(task_id)
-
-    @refuse_without_storage()
     def check(self, task: TaskRun, request: ScheduleRequest | None = None) -> None:
         if not self.permissions.is_owner(task):
             raise ActFailed(FaultCode.NOT_ALLOWED, "only this node's owner may use schedules")
-        if self.terms_of(task.id) is not None:
+        if self.stored.runs.terms_of(task.id) is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, "a scheduled run may not use schedules")
         if request is not None:
             self._plan(task, request)

@@ -5,10 +5,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from akshi_mesh.features.approvals.choices import joined
-from sandbox.assistant.calls.schedules import PLACE as SCHEDULES
 from sandbox.formats.plain_text import truncate
 from sandbox.rules.approvals import Approval, ApprovalState
-from sandbox.rules.labels import MEMORY, SPEECH, THE_WEB
+from sandbox.rules.labels import MEMORY, SCHEDULES, SPEECH, THE_WEB
 from sandbox.rules.objections import Objection
 
 NAMED_MAX: Final = 4  # sources listed in a sentence; the task's page shows all

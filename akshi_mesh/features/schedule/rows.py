@@ -14,9 +14,8 @@ from akshi_mesh.features.schedule.clock import DuePlan
 from akshi_mesh.features.schedule.moments import Once, describe_moment
 from akshi_mesh.features.schedule.times import EndingRule, EndlessRule, parse_repeating
 from identity.trust import Scope
-from sandbox.assistant.calls.schedules import Kind
 from sandbox.errors import MalformedInput
-from sandbox.formats.schedule_words import describe_rule
+from sandbox.formats.schedule_words import Kind, describe_rule
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.time_zone import LOCAL, zone_named
 from sync.storage.database import Database

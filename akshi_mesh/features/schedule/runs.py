@@ -20,9 +20,9 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.context.posts import NewPost, Posts, Reason
 from akshi_mesh.features.schedule.config import agent_of
 from identity.trust import Scope
-from sandbox.assistant.calls.schedules import RunTerms
 from sandbox.capabilities.labels import LabelPort, LabelStep, TaskLabel
 from sandbox.formats.plain_text import replace_unprintable, truncate
+from sandbox.ports import RunTerms
 from sandbox.rules.labels import CLEAN, HISTORY, Label
 from sandbox.rules.origins import UNTYPED
 from sync.clock import DAY_MS, Moment

@@ -377,6 +377,7 @@ def build(node: NodeContext) -> ScheduleService:
     node.hooks.describe_scheduled_run.fill(service.describe_run)
     node.hooks.schedule_creator.fill(runs.creator_of)
     node.warnings.append(service.warnings)
+    node.ports.run_terms = service.stored.runs.terms_of
     node.runs.append(service.run)
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
     return service

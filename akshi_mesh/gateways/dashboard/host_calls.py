@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from akshi_mesh.features.audit.operations import AuditLine
+from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.base import Effect
 from sandbox.capabilities.mcp import ALL_SERVERS, ShowTools
-from sandbox.capabilities.reserved_urls import GUARDED_FUNCTIONS
 
 CAPABILITY_NAMES: Final[dict[str, str]] = {
     name: declared.title for name, declared in DECLARATIONS.items()

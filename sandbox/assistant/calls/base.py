@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from sandbox.capabilities.base import CallContext, CallWithoutTarget, require_port
 from sandbox.capabilities.http_fetch import read_fetch
+from sandbox.capabilities.reserved_urls import ASSISTANT
 from sandbox.errors import MalformedInput
 
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
 
-ORIGIN: Final = b"http://assistant.akshi.internal/"
 TURN_BYTES_MAX: Final = 64 << 10  # one task's tool calls and results; about 16,000 tokens
 
 
@@ -89,7 +89,7 @@ def assistant_of(context: CallContext) -> AssistantPort:
 def json_response(value: object) -> str:
     """Return an `http-fetch.fetch` result whose body is `value` as JSON."""
     body = json.dumps(value, ensure_ascii=False)
-    response = {"status": 200, "headers": {}, "url": ORIGIN.decode(), "body": body}
+    response = {"status": 200, "headers": {}, "url": ASSISTANT.decode(), "body": body}
     return json.dumps(response, ensure_ascii=False)
 
 

@@ -57,6 +57,5 @@ class ReadMessageTimes(AssistantCall):
 
 def _zone_of(context: CallContext) -> str:
     """Return the time zone of the schedule that started the task, or else the agent's."""
-    schedules = context.ports.schedules
-    terms = schedules.terms_of(context.task.id) if schedules else None
+    terms = context.ports.run_terms(context.task.id) if context.ports.run_terms else None
     return (terms.timezone if terms else "") or context.agent.timezone

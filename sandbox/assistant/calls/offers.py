@@ -29,6 +29,7 @@ from sandbox.capabilities.base import (
 from sandbox.capabilities.http_fetch import Fetch, FetchRequest, read_fetch
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.inference.prompt import Prompt
+from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.rules.endpoint import Url
@@ -87,14 +88,6 @@ class OfferPort(Protocol):
 
     def is_used_by(self, task_id: bytes, offer: OfferedCall, number: int) -> bool:
         """Return whether the call `number` has used `offer`."""
-
-
-def gets_offers(agent: AgentSpec) -> bool:
-    """Return whether an agent's tasks may get offers.
-
-    A native agent's tasks share a process, so an offer could not be confined to one of them.
-    """
-    return agent.labels is not None and agent.labels.ask_less and not agent.command
 
 
 def has_offers(context: CallContext) -> bool:

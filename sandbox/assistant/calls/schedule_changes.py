@@ -10,7 +10,6 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.base import json_response
 from sandbox.assistant.calls.schedules import (
     NAME_CHARS_MAX,
-    PLACE,
     ListSchedules,
     NamingCall,
     ScheduleCall,
@@ -30,7 +29,7 @@ from sandbox.capabilities.base import (
     require_port,
 )
 from sandbox.errors import Fault, FaultCode, PortRefused
-from sandbox.rules.labels import CLEAN, Egress, Flow, Label, Reach
+from sandbox.rules.labels import CLEAN, SCHEDULES, Egress, Flow, Label, Reach
 from sandbox.rules.time_zone import zone_of_place
 
 if TYPE_CHECKING:
@@ -176,7 +175,7 @@ class CancelMatch(ScheduleCall):
         is_harmless = found.is_snooze or not found.target
         if not is_harmless and undoable.applies(agent.labels, is_attended=context.task.is_attended):
             is_harmless = self._changes(context.ports).can_undo(context.task, self.words, self.when)
-        return Flow(source) if is_harmless else Flow(source, exit=Egress(Reach.CHANGES, PLACE))
+        return Flow(source) if is_harmless else Flow(source, exit=Egress(Reach.CHANGES, SCHEDULES))
 
     async def perform(self, context: CallContext, target: str) -> str:
         report = self._changes(context.ports).change(
@@ -245,7 +244,7 @@ class SetTimeZone(NamingCall):
         return cls(zone_of_place(place), _is_conversational(request))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        return Flow(exit=Egress(Reach.CHANGES, PLACE))
+        return Flow(exit=Egress(Reach.CHANGES, SCHEDULES))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         port = _port(context.ports, is_conversational=self.is_conversational)

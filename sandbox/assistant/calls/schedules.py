@@ -5,7 +5,7 @@ if it may ask a model and has a `timezone`. See docs/spec/schedules.md.
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Final, Literal, NamedTuple, Protocol, Self, cast
+from typing import TYPE_CHECKING, ClassVar, Final, Protocol, Self, cast
 
 from identity import strict_json
 from identity.errors import Malformed
@@ -26,32 +26,17 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import Fault, FaultCode, MalformedInput, PortRefused
+from sandbox.formats.schedule_words import Kind
 from sandbox.rules.destinations import urls_in
-from sandbox.rules.labels import Egress, Flow, Label, Reach
+from sandbox.rules.labels import SCHEDULES, Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, TaskRun
 
-Kind = Literal["remind", "run", "watch"]
-PLACE: Final = "schedules"
 TEXT_CHARS_MAX: Final = 2_000  # short enough to read in an approval request
 NAME_CHARS_MAX: Final = 200  # for a time, a time zone or an ID
 BODY_BYTES_MAX: Final = 32 << 10  # the longest text, with every character escaped
-
-
-class RunTerms(NamedTuple):
-    """What applies to a task because a schedule started it.
-
-    Attributes:
-        timezone: The schedule's time zone, or "" if it has none.
-        wait_until_ms: Until when a prompt waits for a model that is unreachable.
-        typed_urls: The URLs that the owner typed when they asked for the schedule.
-    """
-
-    timezone: str
-    wait_until_ms: int
-    typed_urls: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +60,6 @@ class ScheduleRequest:
 
 class SchedulePort(Protocol):
     """Stores agents' schedules. Writes use the open transaction. Methods raise ActFailed."""
-
-    def terms_of(self, task_id: bytes) -> RunTerms | None:
-        """Return the terms of a scheduled run, or None for any other task."""
 
     def check(self, task: "TaskRun", request: ScheduleRequest | None = None) -> None:
         """Raise if the task may not use schedules, or if `request` cannot be granted."""
@@ -243,7 +225,7 @@ class AddRun(_AddSchedule):
         return ""
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
-        return Flow(exit=Egress(Reach.SENDS, PLACE))  # so that the request names what was read
+        return Flow(exit=Egress(Reach.SENDS, SCHEDULES))  # so that the request names what was read
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,7 +277,7 @@ class CancelSchedule(NamingCall):
         may_skip = undoable.applies(agent.labels, is_attended=context.task.is_attended)
         if may_skip and _port(context.ports).can_undo_cancel(context.task, self.text):
             return Flow()
-        return Flow(exit=Egress(Reach.CHANGES, PLACE))
+        return Flow(exit=Egress(Reach.CHANGES, SCHEDULES))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return json_response(_port(context.ports).cancel(context.task, self.text))

@@ -15,12 +15,12 @@ _BUSY_STATUSES: Final = frozenset({429, 500, 502, 503, 504, 529})
 
 def pause_s(context: CallContext, failure: ActFailed, failures: int) -> float | None:
     """Return how long to wait before a prompt is sent again, or None if it should fail now."""
-    if failure.code is not FaultCode.UNAVAILABLE or context.ports.schedules is None:
+    if failure.code is not FaultCode.UNAVAILABLE or context.ports.run_terms is None:
         return None
     if isinstance(failure, ModelRefused):
         facts = failure.provider
         if facts.status not in _BUSY_STATUSES or facts.code == "insufficient_quota":
             return None
-    terms = context.ports.schedules.terms_of(context.task.id)
+    terms = context.ports.run_terms(context.task.id)
     left_s = 0.0 if terms is None else (terms.wait_until_ms - context.wall_ms()) / 1_000
     return min(RETRY.pause_s(failures), left_s) if left_s > 0 else None

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from identity.trust import Capability
+from sandbox.assistant.calls.routes import ROUTES
 from sandbox.capabilities import FUNCTIONS, a2a, mcp, reader
 from sandbox.capabilities.base import Allow, Deny, Effect, HostCall, no_flow
-from sandbox.capabilities.reserved_urls import ROUTES
 from sandbox.capabilities.steps import RecordStep
 from sandbox.errors import PortRefused
 from sandbox.rules.approvals import ApprovalRule
@@ -42,7 +42,7 @@ def flow(name, *arguments, **facts):
     [
         *FUNCTIONS.values(),
         a2a.ReplyToTask,
-        *ROUTES.values(),
+        *ROUTES.functions.values(),
         RecordStep,
     ],
 )

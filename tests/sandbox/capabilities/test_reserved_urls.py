@@ -9,9 +9,9 @@ import pytest
 from identity import cbor
 from sandbox import capabilities
 from sandbox.assistant.calls.history import SaveNotes
+from sandbox.assistant.calls.routes import ROUTES
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.base import Deny, Unreadable
-from sandbox.capabilities.reserved_urls import ROUTES, function_at
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Audit, Recall, Remember, decide, keep, whole
 from sandbox.ports import RememberedAnswer
@@ -36,7 +36,7 @@ READING_PATHS = (
 
 
 def test_every_reserved_url_is_documented_under_its_host():
-    urls = {url.decode() for url in ROUTES}
+    urls = {url.decode() for url in ROUTES.functions}
     assert "http://assistant.akshi.internal/remember" in urls
     sections = dict(re.findall(r"// (http://\S+/) .*\n((?://  .*\n)+)", WIT))
     for url in urls:
@@ -55,7 +55,9 @@ def fetch(url, **request):
 @pytest.mark.parametrize("method", [{}, *({"method": name} for name in ("GET", "HEAD", "OPTIONS"))])
 @pytest.mark.parametrize("suffix", ["", "?a=1", "/0", "9/0", "0"])
 def test_url_alone_cannot_change_anything(method, suffix):
-    for url in {url.decode() for url in ROUTES} - {ASSISTANT + path for path in READING_PATHS}:
+    for url in {url.decode() for url in ROUTES.functions} - {
+        ASSISTANT + path for path in READING_PATHS
+    }:
         assert isinstance(fetch(url + suffix, **method).call, Unreadable), url
 
 
@@ -113,11 +115,11 @@ def test_other_internal_host_can_still_be_allowed():
 
 
 def test_every_routed_host_is_reserved():
-    assert {Url.parse(url.decode()).host for url in ROUTES} == RESERVED_HOSTS
+    assert {Url.parse(url.decode()).host for url in ROUTES.functions} == RESERVED_HOSTS
 
 
 def test_only_the_url_of_a_request_selects_a_function():
     url = ASSISTANT + "save-notes"
-    assert function_at(cbor.dumps({"url": url})) is SaveNotes
-    assert function_at(cbor.dumps({"uri": url})) is None
-    assert function_at(7) is None
+    assert ROUTES.function_at(cbor.dumps({"url": url})) is SaveNotes
+    assert ROUTES.function_at(cbor.dumps({"uri": url})) is None
+    assert ROUTES.function_at(7) is None

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
-from sandbox.assistant.calls.base import ORIGIN as ASSISTANT
+from sandbox.capabilities.reserved_urls import ASSISTANT
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight
 from sandbox.formats.a2a.card import CARD_PATHS
 from sandbox.models.openai import written_models

@@ -13,8 +13,9 @@ from typing import Any, Final
 import trio
 
 from identity.trust import Capability
-from sandbox.capabilities import FUNCTIONS, reserved_urls
+from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.base import Parameter
+from sandbox.capabilities.reserved_urls import ASSISTANT, CORE_ROUTES, url_starts_with
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json, json_cbor, long_json
 from sandbox.formats.mcp import (
@@ -198,6 +199,7 @@ def _arguments(tool: str, given: Json) -> list[Argument]:
         for name, kind in zip(example, TOOLS[tool].parameters, strict=True)
     ]
     # A model writes these arguments, and the calls behind reserved URLs need no grant.
-    if TOOLS[tool].name == "http-fetch.fetch" and reserved_urls.function_at(arguments[0]):
+    reserved = (*CORE_ROUTES.prefixes, ASSISTANT)
+    if TOOLS[tool].name == "http-fetch.fetch" and url_starts_with(arguments[0], reserved):
         raise MalformedInput("this URL is reserved for the node, and is not a web server's")
     return arguments

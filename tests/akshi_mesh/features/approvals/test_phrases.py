@@ -11,7 +11,7 @@ from akshi_mesh.features.approvals.lines import request_lines
 from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.phrases import KINDS
 from akshi_mesh.features.approvals.wording import describe_request
-from sandbox.capabilities.reserved_urls import GUARDED_FUNCTIONS
+from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.labels import SPEECH, THE_WEB
 from tests.akshi_mesh.gateways.dashboard.approval_requests import question

@@ -300,7 +300,7 @@ async def test_request_is_not_sent_if_price_rose_since_reservation():
             reserved=far.router.route("ann", call.prompt).ceiling,
             agent=AgentSpec("ann", ""),
             task=SimpleNamespace(agent="ann"),
-            ports=SimpleNamespace(models=far.router, conversations=None, schedules=None),
+            ports=SimpleNamespace(models=far.router, conversations=None, run_terms=None),
             paying=nullcontext,
             wait_with_clock_paused=lambda work: work,
             still_wanted=lambda: None,

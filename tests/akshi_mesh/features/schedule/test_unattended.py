@@ -30,8 +30,7 @@ def asks_in_run(node):
     port = SimpleNamespace(sender=lambda _: "", of_task=lambda _: None, follow=lambda *_: None)
     spec = SimpleNamespace(labels=LabelRules(), world=None)
     run = task(message_json=f'{{"parts": {node.texts[task_id]}}}')
-    schedules = SimpleNamespace(terms_of=lambda _id: node.runs.terms_of(task_id))
-    tracker = LabelTracker(run, port, lambda: spec, schedules)
+    tracker = LabelTracker(run, port, lambda: spec, lambda _id: node.runs.terms_of(task_id))
 
     def asks(exit, number=1):
         typed = tracker.user_text_for(exit, number)

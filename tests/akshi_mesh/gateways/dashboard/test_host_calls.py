@@ -3,9 +3,9 @@
 from typing import Any
 
 from akshi_mesh.gateways.dashboard.host_calls import DOES, host_calls
+from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.base import Effect
-from sandbox.capabilities.reserved_urls import GUARDED_FUNCTIONS
 
 
 def line(event: str, number: int, **fields: Any) -> Any:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 from identity.permissions import CapRight
 from sandbox.agent_spec import AgentSpec
-from sandbox.assistant.calls.base import ORIGIN
+from sandbox.capabilities.reserved_urls import ASSISTANT as ORIGIN
 from sandbox.gate import decide
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.rules.permissions import Permissions, refusal

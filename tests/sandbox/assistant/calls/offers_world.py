@@ -15,9 +15,9 @@ from akshi_mesh.assistant.memory.service import TABLES
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt
-from sandbox.assistant.calls.base import ORIGIN
 from sandbox.capabilities.inference.answer import AskedCall, ModelAnswer, answer_of
 from sandbox.capabilities.inference.route import Route
+from sandbox.capabilities.reserved_urls import ASSISTANT as ORIGIN
 from sandbox.errors import Fault
 from sandbox.hostcall import Call
 from sandbox.rules.approvals import ApprovalDenied

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from sandbox.assistant.calls.schedules import RunTerms
 from sandbox.capabilities.base import Allow
 from sandbox.errors import FaultCode
+from sandbox.ports import RunTerms
 from tests.sandbox.assistant.calls.calls import (
     ASSISTANT,
     context_of,
@@ -35,7 +35,7 @@ def test_date_is_refused_without_a_timezone_setting():
     [(None, "UTC"), (RunTerms("", 0), "UTC"), (RunTerms("Asia/Tokyo", 0), "Asia/Tokyo")],
 )
 async def test_scheduled_run_gets_the_date_in_the_zone_of_its_schedule(terms, zone):
-    context = context_of(schedules=Mock(terms_of=lambda _id: terms))
+    context = context_of(run_terms=lambda _id: terms)
     assert f"Today is Friday, 2027-01-15. The time zone is {zone} " in await result_of(
         DATE, context
     )

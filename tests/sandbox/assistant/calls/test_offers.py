@@ -14,9 +14,10 @@ from akshi_mesh.assistant.memory import offers as stored_offers
 from akshi_mesh.assistant.memory import port
 from identity.trust import Capability
 from sandbox.assistant.calls.clean_prompt import OwnWords, clean_prompt
-from sandbox.assistant.calls.offers import gets_offers, has_offers
+from sandbox.assistant.calls.offers import has_offers
 from sandbox.assistant.rules.offers import offers_in
 from sandbox.capabilities.base import CallPreview
+from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.rules.approvals import ApprovalRule, Approved
 from sandbox.rules.labels import CLEAN, NO_FLOW, LabelRules, OfferedCall, OfferPurpose

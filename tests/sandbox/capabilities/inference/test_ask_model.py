@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock, MagicMock, Mock, call
 import pytest
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.assistant.calls.schedules import RunTerms
 from sandbox.capabilities.confirmations import ModelTakeover
 from sandbox.capabilities.inference import model_wait
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.ask_model import AskModel, ResponseInterrupted, on_text
 from sandbox.capabilities.inference.route import Route
 from sandbox.errors import ActFailed, FaultCode, ModelRefused, ProviderRefusal
+from sandbox.ports import RunTerms
 from sandbox.rules.budget import Money
 from tests.sandbox.fakes import NOW_MS, task
 
@@ -60,7 +60,7 @@ def context_with(model, agent=PLAIN, *, waits_ms=None):
     context.wall_ms.return_value = NOW_MS
     context.ports.models = model
     terms = None if waits_ms is None else RunTerms("", NOW_MS + waits_ms)
-    context.ports.schedules.terms_of.return_value = terms
+    context.ports.run_terms.return_value = terms
     return context
 
 
@@ -216,7 +216,7 @@ def test_only_a_temporary_failure_is_retried_until_the_runs_deadline(failure, wa
 
 
 def test_node_without_schedules_does_not_retry():
-    assert model_wait.pause_s(Mock(**{"ports.schedules": None}), AWAY, 1) is None
+    assert model_wait.pause_s(Mock(**{"ports.run_terms": None}), AWAY, 1) is None
 
 
 @pytest.mark.parametrize(
