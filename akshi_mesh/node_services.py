@@ -70,6 +70,8 @@ class NodeServices(NodeContext):
     """
 
     trust: trust.TrustService
+    journal: journal.JournalService
+    task: task.TaskService
 
     def __init__(
         self,
@@ -178,7 +180,7 @@ class NodeServices(NodeContext):
         self.trust = self._services["trust"] = trust.build(
             self,
             stored,
-            withdraw=lambda key: grants.withdraw_key(key),  # noqa: PLW0108 - constructed next
+            withdraw=lambda key: grants.withdraw_key(key),  # constructed next
         )
         grants: grant.GrantService = grant.build(self, stored, effects=lambda: self.effects)
         self._services["grant"] = grants
@@ -224,7 +226,7 @@ class NodeServices(NodeContext):
         self.http = Fetcher(self.secrets)
         self.early_runs.append(self.http.run)
         permissions = WorkPermissions(self.did, self.trust, client_of=self.tasks.sent.client_of)
-        self.hooks.model_permissions.fill(permissions.for_model)
+        self.permissions = permissions
         self._agent_host = AgentHost(
             self,
             zygote,
@@ -245,7 +247,6 @@ class NodeServices(NodeContext):
         self.supervisor = self._agent_host.supervisor
         self.precompile = self._agent_host.precompile
         self._policy.task_slots = self.supervisor.task_slots
-        self.hooks.capacity_of.fill(self.supervisor.capacity)
 
     def _engine(self, observer: TaskObserver) -> SyncEngine:
         epoch = self.nonce()

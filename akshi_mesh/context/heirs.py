@@ -14,7 +14,7 @@ def heir_of(node: NodeContext, source: bytes, creator: bytes) -> bytes | None:
     one of the owner's devices.
     """
     # `former_devices` only lists devices that had full access.
-    is_retired = node.hooks.is_retired_device(creator) and creator in node.trust.former_devices()
+    is_retired = node.devices.is_retired(creator) and creator in node.trust.former_devices()
     if creator in (source, node.me) or is_retired:
         return node.me
     return creator if node.trust.is_own_device(creator) else None

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
-    from akshi_mesh.context.hooks import Encoder
+    from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home

@@ -5,7 +5,7 @@ Each feature constructs its own service, with a function in its `service.py`:
     def build(node: NodeContext) -> NotifyService: ...
 
 `build` passes to the service only what it needs, and adds it to the lists of the context. Features
-reach each other through `hooks.py`, and the protocols here and in `sandbox.ports`.
+reach each other through the protocols in `providers` and `sandbox.ports`, and listen in `hooks.py`.
 """
 
 import secrets
@@ -18,6 +18,8 @@ from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.context.providers import Providers
+from akshi_mesh.context.providers.agents import NoDocuments
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.http.fetcher import Fetcher
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -49,7 +51,7 @@ Run = Callable[..., Awaitable[object]]
 UseConfig = Callable[[Config], None]
 
 
-class NodeContext(ABC):
+class NodeContext(Providers, ABC):
     """The interface between a running node and its features.
 
     It exposes shared services, such as the database, and the lists to which features add their
@@ -97,6 +99,7 @@ class NodeContext(ABC):
         for spec in config.agents:
             self.add_agent(spec)
 
+        self.documents = NoDocuments()
         self.hooks = NodeHooks()
         self.end: Hook[[], None] = Hook()  # cancels every service; call the operation `stop` first
         # Features append to these lists. At startup, the node runs the first five in this order.

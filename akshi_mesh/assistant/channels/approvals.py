@@ -29,8 +29,8 @@ from akshi_mesh.assistant.channels.outcomes import (
 from akshi_mesh.assistant.channels.rendering import TextSpan, approval_messages
 from akshi_mesh.assistant.channels.request_text import WHY, request_spans, sources_text
 from akshi_mesh.assistant.channels.store import ChannelStore, ChatRoute
-from akshi_mesh.context.hooks import Waiting
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.owner import Waiting
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.task.operations import TaskInfo
@@ -54,7 +54,7 @@ class ChatApprovals:
         self._answerable.clear()
         self.waiting_tasks.clear()
         await self._outcomes.close_ended()
-        async with aclosing(self._node.hooks.waiting()) as changes:
+        async with aclosing(self._node.approvals.waiting()) as changes:
             async for request in changes:
                 reference = f"{request.node}/{request.id}"
                 if not request.is_open:
@@ -86,7 +86,7 @@ class ChatApprovals:
         info, *others = infos
         if others:
             return [allow_choice(f"Allow all {len(infos)}"), DENY._replace(label="Deny all")]
-        allow = allow_choice(self._node.hooks.describe_approval(_reference(info)).button)
+        allow = allow_choice(self._node.approvals.describe(_reference(info)).button)
         if not self._store.row.is_conversational:
             return [allow, DENY]
         if approvals.is_fact(info):
@@ -115,7 +115,7 @@ class ChatApprovals:
     async def _offer(self, infos: Sequence[ApprovalInfo]) -> bool:
         """Put one message for `infos` into the outbox. Return False if they do not fit."""
         limits = self._outbox.limits
-        calls = [(info, self._node.hooks.describe_approval(_reference(info))) for info in infos]
+        calls = [(info, self._node.approvals.describe(_reference(info))) for info in infos]
         spans = request_spans(calls, limits)
         cleaned = [span._replace(text=self._node.cleaned(span.text)) for span in spans]
         choices = await self._choices(infos)
@@ -155,7 +155,7 @@ class ChatApprovals:
             obstacle = "it is too long to show here"
         requests = ShownRequests.of([info])
         self._outcomes.expect(requests)
-        dashboard = self._node.hooks.dashboard_url()
+        dashboard = self._node.dashboard.url()
         where = f"{dashboard}/open/approvals/{reference}" if dashboard else ""
         self._outbox.say(
             request_key(requests.token),
@@ -211,7 +211,7 @@ class ChatApprovals:
         # After a crash, this may be the very message that answered the request.
         if not (pending := [_reference(info) for info in infos if not outcome_of(info)]):
             return " ".join((NO_LONGER_OPEN, *dict.fromkeys(map(outcome_of, infos))))
-        if word == WHY and (text := sources_text(map(self._node.hooks.describe_approval, pending))):
+        if word == WHY and (text := sources_text(map(self._node.approvals.describe, pending))):
             return text
         choices = await self._choices(infos)
         choice = next((choice for choice in choices if word in choice.words), None)

@@ -219,7 +219,7 @@ class RunningChannel:
         if failure.needs_owner and why not in self._announced:
             self._announced.add(why)
             name = self._store.name
-            self._node.hooks.announce_problem(f"channel {name}", f"channel {name}: {why}")
+            self._node.notify.announce_problem(f"channel {name}", f"channel {name}: {why}")
         if why not in self._reported_ms:
             self._reported_ms[why] = now_ms
             log.warning("channel.failed", channel=self._store.name, why=why, hint=failure.hint)

@@ -27,7 +27,7 @@ class ChannelManager:
         for row in all_channels(node.database):
             if row.owner:
                 self.start(row)
-        node.hooks.notice_sinks_changed()
+        node.notify.sinks_changed()
 
     def start(self, row: ChannelRow, pairing: ChatPairing | None = None) -> None:
         store = ChannelStore(self._node.database, row.name)
@@ -37,7 +37,7 @@ class ChannelManager:
     async def stop(self, name: str) -> None:
         if channel := self.running.pop(name, None):
             await channel.stop()
-            self._node.hooks.notice_sinks_changed()
+            self._node.notify.sinks_changed()
 
     def is_on(self) -> bool:
         return any(not channel.pairing for channel in self.running.values())

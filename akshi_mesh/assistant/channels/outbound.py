@@ -178,7 +178,7 @@ class PostCollector:
 
     async def collect(self) -> None:
         """Wait for new posts, and put them into the outbox."""
-        for post in await self._node.hooks.posts().wait_after(self._store.row.post_number):
+        for post in await self._node.posts.wait_after(self._store.row.post_number):
             await self._outbox.wait_for_room()
             await self._add(post)
 

@@ -165,7 +165,7 @@ class ChatOutbox:
 
         So that message continues the post's conversation, or quotes the post if it is detached.
         """
-        posts = self._node.hooks.posts()
+        posts = self._node.posts
         posts.mark_read([post_id])
         if is_detached:
             return

@@ -122,7 +122,7 @@ class ChatOutcomes:
                 info = await self._node.call(approvals.show, reference)
                 if not (outcome := outcome_of(info)):
                     return
-                request = self._node.hooks.describe_approval(reference)
+                request = self._node.approvals.describe(reference)
                 if allowed_text and _state_of(info) in _ALLOWED:
                     outcome = allowed_text
                 spans += [TextSpan("\n\n" if spans else ""), bold(f"{outcome}\n")]

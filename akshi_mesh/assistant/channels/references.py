@@ -107,7 +107,7 @@ class ReferenceFinder:
         keys = {key.subject: key for key in post_keys}  # a long post has several messages
         references = []
         for post_id, key in list(keys.items())[-POSTS_MAX:]:
-            post = self.node.hooks.posts().get(bytes.fromhex(post_id))
+            post = self.node.posts.get(bytes.fromhex(post_id))
             if post is None or post.context_id == seen_context_id or post.at_ms < new_at_ms:
                 continue
             age_ms = event.at_ms - post.at_ms

@@ -10,7 +10,7 @@ from typing import Final
 
 from akshi_mesh.assistant.channels.messenger import MessengerLimits
 from akshi_mesh.assistant.channels.rendering import TextSpan, bold, verbatim
-from akshi_mesh.context.hooks import ApprovalText
+from akshi_mesh.context.providers.owner import ApprovalText
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.presentation.chat_text import quoted_line
 

@@ -151,11 +151,11 @@ class ChannelSetup:
                 AuditEvent.TRUST, subject=name, code="channel-paired", detail=detail
             )
             if not store.row.awaits_new_pairing:
-                store.update(post_number=self.node.hooks.posts().last_number())
+                store.update(post_number=self.node.posts.last_number())
             store.update(owner=user, owner_name=candidate.name, polled_ms=wall_ms())
             channel.outbox.say(
                 "paired", f"This chat is connected to {agent}.\n{help_for(store.row)}"
             )
         channel.pairing = None
         pairing.is_confirmed.set()
-        self.node.hooks.notice_sinks_changed()
+        self.node.notify.sinks_changed()

@@ -447,7 +447,7 @@ async def _set_up(node: NodeContext, row: ChannelRow, token: str) -> ChannelRow:
             raise BadRequest(f"the channel {other.name} already uses {bot.name}", hint=hint)
     user = OF_NODE + row.secret
     # The binding keeps the token from every agent. No request carries this header.
-    await node.hooks.secret_keeper()(
+    await node.vault.keep(
         row.secret, token, endpoint=api_url, agent=user, header="X-Bot-Token", format=PLAIN
     )
     return replace(row, api_url=api_url, account=bot.id, address=bot.name)

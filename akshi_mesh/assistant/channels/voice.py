@@ -52,7 +52,7 @@ async def with_transcript(
     if event.transcript or event.is_unheard or route is None or not route.is_waiting:
         return entry
     is_audio = [file.media_type.partition("/")[0] for file in event.files] == ["audio"]
-    if not (event.is_voice or (is_audio and node.hooks.transcriber())):
+    if not (event.is_voice or (is_audio and node.inference.transcriber())):
         return entry
     try:
         event = replace(event, transcript=await _transcribe(node, messenger, event))
@@ -74,7 +74,7 @@ async def with_transcript(
 
 async def _transcribe(node: NodeContext, messenger: Messenger, event: ChatEvent) -> str:
     """Return the words in the recording of `event`, on one line."""
-    transcribe = node.hooks.transcriber()
+    transcribe = node.inference.transcriber()
     if transcribe is None:
         raise CommandFailed("voice notes need a transcription route", hint=_HOW_TO_ADD)
     (file,) = event.files

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.assistant.chat.undoing import UndoImpossible, undo_turn
+from akshi_mesh.assistant.parts import memory_of, notes_of
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
@@ -159,7 +160,7 @@ class NodeCommands:
     # --- the model --------------------------------------------------------------------------------
 
     def _current_model(self) -> str:
-        usual = ", falling back to ".join(self.node.hooks.usual_models(self.spec.name))
+        usual = ", falling back to ".join(self.node.models.usual_names(self.spec.name))
         return self.spec.model or usual or "none"
 
     def _require_assistant(self) -> None:
@@ -174,7 +175,7 @@ class NodeCommands:
         current = f"Model: {self._current_model()}"
         if not self.is_trusted:
             return CommandReply(current)
-        usable = self.node.hooks.prompt_models()
+        usable = self.node.models.prompt_names()
         choices = [
             f"{route.name}: {self._one_line(route.model)}, {'paid' if route.price_in else 'free'}"
             + (", failing" if route.problem else "")
@@ -190,7 +191,7 @@ class NodeCommands:
         self._require_trust("switch the model")
         self._require_assistant()
         name = self.spec.name
-        usable = self.node.hooks.prompt_models()
+        usable = self.node.models.prompt_names()
         routes = await self.node.call(inference.routes)
         # A phone capitalizes words, and the list also shows the provider's name for each model.
         spellings = {route.model.lower(): route.name for route in routes if route.name in usable}
@@ -257,7 +258,8 @@ class NodeCommands:
     # --- memory -----------------------------------------------------------------------------------
 
     def _facts(self) -> list[_Fact]:
-        facts = self.node.hooks.recalled_facts(self.spec.name, self.requester)
+        store = memory_of(self.node)
+        facts = store.facts_in(self.spec.name, store.scope_of_chat(self.spec.name, self.requester))
         return [_Fact(*fact) for fact in facts]
 
     def _list_facts(self, word: str) -> CommandReply:
@@ -313,20 +315,20 @@ class NodeCommands:
         self._require_trust("undo a change")
         records_turns = self.spec.labels and self.spec.labels.ask_less
         # Until a turn is recorded, there can only be changes from before `ask_less` was set.
-        if records_turns and self.node.hooks.undoable_turns().log.has_any(self.spec.name):
+        if records_turns and notes_of(self.node).turns.log.has_any(self.spec.name):
             return await self._undo_latest_turn(None if includes_older else self._conversation())
         return await self._undo_note(includes_older=includes_older)
 
     async def _undo_note(self, *, includes_older: bool) -> CommandReply:
         try:
             # Ask before undoing an older change: the owner may have meant, say, the last reminder.
-            if not includes_older and (older := self.node.hooks.older_note_change(self.spec.name)):
+            if not includes_older and (older := notes_of(self.node).older_change(self.spec.name)):
                 return CommandReply(
                     f"Only changes to notes can be undone. The last one is {self._quoted(older)}, "
                     "from an earlier message. To take it back, send: /undo older"
                 )
             self._audit("asked to undo a change to a note")
-            outcome = await self.node.hooks.undo_note(self.spec.name)
+            outcome = await notes_of(self.node).undo(self.spec.name)
         except PortRefused as refused:
             raise BadRequest(refused.why) from refused
         if outcome is None:
@@ -347,7 +349,7 @@ class NodeCommands:
 
     async def _undo_latest_turn(self, conversation: bytes | None) -> CommandReply:
         """Undo the latest turn with changes in `conversation`, or in any if that is None."""
-        turns = self.node.hooks.undoable_turns().log
+        turns = notes_of(self.node).turns.log
         if task_id := turns.latest(self.spec.name, conversation):
             return await self._undo_turn(task_id)
         if turns.latest(self.spec.name, None):
@@ -358,7 +360,7 @@ class NodeCommands:
         return CommandReply("There is no change to undo.")
 
     async def _undo_turn(self, task_id: bytes) -> CommandReply:
-        changes = self.node.hooks.undoable_turns().log.of_task(self.spec.name, task_id)
+        changes = notes_of(self.node).turns.log.of_task(self.spec.name, task_id)
         nothing_left = CommandReply("That turn has no change left to undo.")
         if all(change.state == "undone" for change in changes):
             return nothing_left

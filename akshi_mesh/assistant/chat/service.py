@@ -170,7 +170,7 @@ class ChatService:
         node = self.node
         device = node.name_of(peer)
         # The reply is shown as the node's own words, so only the owner's devices may write it.
-        if not (node.trust.is_own_device(peer) or node.hooks.device_role(peer)):
+        if not (node.trust.is_own_device(peer) or node.devices.role_of(peer)):
             raise Denied(f"the agent is on {device}, which is not one of your devices")
         may_change = bool(request.argument) or request.name == "undo"
         try:
@@ -208,7 +208,7 @@ class ChatService:
 
     def check(self, stream: LinkStream) -> None:
         """Raise StreamRefused unless the stream's peer may use commands here."""
-        if not self.node.hooks.is_unrestricted_device(stream.peer):
+        if not self.node.devices.is_unrestricted(stream.peer):
             raise StreamRefused("only an unrestricted full device of its group may use commands")
 
     async def serve(self, stream: LinkStream) -> None:
@@ -228,6 +228,6 @@ def build(node: "NodeContext") -> ChatService:
     """Create the chat service, and accept the commands of the owner's other devices."""
     service = ChatService(node)
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)
-    node.hooks.expect_shown.fill(service.unshown.add)
+    node.hooks.on_confirmation.append(service.unshown.add)
     node.runs += (service.unshown.run, service.send_reports, partial(finish_interrupted, node))
     return service

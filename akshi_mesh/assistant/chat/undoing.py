@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from akshi_mesh.assistant.parts import notes_of, reminders_of
 from akshi_mesh.context.undoable_turns import UndoConflict
 from sandbox.errors import MalformedInput, PortRefused
 from sync.errors import StorageUnavailable
@@ -33,7 +34,7 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> list[str
         UndoImpossible: A note or schedule no longer allows it.
         PortRefused: The undo could not be finished for now, and may be tried again.
     """
-    turns = node.hooks.undoable_turns().log
+    turns = notes_of(node).turns.log
 
     def begin() -> None:
         """Revert the schedules and mark the turn. This runs once the notes have been checked."""
@@ -42,13 +43,13 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> list[str
             for change in reversed(turns.of_task(agent, task_id)):
                 if change.state == "made" and change.schedule is not None:
                     try:
-                        node.hooks.undo_schedule(change.schedule)
+                        reminders_of(node).undo.revert(change.schedule)
                     except MalformedInput as changed:
                         raise UndoConflict(changed.why) from changed
             turns.advance(task_id, "made", "undoing")
 
     try:
-        await node.hooks.undo_notes_of(task_id, begin)
+        await notes_of(node).undo_task(task_id, begin)
     except UndoConflict as conflict:
         is_begun = task_id in turns.interrupted()
         outcome = "Only some changes were undone" if is_begun else "Nothing was undone"
@@ -77,6 +78,6 @@ async def finish_interrupted(
     """
     task_status.started()
     with suppress(StorageUnavailable):
-        for task_id in node.hooks.undoable_turns().log.interrupted():
+        for task_id in notes_of(node).turns.log.interrupted():
             with suppress(UndoConflict, PortRefused):
-                await node.hooks.undo_notes_of(task_id, lambda: None)
+                await notes_of(node).undo_task(task_id, lambda: None)

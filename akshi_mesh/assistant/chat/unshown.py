@@ -100,4 +100,4 @@ class UnshownChanges:
                 label=None,  # a confirmation can show data that its task has never read
                 reason="changes",
             )
-            self.node.hooks.posts().add(post)
+            self.node.posts.add(post)

@@ -37,7 +37,7 @@ class OwnDocumentsAgents:
         if key == node.me:
             return agent in node.agents and node.agents[agent].builtin == DOCUMENTS
         is_advertised = node.mesh.support.advertises(key, _hello_name(agent))
-        return is_advertised and node.hooks.is_unrestricted_device(key)
+        return is_advertised and node.devices.is_unrestricted(key)
 
     def advertise(self) -> None:
         """Tell the owner's other devices which documents agents this node runs."""
@@ -51,7 +51,7 @@ class OwnDocumentsAgents:
         node = self.node
         with contained("documents.not_withdrawn"):
             for task in node.tasks.sent.queued_for_builtin():
-                if task.peer != node.me and not node.hooks.is_unrestricted_device(task.peer):
+                if task.peer != node.me and not node.devices.is_unrestricted(task.peer):
                     with node.mesh.transaction():
                         node.mesh.after_commit(node.mesh.tasks.cancel(task.id, now()))
 
@@ -69,11 +69,11 @@ class OwnDocumentsAgents:
         self.cancel_undelivered()
 
 
-def attach(node: NodeContext) -> None:
+def attach(node: NodeContext) -> OwnDocumentsAgents:
     """Make a running node advertise its documents agents, and recognize its devices' agents."""
     agents = OwnDocumentsAgents(node)
-    node.hooks.is_own_documents_agent.fill(agents.includes)
     node.trust.listen(lambda _before, _after: agents.follow_trust())
     node.follow(lambda _config: agents.follow_agents(), after_agents=True)
     node.agent_added.append(lambda _name: agents.follow_agents())
     node.starts.append(agents.follow_trust)
+    return agents

@@ -72,6 +72,7 @@ class ReadingService:
     held: Callable[[str], list[bytes]]  # returns the tasks of an agent that wait for `task resume`
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]  # until a task changes
     home: str
+    is_own_agent: Callable[[bytes, str], bool]  # see `DocumentsProvider`
     _readers: dict[str, _Reader] = field(default_factory=dict, init=False)
     _changed: Signal = field(default_factory=Signal, init=False)
 
@@ -203,13 +204,13 @@ def build(node: NodeContext) -> ReadingService:
     service = ReadingService(
         node.mesh,
         agents=node.agents.values,
-        model=node.hooks.vector_model,
+        model=lambda: node.models.vector_model,
         held=node.tasks.running.waiting,
         wait_changed=node.router.wait_changed,
         home=str(node.home.path.resolve()),
+        is_own_agent=own_agents.attach(node).includes,
     )
-    node.hooks.reading.fill(service.progress)
-    own_agents.attach(node)
+    node.documents = service
     notes.attach(node)
     node.runs.append(service.run)
     node.agent_added.append(service.renew)

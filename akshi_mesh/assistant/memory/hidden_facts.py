@@ -64,7 +64,7 @@ class HiddenFactsNotice:
         # A failed notice must not fail the task. Without the row, the next chat tries again.
         with suppress(PortRefused, StoreError):
             if count := len(self.store.facts(task, is_private=True)):
-                self.node.hooks.confirm(task, _notice(task.agent, count), "")  # nothing to quote
+                self.node.task.confirm(task, _notice(task.agent, count), "")  # nothing to quote
             with database.transaction():
                 sql = "INSERT INTO agent_records (agent, kind, json) VALUES (?, ?, 'true')"
                 database.execute(sql, key)

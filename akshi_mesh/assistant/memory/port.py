@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from akshi_mesh.assistant.memory.history import HistoryStore
@@ -55,6 +55,7 @@ class AssistantStore(HistoryStore):
     private_fact: Callable[[bytes, int], str | None] = lambda _task_id, _number: None
     on_forgotten: Callable[[str], None] = lambda _agent: None
     on_ordinary_facts: Callable[[TaskRun], None] = lambda _task: None
+    scope_of_chat: Callable[[str, bytes], MemoryScope] = field(init=False)  # by agent and device
 
     def local_zone_name(self) -> str:
         return local_zone_name()

@@ -62,7 +62,7 @@ class RecallService:
         """Return this node and the owner's other devices, including retired but not lost ones."""
         trust = self._node.trust
         current = filter(trust.is_own_device, trust.store.own_devices())
-        retired = filter(self._node.hooks.is_retired_device, trust.former_devices())
+        retired = filter(self._node.devices.is_retired, trust.former_devices())
         return {self._node.me, *current, *retired}
 
     def _searchable_devices(self, task: TaskRun) -> set[bytes]:
@@ -74,11 +74,11 @@ class RecallService:
         node = self._node
         received = node.tasks.received.get(task.id)
         is_owner = node.ports.permissions is not None and node.ports.permissions.is_owner(task)
-        if received is None or not is_owner or node.hooks.schedule_creator(task.id) is not None:
+        if received is None or not is_owner or node.schedule.creator_of(task.id) is not None:
             return set()
         devices = self._devices()
         # If one device continues another's conversation, both can read the answer.
         for reader in {received.peer, received.context.device} - {node.me}:
-            if node.trust.is_own_device(reader) and not node.hooks.is_unrestricted_device(reader):
+            if node.trust.is_own_device(reader) and not node.devices.is_unrestricted(reader):
                 devices &= {reader}
         return devices

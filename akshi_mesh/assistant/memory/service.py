@@ -188,7 +188,7 @@ class MemoryService:
 
 
 def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
-    node.hooks.journal_removed.fill(copies.journal_erased)
+    node.hooks.on_journal_removed.append(copies.journal_erased)
     node.erasure.steps.append(copies.erase)
     if copies.is_pending():
         node.erasure.finish_soon()
@@ -256,18 +256,18 @@ def build(node: "NodeContext") -> MemoryService:
         is_owner=lambda task: bool(
             node.ports.permissions and node.ports.permissions.is_owner(task)
         ),
-        role_of=node.hooks.device_role,
+        role_of=lambda key: node.devices.role_of(key),
         tasks=node.tasks,
-        schedule_creator=node.hooks.schedule_creator,
+        schedule_creator=node.schedule.creator_of,
     )
     store = AssistantStore(
         node.database,
         node.tasks.received.get,
-        node.hooks.label_bits,
+        node.labels.bits_of,
         scope_of=owner.scope,
-        public_fact=node.hooks.public_fact,
-        private_fact=node.hooks.private_fact,
-        confirm=node.hooks.confirm,
+        public_fact=node.approvals.public_fact,
+        private_fact=node.approvals.private_fact,
+        confirm=lambda task, sentence, quote: node.task.confirm(task, sentence, quote),
         on_forgotten=fact_erased,
         undone_in=TurnLog(node.database).undone_in,
     )
@@ -277,9 +277,7 @@ def build(node: "NodeContext") -> MemoryService:
     node.hooks.reload_notes.append(notice.after_reload)
     node.hooks.on_device_removed.append(partial(_inherit_facts, node))
     node.hooks.device_changes.append(partial(_facts_by, node))
-    node.hooks.recalled_facts.fill(
-        lambda agent, device: store.facts_in(agent, owner.scope_of_chat(agent, device))
-    )
+    store.scope_of_chat = owner.scope_of_chat
     node.ports.assistant = store
     node.tasks.conversations.has_agent_data.fill(store.has_data)
     offers = node.ports.offers = OfferStore(node.database, store, owner.is_direct)

@@ -75,7 +75,7 @@ class ScheduleUndo:
     """Applies, confirms and reverts an agent's changes to schedules."""
 
     stored: StoredSchedules
-    turns: Callable[[], UndoableTurns]
+    turns: UndoableTurns
     confirm: Callable[[TaskRun, str, str], None]  # takes a sentence and a quote; records nothing
 
     def __post_init__(self) -> None:
@@ -91,7 +91,7 @@ class ScheduleUndo:
             )
         else:
             has_time = undoable.covers_cancel(due_ms=due_ms, now_ms=now_ms)
-        return has_time and self.turns().may_skip_approval(task, change.in_full(), is_schedule=True)
+        return has_time and self.turns.may_skip_approval(task, change.in_full(), is_schedule=True)
 
     def apply(self, task: TaskRun, change: ScheduleChange) -> StoredSchedule:
         """Make a change in the caller's transaction, and return the schedule as it was stored.
@@ -115,7 +115,7 @@ class ScheduleUndo:
         """Confirm a change that was just made, and store what `revert` needs."""
         schedule = change.schedule
         sentence = f"{change.summary()}:"
-        if not self.turns().is_recorded(task):
+        if not self.turns.is_recorded(task):
             self.confirm(task, sentence, schedule.text)
             return
         if self._replaces_approval(task, change):
@@ -124,13 +124,13 @@ class ScheduleUndo:
             shown = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
         time = None if change.verb == "canceled" else _time_of(schedule)
         record = _UndoRecord(schedule.number, before, time)
-        self.turns().add_schedule_change(task, shown, json.dumps(asdict(record)))
+        self.turns.add_schedule_change(task, shown, json.dumps(asdict(record)))
 
     def _replaces_approval(self, task: TaskRun, change: ScheduleChange) -> bool:
         """Return whether showing `change` in full takes the place of an approval request."""
         if change.verb != "canceled" and change.schedule.kind != "remind":
             return False  # adding or moving a task or a watcher always needs approval
-        turns = self.turns()
+        turns = self.turns
         label = turns.ports.labels.current(task.id) if turns.ports.labels else None
         if label is not None and not undoable.has_read_untrusted(label):
             return False

@@ -1,6 +1,6 @@
 """Describes approval requests for other features, which show them in notifications and chats."""
 
-from akshi_mesh.context.hooks import ApprovalText, Waiting
+from akshi_mesh.context.providers.owner import ApprovalText, Waiting
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.approvals.phrases import WITH_PRIVATE_VALUES
 from akshi_mesh.features.approvals.wording import (

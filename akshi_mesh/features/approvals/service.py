@@ -14,8 +14,8 @@ from typing import NoReturn
 import trio
 
 from akshi_mesh.config.model import ApprovalConfig
-from akshi_mesh.context.hooks import Waiting
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.owner import ApprovalText, Waiting
 from akshi_mesh.features.approvals.always import AlwaysAllow
 from akshi_mesh.features.approvals.attention import Attention
 from akshi_mesh.features.approvals.changes import ChangeFeed
@@ -138,8 +138,8 @@ class ApprovalService:
             is_own_device=self.operators.is_own_device,
             supports=self.supports,
             reload=self.reload,
-            offered=lambda: self._notifier.send_queued_requests(),  # noqa: PLW0108 - late binding
-            refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
+            offered=lambda: self._notifier.send_queued_requests(),  # late binding
+            refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),
         )
         self._notifier: OperatorNotifier = OperatorNotifier(
             self.local,
@@ -163,6 +163,18 @@ class ApprovalService:
         self._told = set(self.operators.all())
         for operator in self._told - before:
             self._notifier.operator_added(operator)
+
+    def describe(self, reference: str) -> ApprovalText:
+        return full_text(self.views.find(reference))
+
+    def has_open_request_from(self, peer: bytes) -> bool:
+        return self.remote.has_open_request_from(peer)
+
+    def public_fact(self, task_id: bytes, number: int) -> str | None:
+        return public_fact(self.local.table, task_id, number)
+
+    def private_fact(self, task_id: bytes, number: int) -> str | None:
+        return private_fact(self.local.table, task_id, number)
 
     def may_vote(self, operator: str) -> bool:
         """Return whether the node with the DID `operator` may vote on approval requests.
@@ -318,13 +330,8 @@ def build(node: NodeContext) -> ApprovalService:
 
     node.task_erased.append(erase)
     service.views.redact = node.cleaned
-    service.views.schedule_of = node.hooks.describe_scheduled_run
-    node.hooks.public_fact.fill(partial(public_fact, service.local.table))
-    node.hooks.private_fact.fill(partial(private_fact, service.local.table))
-    node.hooks.waiting.fill(service.waiting)
-    node.hooks.describe_approval.fill(lambda id: full_text(service.views.find(id)))
-    node.hooks.is_operator.fill(service.may_vote)
-    node.hooks.has_open_request_from.fill(service.remote.has_open_request_from)
+    service.views.schedule_of = lambda task_id: node.schedule.describe_run(task_id)
+    node.approvals = service
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
     node.observers.append(service)
     node.runs.append(service.run)

@@ -466,7 +466,7 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
     )
     store = ReceiptStore(database, service, me=node.me, wall_ms=wall_ms)
     node.task_erased.append(store.erase)
-    node.hooks.has_served.fill(store.has_served)
+    node.receipts = store
     reconciler: Reconciler = Reconciler(
         node.key,
         database,
@@ -497,7 +497,7 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
         service.of_tasks,
         send=lambda peer, body: node.links.send(peer, CALLS, body),
         answers=lambda peer: node.mesh.support.supports(peer, Feature.CALLS),
-        is_own_device=lambda peer: node.trust.is_own_device(peer),  # noqa: PLW0108 - built later
+        is_own_device=lambda peer: node.trust.is_own_device(peer),  # built later
     )
     node.router.on_message[CALLS] = exchange.take
     node.runs.append(exchange.run)

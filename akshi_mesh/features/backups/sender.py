@@ -130,7 +130,7 @@ class CopySender:
                 f"{self.settings.permit.name} has had no {kind} backup for {days} days; "
                 "to see why, run there: akshi-node doctor"
             )
-            self._node.hooks.announce_problem("backup", message)
+            self._node.notify.announce_problem("backup", message)
             self._set_progress(replace(self.progress, notified_ms=wall_ms()))
 
     def _set_progress(self, progress: CopyProgress) -> None:
@@ -142,7 +142,7 @@ class CopySender:
 
     def link_up(self, peer: bytes) -> None:
         """Offer the copy again to a device that has reconnected, since it may have lost it."""
-        if self._node.hooks.device_role(peer):
+        if self._node.devices.role_of(peer):
             self._confirmed.discard(peer)
             self._should_send.notify()
 
@@ -175,7 +175,7 @@ class CopySender:
                         f"{self.settings.permit.name} has a damaged file, and makes no backups; "
                         "to see which, run there: akshi-node doctor"
                     )
-                    self._node.hooks.announce_problem("backup", message)
+                    self._node.notify.announce_problem("backup", message)
                     self._set_progress(replace(self.progress, notified_ms=wall_ms()))
             if not self._scope.cancel_called:  # after `stop`, the other parts are a new sender's
                 await trio.to_thread.run_sync(self.progress.delete_other_parts, self._node.home)

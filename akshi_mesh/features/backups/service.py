@@ -165,6 +165,6 @@ def build(node: "NodeContext") -> BackupsService:
     survey.attach(node)
     node.observers.append(service)
     node.warnings.append(service.warnings)
-    node.hooks.last_copy.fill(service.last_copy)
+    node.backups = service
     node.runs.append(service.run)
     return service

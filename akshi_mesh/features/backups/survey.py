@@ -56,7 +56,7 @@ def attach(node: "NodeContext") -> None:
 
 
 def _check(node: "NodeContext", stream: LinkStream) -> None:
-    if not node.hooks.device_role(stream.peer):
+    if not node.devices.role_of(stream.peer):
         raise StreamRefused("it lists its copies only for the devices of its group")
 
 

@@ -132,7 +132,7 @@ class CopyHolder:
 
     def check(self, stream: LinkStream) -> None:
         """Raise StreamRefused unless the stream's peer may store copies here."""
-        if not self._node.hooks.is_unrestricted_device(stream.peer):
+        if not self._node.devices.is_unrestricted(stream.peer):
             raise StreamRefused(
                 "it holds copies only of the unrestricted full devices of its group"
             )
@@ -167,7 +167,7 @@ class CopyHolder:
     async def prune(self) -> None:
         """Delete expired copies. A removed or blocked device's copies never expire."""
         for device in store.devices_in(self._root):
-            if self._node.hooks.is_unrestricted_device(device) and device not in self._busy:
+            if self._node.devices.is_unrestricted(device) and device not in self._busy:
                 await self._in_thread(store.prune, store.folder_of(self._root, device), wall_ms())
 
     async def verify(self) -> None:

@@ -547,9 +547,7 @@ def build(node: NodeContext) -> ClientService:
         serve=serve,
         has_task=lambda id: node.tasks.sent.get(bytes.fromhex(id)) is not None,
     )
-    node.hooks.budget_of_client.fill(service.budget)
-    node.hooks.token_of_client.fill(service.token_of)
-    node.hooks.is_open_to_clients.fill(service.is_exposed)
+    node.clients = service
     node.starts.append(lambda: service.release_removed(node.tasks.sent.clients()))
     node.gateways.append(service.run)
     return service

@@ -89,6 +89,12 @@ class DashboardService:
             self._starts = starts
             self._is_changed.notify()
 
+    def configured_port(self) -> int | None:
+        return self._config.port
+
+    def uses_host(self, host: str) -> bool:
+        return self._config.uses(host)
+
     def url(self) -> str:
         """Return the URL that paired browsers use, or an empty string if there is none."""
         url = self._config.lasting_url(self._served.port if self._served else self._config.port)
@@ -206,9 +212,7 @@ def build(node: NodeContext) -> DashboardService:
         keep=partial(set_in_node, config_file(node.config, node.home), reload, "dashboard"),
     )
     node.follow(lambda new: service.change(new.section(DashboardConfig), starts=starts(new)))
-    node.hooks.dashboard_url.fill(service.url)
-    node.hooks.dashboard_port.fill(lambda: node.config.section(DashboardConfig).port)
-    node.hooks.is_dashboard_host.fill(lambda host: node.config.section(DashboardConfig).uses(host))
+    node.dashboard = service
     node.warnings.append(service.warnings)
     node.gateways.append(service.run)
     return service

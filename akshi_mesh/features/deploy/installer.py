@@ -129,7 +129,7 @@ class OrderInstaller:
     def report_on(self, rows: list[HeldOrder]) -> list[DeployReport]:
         """Build a status report for each deployment request, including its agent's state."""
         is_needed = any(row.state == OrderState.RUNNING for row in rows)
-        infos = self.node.hooks.agent_infos() if is_needed else ()
+        infos = self.node.agent_host.infos() if is_needed else ()
         states = {info["name"]: readiness(info) for info in infos}
         return [self._report(row, states.get(row.order.agent, "")) for row in rows]
 
@@ -296,7 +296,7 @@ class OrderInstaller:
             callers=await self._callers(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)
-                for info in node.hooks.agent_infos()
+                for info in node.agent_host.infos()
             ),
         )
 

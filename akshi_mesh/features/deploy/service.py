@@ -108,7 +108,9 @@ class DeployService(StoppedDeploy):
         names = sorted(rollouts) if agent is None else [self.sender.rollout(agent).agent]
         if ask:
             await self.sender.refresh(names)
-        views = self.views if ask else replace(self.views, state_there=self.node.hooks.state_there)
+        views = (
+            self.views if ask else replace(self.views, state_there=self.node.directory.state_there)
+        )
         return [views.of(rollouts[name]) for name in names if name in rollouts]
 
     async def errors(self, who: str, agent: str) -> list[agents.LogLine]:
@@ -152,7 +154,7 @@ class DeployService(StoppedDeploy):
     def _cause(self, row: HeldOrder) -> str:
         agent = row.order.agent
         is_gone = row.state == OrderState.REMOVED and agent not in self.node.agents
-        if is_gone and self.node.hooks.has_agent_records(agent):  # a purge deletes them
+        if is_gone and self.node.agent_host.has_records(agent):  # a purge deletes them
             return f"its data was kept; to delete it: {purge_line(agent)}"
         return row.cause
 
@@ -162,9 +164,7 @@ class DeployService(StoppedDeploy):
         names = dict[bytes, str]()
         for who in to:
             if who.startswith("@"):
-                members = [
-                    m for m in await node.hooks.members().members_with(who[1:]) if m.key != node.me
-                ]
+                members = [m for m in await node.fleet.members_with(who[1:]) if m.key != node.me]
                 if not members:
                     why = f"no other node has the tag {who[1:41]!r}"
                     raise NotFound(why, hint=hint_for_tag(node.trust, who[1:41]))
@@ -179,12 +179,12 @@ class DeployService(StoppedDeploy):
                 )
             if key is not None and node.trust.has_entry(key):
                 names[key] = node.name_of(key)
-            elif (member := await node.hooks.members().find_member(who)) and member.key != node.me:
+            elif (member := await node.fleet.find_member(who)) and member.key != node.me:
                 names[member.key] = member.name
             elif key is not None and node.trust.is_trusted(key):
                 names[key] = node.name_of(key)
             else:
-                node.hooks.members().require_registrar(who)
+                node.fleet.require_registrar(who)
                 why = f"no trusted node is named {who[:80]!r}"
                 raise NotFound(why, hint=hint_for_name(node.trust, who))
         return names
@@ -282,7 +282,7 @@ def _deployed_by(node: NodeContext, orders: HeldOrders, peer: bytes) -> Iterator
 
 
 def _follow_tags(node: NodeContext, sender: DeploySender) -> None:
-    watcher = TagWatcher(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
+    watcher = TagWatcher(sender, node.me, lambda tag: node.fleet.members_with(tag))
     node.trust.listen(lambda _before, _after: watcher.poll_soon())
     node.trust.members.listen(lambda _key: watcher.poll_soon())
     node.hooks.on_member_seen.append(watcher.poll_soon)
@@ -301,7 +301,7 @@ def _receiver(
         rights,
         fetcher,
         approvals,
-        lambda place: receiver.tell(place),  # noqa: PLW0108
+        lambda place: receiver.tell(place),
     )
     receiver: DeployReceiver = DeployReceiver(
         orders,

@@ -6,7 +6,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.features.deploy.sender import DeploySender
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal

@@ -239,7 +239,7 @@ class GroupListing:
             state,
             since_ms=known.since_ms if known else None,
             release=self.node.mesh.support.release_of(key) or "",
-            seen_ms=self.node.hooks.last_seen_ms(key),
+            seen_ms=self.node.directory.last_seen_ms(key),
             note=note,
         )
 

@@ -102,8 +102,8 @@ class DeviceReviews:
     def stop_jails(self, key: bytes) -> None:
         """Kill the programs in the workspaces that tasks of the device `key` have used."""
         for used in self._conversations(key):
-            workspace = self.node.hooks.workspace_of(used.agent, used.key)
-            if workspace and (program := self.node.hooks.program_in(workspace)):
+            workspace = self.node.workspace.directory_of(used.agent, used.key)
+            if workspace and (program := self.node.programs.program_in(workspace)):
                 program.kill()
 
     async def review(self, key: bytes) -> list[DeviceReview]:
@@ -166,7 +166,7 @@ class DeviceReviews:
 
     def _is_stored(self, used: _UsedConversation) -> bool:
         """Return whether a conversation still has a history or a workspace."""
-        workspace = self.node.hooks.workspace_of(used.agent, used.key)
+        workspace = self.node.workspace.directory_of(used.agent, used.key)
         has_history = self.node.database.value(_HISTORY, (used.key,)) is not None
         return has_history or (workspace is not None and workspace.exists())
 

@@ -8,8 +8,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, PeerSilent
-from akshi_mesh.context.hooks import GroupJoined, RemovedDevice
+from akshi_mesh.context.hooks import RemovedDevice
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.owner import GroupJoined
 from akshi_mesh.features.devices.contacts import GroupContacts
 from akshi_mesh.features.devices.dropped import DroppedDevices
 from akshi_mesh.features.devices.entries import GroupEntries
@@ -69,7 +70,7 @@ class DevicesService:
             me=node.me,
             budget=lambda: _largest_budget(node),
             reserved_names=lambda: node.config.approval.operators,
-            announce=node.hooks.announce_device,
+            announce=node.notify.announce_device,
             on_removed=self._on_removed,
         )
         self.exchange = GroupExchange(
@@ -221,7 +222,7 @@ class DevicesService:
         Return b"" if its invitation has not been used yet, or None if it can no longer join.
         """
         if pending.is_invitation:
-            return self._node.hooks.invited_peer(pending.id)
+            return self._node.invite.used_by(pending.id)
         return pending.id if self._node.trust.has_entry(pending.id) else None
 
     def _is_outdated(self, pending: PendingDevice) -> bool:
@@ -241,9 +242,9 @@ class DevicesService:
                 if not self._is_outdated(pending):
                     continue
                 if pending.is_invitation:
-                    self._node.hooks.undo_invitation(pending.id.hex())
+                    self._node.invite.undo(pending.id.hex())
             elif peer and (warning := self.listing.missed_blocks(peer)):  # it has just joined
-                self._node.hooks.announce_device(f"{self.listing.name_of(peer)} {warning}")
+                self._node.notify.announce_device(f"{self.listing.name_of(peer)} {warning}")
             self._state.pending.pop(pending.id, None)
 
     def _offer_for(self, peer: bytes) -> SignedStatement | None:
@@ -408,13 +409,8 @@ def build(node: NodeContext) -> DevicesService:
     node.links.authenticator.is_owed_farewell.fill(service.dropped.is_owed)
     node.links.authenticator.farewell.fill(service.dropped.messages_for)
     node.expects.append(service.dropped.is_owed)
-    node.hooks.check_group.fill(service.check_join)
-    node.hooks.join_group.fill(service.join)
+    node.devices = service
     node.ports.devices = service
-    node.hooks.group_id.fill(service.group_id)
-    node.hooks.device_role.fill(service.role_of)
-    node.hooks.is_unrestricted_device.fill(service.is_unrestricted)
-    node.hooks.is_retired_device.fill(service.is_retired)
     node.starts.append(lambda: service.try_to(service.entries.apply))  # before any peer connects
     node.listening += service.run, service.reviews.run
     node.agent_added.append(lambda _agent: service.agents_changed())

@@ -147,4 +147,4 @@ async def machines(
     """
     member_list = await directory.member_list()
     found = await directory.survey.poll(member_list, tag=tag, text=text, offset=offset, limit=limit)
-    return replace(found, machines=tuple(map(directory.history, found.machines)))
+    return replace(found, machines=tuple(map(directory.sightings.added_to, found.machines)))

@@ -9,8 +9,9 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.readiness import readiness
-from akshi_mesh.context.hooks import Member, NodeHooks
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers import Providers
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name, hint_for_tag
 from akshi_mesh.features.directory.exchange import NO_LINK, DirectoryExchange
 from akshi_mesh.features.directory.messages import DIRECTORY
@@ -54,8 +55,8 @@ class DirectoryService:
     linked: set[bytes]  # the keys of the connected peers
     health: Callable[[], Mapping[str, AgentHealth]]  # of this node's agents
     links: Links
-    hooks: NodeHooks
-    history: Callable[[Machine], Machine] = lambda machine: machine  # adds release and last seen
+    providers: Providers
+    sightings: Sightings
 
     def __post_init__(self) -> None:
         self.survey = MachineSurvey(self._machine)
@@ -85,7 +86,7 @@ class DirectoryService:
         keys = [key for key in known if key and self._may_ask(caller, key)]
         if node is not None and not keys:
             if caller.client is None:
-                self.hooks.members().require_registrar(node)
+                self.providers.fleet.require_registrar(node)
             hint = hint_for_name(self.trust, node) if caller.agents is None else ""
             raise NotFound(f"no trusted node is named {node[:80]!r}", hint=hint)
         found: dict[bytes, AgentListing] = {}
@@ -107,7 +108,7 @@ class DirectoryService:
         found = {key: Member(key, self.trust.name_of(key), self.trust.tags_of(key)) for key in keys}
         found |= {
             member.key: self._named(member)
-            for member in await self.hooks.members().members_with("*")
+            for member in await self.providers.fleet.members_with("*")
         }
         found[self.me] = Member(self.me, "self", self.trust.own_tags())
         return list(found.values())
@@ -119,7 +120,7 @@ class DirectoryService:
             NotFound: no node has the tag.
         """
         if node.startswith("@"):
-            tagged = await self.hooks.members().members_with(node[1:])
+            tagged = await self.providers.fleet.members_with(node[1:])
             if not tagged:
                 why = f"no node has the tag {node[1:80]!r}"
                 raise NotFound(why, hint=hint_for_tag(self.trust, node[1:80]))
@@ -127,8 +128,8 @@ class DirectoryService:
         key = self._find(node)
         if key == self.me or (key and self.trust.store.is_on_file(key)):
             return []
-        found = await self.hooks.members().find_member(str(Did(key)) if key else node)
-        key = key or self.hooks.members().member_named(node) or b""
+        found = await self.providers.fleet.find_member(str(Did(key)) if key else node)
+        key = key or self.providers.fleet.member_named(node) or b""
         if found is None and key and self.trust.store.fleets and self.trust.members.get(key):
             # The registrar is offline, but this member has presented its membership before.
             found = Member(key, self.trust.name_of(key), self.trust.tags_of(key))
@@ -174,6 +175,12 @@ class DirectoryService:
             return None
         return DialFailed(f"the node did not respond within {DIAL_S:g} s")
 
+    def last_seen_ms(self, peer: bytes) -> int | None:
+        return self.sightings.seen_ms(peer)
+
+    def keep_card(self, agent: str, card: Profile) -> None:
+        self.profiles.keep_card(agent, card)
+
     def state_there(self, peer: bytes, agent: str) -> str:
         health = self.exchange.health_of(peer).get(agent)
         return "" if health is None else health.state
@@ -216,19 +223,19 @@ class DirectoryService:
                 profile.description,
                 profile.skills,
                 health.get(name),
-                caller.agents is None and self.hooks.is_own_documents_agent(key, name),
+                caller.agents is None and self.providers.documents.is_own_agent(key, name),
             )
             for name, profile in agents.items()
             if is_allowed(name)
         )
         is_absent = why == NO_LINK
-        seen_ms = self.hooks.last_seen_ms(key) if is_absent and caller.client is None else None
+        seen_ms = self.last_seen_ms(key) if is_absent and caller.client is None else None
         return AgentListing(node, listed, why, is_absent, seen_ms)
 
 
 def build(node: NodeContext) -> DirectoryService:
     def health() -> dict[str, AgentHealth]:
-        is_draining = node.hooks.is_draining()
+        is_draining = node.pool.is_draining()
         return {
             info["name"]: AgentHealth(
                 "draining" if is_draining and info["state"] == "ready" else readiness(info),
@@ -237,7 +244,7 @@ def build(node: NodeContext) -> DirectoryService:
                 info["tasks_waiting"],
                 info["tasks_parked"],
             )
-            for info in node.hooks.agent_infos()
+            for info in node.agent_host.infos()
         }
 
     def is_stopped(agent: str) -> bool:
@@ -264,9 +271,7 @@ def build(node: NodeContext) -> DirectoryService:
     node.router.on_message[DIRECTORY] = exchange.take
     sightings = Sightings(node.database, node.mesh.support.release_of, wall_ms)
     node.observers += exchange, sightings
-    node.hooks.last_seen_ms.fill(sightings.seen_ms)
     node.trust.listen(lambda _before, _after: exchange.forget(node.trust.is_trusted))
-    node.hooks.card_seen.fill(profiles.keep_card)
     node.runs += profiles.run, exchange.run, sightings.run
     service = DirectoryService(
         profiles,
@@ -276,10 +281,9 @@ def build(node: NodeContext) -> DirectoryService:
         linked=node.router.is_linked,
         health=health,
         links=node.links,
-        hooks=node.hooks,
-        history=sightings.added_to,
+        providers=node,
+        sightings=sightings,
     )
     node.runs.append(service.survey.run)
-    node.hooks.state_there.fill(service.state_there)
-    node.hooks.ask_for_agents.fill(service.ask_briefly)
+    node.directory = service
     return service

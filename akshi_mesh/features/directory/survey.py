@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.features.directory.operations import Machine, MachineList
 from akshi_mesh.process.containment import contained
 from identity.keys import Did

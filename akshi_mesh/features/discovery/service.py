@@ -71,6 +71,7 @@ class DiscoveryService:
         suggest: Suggest,
     ) -> None:
         self._config = config
+        self._asks_peers = config.peers  # a reload does not change this
         self._did = did
         # The hash of the network's name, so that two networks never mix.
         self._network = hashlib.blake2b(network.encode(), digest_size=8).hexdigest()
@@ -82,6 +83,12 @@ class DiscoveryService:
     @property
     def is_on(self) -> bool:
         return self._config.lan
+
+    def can_find_peers(self) -> bool:
+        return self.is_on or self._asks_peers
+
+    def lan_hint(self) -> str:
+        return lan_hint(is_on=self.is_on)
 
     def use(self, config: DiscoveryConfig) -> None:
         self._config = config
@@ -264,6 +271,5 @@ def build(node: NodeContext) -> DiscoveryService:
     node.observers += [records, discovery]
     node.follow(lambda changed: discovery.use(changed.section(DiscoveryConfig)))
     node.listening += [discovery.run, records.run]
-    node.hooks.has_discovery.fill(lambda: discovery.is_on or config.peers)
-    node.hooks.lan_hint.fill(lambda: lan_hint(is_on=discovery.is_on))
+    node.discovery = discovery
     return discovery

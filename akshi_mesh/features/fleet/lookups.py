@@ -9,8 +9,8 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.api.errors import ControlError, Denied, PeerSilent
-from akshi_mesh.context.hooks import Member
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.member import FleetMember
 from akshi_mesh.features.fleet.registrar_client import LOOK_AT_REGISTRAR

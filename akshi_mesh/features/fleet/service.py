@@ -371,7 +371,7 @@ def build(node: "NodeContext") -> FleetService:
     service.broker = broker
     service.server = server
     lookups = MemberLookups(node, host, service.member)
-    node.hooks.members.fill(lambda: lookups)
+    node.fleet = lookups
     node.links.authenticator.ask_registrar.fill(server.answer)
     node.links.brokers.serve(server.serve)
     node.runs += broker.account.run, broker.mailboxes.run, broker.lists.run

@@ -135,11 +135,11 @@ class JailPorts:
     def _find_process(self, peer: bytes, target: JailPort) -> ProgramProcess:
         context = target.context(peer)
         key = received_key(context.device, target.agent, context.name)
-        workspace = self._node.hooks.workspace_of(target.agent, key)
+        workspace = self._node.workspace.directory_of(target.agent, key)
         if workspace is None or not workspace.exists():
             why = f"the conversation {context.name!r} has no workspace"
             raise StreamRefused(f"{why}; check its name, and the device that started it")
-        process = self._node.hooks.program_in(workspace)
+        process = self._node.programs.program_in(workspace)
         if process is None:
             raise StreamRefused(NOT_RUNNING)
         return process

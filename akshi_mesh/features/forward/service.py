@@ -46,7 +46,7 @@ class ForwardService:
                 raise BadRequest(f"invalid port {number}: expected 1 to 65535")
         route = self._route(target, context_id, port)
         listeners = self._listen(port, local_port)
-        forwarded = ForwardedPort(listeners, route, self._node.hooks.is_dashboard_host)
+        forwarded = ForwardedPort(listeners, route, self._node.dashboard.uses_host)
         self._nursery.start_soon(_run_contained, forwarded)
         try:
             first = await forwarded.events.receive()
@@ -75,7 +75,7 @@ class ForwardService:
         return PeerPort(self._node.links.streams, peer, jail_port)
 
     def _listen(self, port: int, local_port: int | None) -> list[trio.socket.SocketType]:
-        dashboard_port = self._node.hooks.dashboard_port()
+        dashboard_port = self._node.dashboard.configured_port()
         hint = "choose another port with --local"
         if local_port is None and port != dashboard_port:
             with suppress(OSError):

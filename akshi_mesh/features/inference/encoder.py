@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.context.hooks import Encoder
+from akshi_mesh.context.providers.agents import Encoder
 from sandbox.capabilities.inference.answer import ModelAnswer, answer_of_vectors
 from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import Route

@@ -19,7 +19,7 @@ from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.context.home_hooks import home_hooks
-from akshi_mesh.context.hooks import ENCODER_FILES, TOKENIZER_FILE
+from akshi_mesh.context.providers.agents import ENCODER_FILES, TOKENIZER_FILE
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.inference.config import RouterConfig
 from akshi_mesh.process.config_change import changing, config_file

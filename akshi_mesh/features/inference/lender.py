@@ -115,7 +115,7 @@ class Lender:
     def _permissions(self, peer: bytes, model: str) -> tuple[Permissions, ...]:
         if self._shared_route(peer, model) is None:
             return (Permissions(str(Did(peer)), gone=f"may not use model {model} any more"),)
-        return self._node.hooks.model_permissions(peer, model)
+        return self._node.permissions.for_model(peer, model)
 
     def _account(self, peer: bytes, model: str) -> PeerAccount:
         trust = self._node.trust

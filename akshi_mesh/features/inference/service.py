@@ -3,14 +3,14 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.home_hooks import home_hooks
-from akshi_mesh.context.hooks import Transcriber
+from akshi_mesh.context.providers.agents import Transcriber
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import (
@@ -44,6 +44,7 @@ from akshi_mesh.transport.streams.stream import LinkStream
 from identity.errors import Malformed
 from identity.files import load_trust
 from sandbox.ports import SecretsPort
+from sandbox.rules.budget import SpendPolicy
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -91,6 +92,13 @@ class InferenceService:
         from akshi_mesh.features.inference.transcription.editor import TranscriptionEditor
 
         return TranscriptionEditor(self.editor)
+
+    def budget_of_peer(self, agent: str) -> SpendPolicy | None:
+        return self.clients.budget_of_peer(agent)
+
+    def transcriber(self) -> Transcriber | None:
+        route = self.trials.section.transcription
+        return partial(transcribe, cast("NodeContext", self.node), route) if route else None
 
     async def test(self, name: str | None) -> list[RouteTest]:
         """Test the route `name`, or all routes. Raises NotFound."""
@@ -204,7 +212,7 @@ def build(node: "NodeContext") -> InferenceService:
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
     router.open_stream = partial(_open_stream, node)
-    if (encoder := node.hooks.encoder()) is not None:
+    if (encoder := node.journal.encoder) is not None:
         router.encoder = EncoderRoute(encoder)
     clients = ModelClients(
         node.ports,
@@ -222,10 +230,6 @@ def build(node: "NodeContext") -> InferenceService:
         if router.side.pid is not None and router.side.no_jail:
             yield f"the helper process for models is running without a jail: {router.side.no_jail}"
 
-    def transcriber() -> Transcriber | None:
-        route = trials.section.transcription
-        return partial(transcribe, node, route) if route else None
-
     trials = Trials(
         RouterConfig(),
         lambda: node.secrets,
@@ -236,25 +240,20 @@ def build(node: "NodeContext") -> InferenceService:
     follower = _follower(node, router, trials)
     use(node.config)
     node.follow(use)
-    node.hooks.model_routes.fill(lambda: router.names)
-    node.hooks.prompt_models.fill(router.prompt_names)
-    node.hooks.usual_models.fill(router.usual_names)
-    node.hooks.model_traits.fill(router.traits)
-    node.hooks.transcriber.fill(transcriber)
+    node.models = router
     needs = ModelNeeds(
         router,
         node.secrets,
-        missing_secrets=node.hooks.missing_secrets,
+        missing_secrets=node.vault.missing,
         is_watched=lambda: bool(node.trust.store.fleets),
     )
     node.hooks.needs.append(needs.lacks)
     node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
     node.runs.append(Lender(node, router, clients).run)
-    node.hooks.budget_of_peer.fill(clients.budget_of_peer)
-    node.hooks.vector_model.fill(lambda: router.vector_model)
     node.warnings.append(warnings)
     node.ports.models = router
-    return InferenceService(trials, node, clients, follower, node.trust)
+    node.inference = service = InferenceService(trials, node, clients, follower, node.trust)
+    return service
 
 
 def build_offline(node: "StoppedNode") -> InferenceService:

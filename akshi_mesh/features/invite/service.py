@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
-from akshi_mesh.context.hooks import GroupJoined, NodeHooks
+from akshi_mesh.context.providers import Providers
+from akshi_mesh.context.providers.owner import GroupJoined
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.invite.indirect_paths import Ways
 from akshi_mesh.features.invite.invitation import (
@@ -135,7 +136,7 @@ class InviteService:
         reached_at: returns the addresses at which other nodes reach this one.
         dial_once: connects once to a possibly untrusted node; see `Dialer.dial_once`.
         draw: returns random bytes.
-        hooks: used to check and join a device group, if an invitation is for one.
+        providers: used to check and join a device group, if an invitation is for one.
     """
 
     database: Database
@@ -149,7 +150,7 @@ class InviteService:
     dial_once: Callable[..., Awaitable[str]]
     draw: Callable[[int], bytes]
     ways: Ways | None = None
-    hooks: NodeHooks = field(default_factory=NodeHooks)
+    providers: Providers = field(default_factory=Providers)
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)
@@ -390,7 +391,7 @@ class InviteService:
         self.trust.add(did, name=name, address=address, allow=allow)
         joined = GroupJoined("")
         if invitation.group:
-            joined = await self.hooks.join_group(peer, invitation.group)
+            joined = await self.providers.devices.join(peer, invitation.group)
         trusted = self.trust.store.get(peer)
         unshared = [right.glob for right in exact if right not in journals]
         if self.ways:  # otherwise a broken relay would go unnoticed until it is needed
@@ -431,7 +432,7 @@ class InviteService:
                     "so it needs your explicit consent",
                     hint="if they are all yours: akshi-node join --accept",
                 )
-            self.hooks.check_group(invitation.group)
+            self.providers.devices.check_join(invitation.group)
         return invitation
 
     async def _show(
@@ -589,15 +590,14 @@ def build(node: "NodeContext") -> InviteService:
         node.audit,
         me=node.key.public_key,
         network=node.config.mesh.network,
-        may_share=node.hooks.may_share,
+        may_share=node.journal.may_share,
         reached_at=node.reached_at,
         dial_once=node.links.dialer.dial_once,
         draw=secrets.token_bytes,
         ways=Ways(node),
-        hooks=node.hooks,
+        providers=node,
     )
-    node.hooks.invited_peer.fill(service.used_by)
-    node.hooks.undo_invitation.fill(service.undo)
+    node.invite = service
     node.links.authenticator.invitations.fill(lambda: service)
     node.expects.append(service.expects)
     return service

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from akshi_mesh.context.hooks import ENCODER_FILES, TOKENIZER_FILE
+from akshi_mesh.context.providers.agents import ENCODER_FILES, TOKENIZER_FILE
 from akshi_mesh.errors import UsageError
 from sync.search import Embedder, HashingEmbedder, quantised
 

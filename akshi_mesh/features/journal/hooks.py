@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from akshi_mesh.context.hooks import Encoder
+    from akshi_mesh.context.providers.agents import Encoder
 
 
 def load_encoder(directory: Path) -> Encoder:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.transport.demand import IDLE_S
 from akshi_mesh.transport.errors import DialFailed

@@ -48,7 +48,7 @@ class JournalTrimmer:
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
     is_shared: Callable[[str], bool]
     on_expiry: Callable[[], None]
-    on_drop: Callable[[str], None]
+    on_drop: Sequence[Callable[[str], None]]
     _compared_ms: dict[str, list[int | None]] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
@@ -186,7 +186,8 @@ class JournalTrimmer:
 
         def drop_batch() -> int:
             self._set_dropped(journal, is_dropped=True)
-            self.on_drop(journal)
+            for listener in self.on_drop:
+                listener(journal)
             return self.mesh.journals.retention.drop(journal, sizes)
 
         while sizes:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.api.shapes import JournalInfo, JournalShare
+from akshi_mesh.api.shapes import JournalGap, JournalInfo, JournalShare
 from akshi_mesh.config.model import Config, JournalConfig, Scope
+from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
@@ -88,6 +89,7 @@ class JournalService:
     gaps: "JournalGaps | None" = None  # None if the node is stopped
     agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
     turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
+    encoder: Encoder | None = None
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -179,6 +181,12 @@ class JournalService:
         """Return diagnostic details for the entries with this ID, including hidden ones."""
         places = await self.journal_search.places(nonce)
         return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
+
+    async def fetch_from_keepers(self, journal: str) -> object:
+        return await self.keepers.fetch(journal) if self.keepers else None
+
+    def gaps_with(self, peer: bytes) -> list[JournalGap]:
+        return self.gaps.with_peer(peer) if self.gaps else []
 
     def may_share(self, journal: str) -> bool:
         """Return whether an invitation may share `journal` with the other node automatically.
@@ -599,7 +607,6 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         search.configure(config.journals)
 
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
-    node.hooks.encoder.fill(lambda: embedder if isinstance(embedder, OnnxEmbedder) else None)
     search = JournalSearch(node.database, SearchIndex.at(node.home.cache_path, embedder))
     erasure = JournalErasure(node.erasure, search)
     node.erasure.steps.append(erasure.erase)
@@ -608,14 +615,13 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         JournalView(node.database),
         journals=lambda: service.journals,
         settled_ms=settled_ms,
-        is_shared=lambda journal: service.is_shared(journal),  # noqa: PLW0108 - defined below
+        is_shared=lambda journal: service.is_shared(journal),  # defined below
         on_expiry=erasure.note_expiry,
-        on_drop=node.hooks.journal_removed,
+        on_drop=node.hooks.on_journal_removed,
     )
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
-    node.hooks.journal_gaps.fill(gaps.with_peer)
     node.warnings += gaps.status_lines, partial(_old_peer_warnings, node)
     reload = partial(node.call, node_operations.reload)
     service: JournalService = JournalService(
@@ -631,10 +637,10 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         trust=node.trust,
         trimmer=trimmer,
         gaps=gaps,
+        encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
         agents=node.agents,
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
-    node.hooks.may_share.fill(service.may_share)
     _build_device_shares(node, service)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
@@ -662,11 +668,10 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
         links=node.links,
         database=node.database,
         trust=node.trust,
-        members_with=lambda tag: node.hooks.members().members_with(tag),
+        members_with=lambda tag: node.fleet.members_with(tag),
     )
     node.trust.listen(lambda _before, _after: keepers.trust_changed())
     node.router.on_growth.fill(keepers.grew)
-    node.hooks.fetch_journal.fill(keepers.fetch)
     node.warnings.append(keepers.warnings)
     node.runs.append(keepers.run)
     return keepers

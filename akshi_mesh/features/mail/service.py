@@ -237,9 +237,9 @@ def build(node: NodeContext) -> MailService:
         node.trust,
         urls=lambda: nats_only(node.config.mesh.brokers),
         waiting=node.tasks.outbox.peers,
-        find_member=lambda who: node.hooks.members().find_member(who),
-        catch_up=node.hooks.catch_up_revocations,
-        is_of_fleet=lambda url: bool(node.hooks.members().broker_login(url)),
+        find_member=lambda who: node.fleet.find_member(who),
+        catch_up=node.revocations.catch_up,
+        is_of_fleet=lambda url: bool(node.fleet.broker_login(url)),
         flushed=node.flusher.wait,
     )
 
@@ -248,7 +248,7 @@ def build(node: NodeContext) -> MailService:
 
     use(node.config)
     node.follow(use)
-    node.hooks.mail_error.fill(service.error)
+    node.mail = service
     node.links.brokers.serve(service.serve)
     node.early_runs += [service.poster.run, service.run]
     return service

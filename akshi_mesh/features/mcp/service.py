@@ -618,7 +618,7 @@ def build(node: NodeContext) -> McpService:
         logins=Logins(
             node.database,
             secrets=node.secrets,
-            keeper=node.hooks.secret_keeper,
+            vault=node.vault,
             wall_ms=wall_ms,
             acts=node.ports.acts,
         ),

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.context.hooks import SpentToday
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.agents import SpentToday
 from sandbox.rules.budget import MICRO
 from sync.storage.database import Database
 
@@ -79,7 +79,7 @@ class MetricsService:
 
 
 def build(node: NodeContext) -> MetricsService:
-    return MetricsService(node.status, node.hooks.spent_today, node.database)
+    return MetricsService(node.status, node.spend.spent_today, node.database)
 
 
 def _of_node(now: NodeStatus) -> Iterator[str]:

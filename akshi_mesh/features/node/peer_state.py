@@ -88,7 +88,7 @@ def _explain_unanswered(node: NodeContext, link: LinkInfo, address: Address) -> 
         return replace(link, cause="address", last_failure=why, hint=command)
     why = f"{link.last_failure}, or another node may now have the address {address}"
     remedy = link.hint
-    if node.hooks.device_role(link.peer):
+    if node.devices.role_of(link.peer):
         why = (
             "no answer: this device may have been removed from the group or blocked, "
             f"or another node may now have the address {address}"

@@ -90,7 +90,7 @@ class Peers:
         self._trust = node.trust
         self._mesh = node.mesh
         self._name_of = node.name_of
-        self._hooks = node.hooks
+        self._node = node
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
@@ -142,7 +142,11 @@ class Peers:
         if wanted.address is not None:
             self._addresses.suggest(key, wanted.address, source="operator")
         is_known = self._addresses.addresses(key, trio.current_time())
-        if not is_known and not self._hooks.has_discovery() and not self._links.has_neighbours:
+        if (
+            not is_known
+            and not self._node.discovery.can_find_peers()
+            and not self._links.has_neighbours
+        ):
             self._links.need(key)
             raise BadRequest(
                 f"no known address for {wanted.peer}",
@@ -194,16 +198,16 @@ class Peers:
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
             "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
-            "device_role": self._hooks.device_role(key),
+            "device_role": self._node.devices.role_of(key),
             "condition": condition_of(link, cause=cause, entries_behind=backlog.entries),
             "cause": cause,
             "remedy": (link.remedy if link and hint else None) or hint,
-            "seen_ms": self._hooks.last_seen_ms(key),
+            "seen_ms": self._node.directory.last_seen_ms(key),
             "entries_behind": backlog.entries,
             "compared_ms": backlog.compared_ms,
             "unaccepted": list(backlog.unaccepted),
             "refused_journals": list(backlog.refused),
-            "gaps": self._hooks.journal_gaps(key),
+            "gaps": self._node.journal.gaps_with(key),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
@@ -371,10 +375,10 @@ class NodeService:
             "log_lines_dropped": dropped_lines(),
             "approvals_waiting": self._approvals_waiting(),
             "tasks_held": len(self._running.waiting()),
-            "unread_posts": self._node.hooks.posts().count_unread(),
-            "schedules": self._node.hooks.schedule_count(),
+            "unread_posts": self._node.posts.count_unread(),
+            "schedules": self._node.schedule.count(),
             "last_crash": self._last_crash,
-            "last_copy": self._node.hooks.last_copy(),
+            "last_copy": self._node.backups.last_copy(),
             "warnings": list(self._warnings()),
         }
 
@@ -507,5 +511,5 @@ def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> 
     if failure.is_private:
         if sys.platform == "darwin":
             ways.append(LOCAL_NETWORK_PERMISSION)
-        ways += [node.hooks.lan_hint(), ELSEWHERE]
+        ways += [node.discovery.lan_hint(), ELSEWHERE]
     return "; ".join(filter(None, ways))

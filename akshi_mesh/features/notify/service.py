@@ -23,9 +23,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.context.hooks import Waiting
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import NoticeSink, OwnerNotice
+from akshi_mesh.context.providers.owner import Waiting
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.notify.config import Event, Format, NotifyConfig
@@ -88,6 +88,7 @@ class NotifyService:
     keep: Callable[[Mapping[str, object]], Awaitable[None]] | None = None
     announcer: PostAnnouncer | None = None
     sinks: Sequence[NoticeSink] = ()
+    on_sinks_changed: Callable[[], None] = lambda: None
 
     def __post_init__(self) -> None:
         self._events: dict[tuple[str, str], NotifyEvent] = {}  # not sent yet, by kind and path
@@ -128,6 +129,7 @@ class NotifyService:
         """Start or stop watching tasks, if only the notice sinks need that."""
         if not self.config.is_on:
             self._is_changed.notify()
+        self.on_sinks_changed()
 
     async def set(
         self, webhook: str, *, format: Format, name: str | None, details: bool
@@ -384,42 +386,38 @@ class NotifyService:
 
 
 def build(node: NodeContext) -> NotifyService:
-    """Create the notification service, and register its hooks and background task with `node`."""
+    """Create the notification service, and register it with `node`."""
     assert node.ports.labels is not None, "a running node has labels"
     tasks = TaskEventPoller(
         node.mesh.tasks.views,
         me=node.me,
-        devices=lambda: node.trust.store.own_devices(),  # noqa: PLW0108 - the store is replaced
+        devices=lambda: node.trust.store.own_devices(),  # the store is replaced
         name_of=node.name_of,
         has_private_data=partial(has_private_data, node.ports.labels),
     )
     reload = partial(node.call, node_operations.reload)
     service = NotifyService(
         node.config.section(NotifyConfig),
-        node.hooks.waiting,
+        node.approvals.waiting,
         secrets=node.secrets,
         cleaned=node.cleaned,
         tasks=tasks,
         unattended=UnattendedPoller(
-            node.database, tasks, node.hooks.scheduled_runs, node.hooks.is_failure_seen
+            node.database,
+            tasks,
+            node.schedule.runs,
+            lambda task_id: node.task.is_failure_seen(task_id),
         ),
-        dashboard=node.hooks.dashboard_url,
+        dashboard=lambda: node.dashboard.url(),
         keep=partial(set_in_node, config_file(node.config, node.home), reload, "notify"),
-        announcer=PostAnnouncer(node.hooks.posts, node.me, node.name_of),
+        announcer=PostAnnouncer(lambda: node.posts, node.me, node.name_of),
         sinks=node.hooks.notice_sinks,
+        on_sinks_changed=lambda: node.owner_reach.advertise(),
     )
-
-    def sinks_changed() -> None:
-        service.sinks_changed()
-        node.hooks.destinations_changed()
-
     node.follow(lambda config: service.change(config.section(NotifyConfig)))
-    node.follow(lambda _config: node.hooks.destinations_changed())
+    node.follow(lambda _config: node.owner_reach.advertise())
     node.runs.append(service.run)
-    node.hooks.announce_device.fill(service.announce_device)
-    node.hooks.announce_problem.fill(service.announce_problem)
-    node.hooks.has_notifications.fill(lambda: service.is_on)
-    node.hooks.notice_sinks_changed.fill(sinks_changed)
+    node.notify = service
     return service
 
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from akshi_mesh.context.hooks import ScheduledRuns
+from akshi_mesh.context.providers.agents import ScheduledRuns
 from akshi_mesh.features.notify.config import NotifyConfig
 from akshi_mesh.features.notify.message import NotifyEvent
 from akshi_mesh.features.notify.tasks import WATCHED_MAX, TaskEventPoller, is_long

@@ -21,7 +21,7 @@ def use_brokers(node: NodeContext) -> None:
 
     def access(url: BrokerUrl) -> BrokerAccess:
         found = broker_access(node.secrets, url)
-        login = "" if found.login else node.hooks.members().broker_login(url)
+        login = "" if found.login else node.fleet.broker_login(url)
         if not login:
             return found
         is_revoked = node.trust.members.is_revoked(node.me)

@@ -56,6 +56,9 @@ class PoolService:
                 await trio.sleep(POLL_S)
         return self._state()
 
+    def is_draining(self) -> bool:
+        return self.member.is_draining
+
     def resume(self) -> DrainState:
         self.member.set_draining(is_draining=False)
         return self._state()
@@ -127,12 +130,12 @@ def build(node: NodeContext) -> PoolService:
         node.mesh.tasks.receiver,
         node.tasks.received,
         agents=node.agents,
-        capacity=node.hooks.capacity_of,
+        capacity=node.agent_host.capacity_of,
         may_ask=lambda peer, agent: peer == node.me or node.trust.covers(peer, "a2a", agent),
         answer=send,
         on_change=offers.room_changed,
-        lacks=node.hooks.lacks_of,
-        failures=node.hooks.failures_of,
+        lacks=node.agent_host.lacks_of,
+        failures=node.agent_host.failures_of,
     )
     placer = _build_placer(node, offers, send)
     service = PoolService(
@@ -154,9 +157,7 @@ def build(node: NodeContext) -> PoolService:
     node.observers.append(placer)
     node.runs += member.run, placer.run
     node.warnings.append(service.warnings)
-    node.hooks.is_draining.fill(lambda: member.is_draining)
-    node.hooks.require_pool.fill(service.require)
-    node.hooks.why_unplaced.fill(service.explain)
+    node.pool = service
     return service
 
 
@@ -165,7 +166,7 @@ def _build_placer(
 ) -> Placer:
     async def member_list(tag: str) -> set[bytes]:
         return {
-            *(member.key for member in await node.hooks.members().members_with(tag)),
+            *(member.key for member in await node.fleet.members_with(tag)),
             *node.trust.tagged(tag),
         }
 
@@ -175,7 +176,7 @@ def _build_placer(
         linked=node.router.is_linked,
         member_list=member_list,
         reach=node.links.reach,
-        start=lambda work: placer.start(work),  # noqa: PLW0108 - constructed next
+        start=lambda work: placer.start(work),  # constructed next
     )
     placer: Placer = Placer(
         node.mesh,

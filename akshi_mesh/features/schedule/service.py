@@ -11,8 +11,8 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.context.hooks import ScheduledRuns
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers.agents import ScheduledRuns
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.schedule.adding import ScheduleAdder
@@ -194,6 +194,9 @@ class ScheduleService(StoppedSchedules):
             rules.setdefault(agent_of(schedule_id), []).append(str(schedule))
         return {agent: " and ".join(texts) for agent, texts in rules.items()}
 
+    def creator_of(self, task_id: bytes) -> bytes | None:
+        return self._runs.creator_of(task_id)
+
     def describe_run(self, task_id: bytes) -> str:
         """Name the schedule that started a task, for its approval requests. Empty if none did."""
         if not (schedule_id := self._runs.schedule_of(task_id)):
@@ -335,10 +338,10 @@ def build(node: NodeContext) -> ScheduleService:
         node.database,
         node.mesh,
         labels,
-        posts=node.hooks.posts,
+        posts=lambda: node.posts,
         has_labels=labels.has_labels,
         clock=now,
-        announce=node.hooks.announce_problem,
+        announce=lambda who, sentence: node.notify.announce_problem(who, sentence),
         has_quiet_watchers=lambda name: (
             name in node.agents and node.agents[name].behaviors.has_quiet_watchers
         ),
@@ -371,11 +374,7 @@ def build(node: NodeContext) -> ScheduleService:
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
     node.trust.listen(lambda _before, _after: stored.resume_paused())
-    node.hooks.schedules.fill(service.rules_by_agent)
-    node.hooks.schedule_count.fill(service.count)
-    node.hooks.scheduled_runs.fill(service.runs)
-    node.hooks.describe_scheduled_run.fill(service.describe_run)
-    node.hooks.schedule_creator.fill(runs.creator_of)
+    node.schedule = service
     node.warnings.append(service.warnings)
     node.ports.run_terms = service.stored.runs.terms_of
     node.runs.append(service.run)

@@ -394,8 +394,7 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
         service.sources = config.secrets
 
     service = _service(node, known)
-    node.hooks.secret_keeper.fill(lambda: service.keep)
-    node.hooks.missing_secrets.fill(service.missing)
+    node.vault = service
     node.hooks.needs.append(
         lambda agent: (
             service.missing(agent.name, {rule.host for rule in agent.endpoints})

@@ -3,12 +3,12 @@
 A model can claim an action that it never took, so the node reports each change itself. It also
 reports when a fallback model answers. `confirmation_steps.py` defines how they are stored.
 
-To confirm a new kind of change, call `node.hooks.confirm` or `Ports.confirmations` in the
+To confirm a new kind of change, call `node.task.confirm` or `Ports.confirmations` in the
 transaction that makes it. The gate stores the call's result in that transaction too, so a replay
 repeats neither the change nor its confirmation. Spec: docs/spec/tasks.md, "Confirmations".
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
@@ -54,7 +54,7 @@ class TaskConfirmations:
         name_of: Returns the name under which a node is shown.
         redact: Removes secrets from a text.
         require_flush: Holds back messages to peers until the open transaction is on disk.
-        expect_shown: Takes the task ID and the number of a confirmation that a chat should show.
+        on_attended: Each takes the task ID and number of a confirmation that a chat should show.
     """
 
     mesh: SyncEngine
@@ -66,7 +66,7 @@ class TaskConfirmations:
     redact: Callable[[str], str]
     require_flush: Callable[[], None]
     clock: Callable[[], Moment]
-    expect_shown: Callable[[bytes, int], None]
+    on_attended: Sequence[Callable[[bytes, int], None]]
 
     def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
         """Record a change, in the transaction that makes it, if the task is the owner's.
@@ -132,7 +132,8 @@ class TaskConfirmations:
                 )
                 self.mesh.after_commit(effects)
             if is_attended:
-                self.expect_shown(task_id, tasks.views.confirmations.count(task_id))
+                for listener in self.on_attended:
+                    listener(task_id, tasks.views.confirmations.count(task_id))
             self.require_flush()
 
     def of(self, task_id: bytes, peer: bytes) -> list[Confirmation]:

@@ -580,7 +580,7 @@ async def will_tell_owner(tasks: "TaskService", *, agent: str | None = None) -> 
 
     Without an agent, answer for this node's own notices, such as that of a failed task.
     """
-    return tasks.hooks.will_tell_owner(agent, None)
+    return tasks.providers.owner_reach.will_tell(agent, None)
 
 
 @operations.reads()

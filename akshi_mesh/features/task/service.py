@@ -24,8 +24,8 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.confirmations import TaskConfirmations
@@ -66,6 +66,7 @@ from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.blobs import BlobPort
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.pacing.spans import OFF, SpanKind, Tracer, continuing, current_traceparent
+from sandbox.ports import TaskRun
 from sandbox.rules.approvals import Approval
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
@@ -117,10 +118,11 @@ class TaskService:
     commit: SharedCommit  # runs a change to the engine in a shared transaction
     name_of: Callable[[bytes], str]  # returns a node's display name
     clock: Callable[[], Moment]
-    hooks: NodeHooks = field(default_factory=NodeHooks)
+    providers: Providers = field(default_factory=Providers)
     blobs: BlobPort | None = None
     tracer: Tracer = OFF
     flushed: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint_if_cancelled  # `Flusher.wait`
+    delegations: Delegations = field(init=False)  # set by `build`
     kept: OwnConversations = field(init=False)  # set by `build`
     confirmations: TaskConfirmations = field(init=False)  # set by `build`
 
@@ -216,7 +218,7 @@ class TaskService:
     def _require_available(self, peer: bytes, agent: str) -> None:
         """Raise ControlError if a task for `agent` on `peer` is known to be undeliverable."""
         if tag := tag_of(peer):
-            self.hooks.require_pool(tag)
+            self.providers.pool.require(tag)
         elif peer == self._me:
             self._refuse_changed_agent(agent)
         else:
@@ -373,7 +375,7 @@ class TaskService:
 
     def _require_trusted(self, peer: bytes) -> None:
         """Raise Denied if `peer` is not trusted, and is known not to be a fleet member."""
-        if not self.trust.is_trusted(peer) and self.hooks.members().is_known_non_member(peer):
+        if not self.trust.is_trusted(peer) and self.providers.fleet.is_known_non_member(peer):
             did = Did(peer)
             hint = f"akshi-node fleet members; or, for another node: akshi-node trust add {did}"
             raise Denied(f"{did} is not a member of the fleet and is not trusted", hint=hint)
@@ -565,7 +567,7 @@ class TaskService:
             raise BadRequest(str(malformed)) from malformed
         did = address.did(me=str(self.did), resolve=self._resolve)
         if did is None:
-            self.hooks.members().require_registrar(text.partition("/")[0])
+            self.providers.fleet.require_registrar(text.partition("/")[0])
             why = f"no trusted node is named {address.node!r}"
             raise BadRequest(why, hint=hint_for_name(self.trust, address.node))
         key = key_of(did)
@@ -577,14 +579,14 @@ class TaskService:
 
     def _resolve(self, petname: str) -> str | None:
         trusted = self.trust.store.by_petname(petname)
-        key = trusted.public_key if trusted else self.hooks.members().member_named(petname)
+        key = trusted.public_key if trusted else self.providers.fleet.member_named(petname)
         return None if key is None else str(Did(key))
 
     async def _look_up(self, target: str) -> None:
         """Look up the node in `target` at the fleet's registrar, unless it is a known petname."""
         node = target.partition("/")[0]
         if node != "self" and self.trust.store.by_petname(node) is None:
-            await self.hooks.members().find_member(node)
+            await self.providers.fleet.find_member(node)
 
     def view(self, caller: Caller, text: str) -> TaskView:
         """Return the task with the id `text`. An API client can only see its own tasks.
@@ -667,6 +669,15 @@ class TaskService:
         message = json.loads(question.message)
         return {"id": question.id, "text": joined_text(message["parts"]), "message": message}
 
+    def is_failure_seen(self, task_id: bytes) -> bool:
+        return task_id in self.seen_failures
+
+    def is_detached(self, subtask: bytes) -> bool:
+        return self.delegations.is_detached(subtask)
+
+    def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
+        self.confirmations.confirm(task, sentence, quote)
+
     async def why(self, any_id: str) -> Why:
         if other := await self.explainer.of_other(any_id):
             return other
@@ -717,7 +728,7 @@ def build(
         entries=entries,
         name_of=node.name_of,
         clock=now,
-        hooks=node.hooks,
+        providers=node,
     )
     service = TaskService(
         node.database,
@@ -729,7 +740,7 @@ def build(
         did=node.did,
         agents=node.agents,
         explainer=explainer,
-        hooks=node.hooks,
+        providers=node,
         blobs=node.ports.blobs,
         wait_changed=node.router.wait_changed,
         commit=node.router.commit,
@@ -742,8 +753,7 @@ def build(
     node.mesh.tasks.receiver.devices.former.fill(node.trust.former_devices)
     service.kept = _own_conversations(node, service.find)
     service.confirmations = _confirmations(node)
-    node.hooks.is_failure_seen.fill(lambda task_id: task_id in service.seen_failures)
-    _set_ports(node, service.kept.forgetting)
+    _set_ports(node, service)
     node.client_removed.insert(0, service.release)
     return service
 
@@ -766,23 +776,22 @@ def _confirmations(node: NodeContext) -> TaskConfirmations:
         redact=node.cleaned,
         require_flush=node.database.require_flush,
         clock=now,
-        expect_shown=node.hooks.expect_shown,
+        on_attended=node.hooks.on_confirmation,
     )
     node.ports.confirmations = confirmations
-    node.hooks.confirm.fill(confirmations.confirm)
     return confirmations
 
 
-def _set_ports(node: NodeContext, forgetting: ForgetService) -> None:
+def _set_ports(node: NodeContext, service: TaskService) -> None:
+    forgetting = service.kept.forgetting
     node.ports.conversations = ConversationAdapter(
-        node.mesh, node.secrets.redactor, now, node.hooks.label_bits
+        node.mesh, node.secrets.redactor, now, node.labels.bits_of
     )
     node.ports.steps = StepAdapter(
         node.mesh, cleaned=node.cleaned, cleaned_for_others=node.cleaned_for_others, clock=now
     )
     delegations = Delegations(node, node.ports.conversations)
-    node.ports.delegations = delegations
-    node.hooks.is_subtask_detached.fill(delegations.is_detached)
+    node.ports.delegations = service.delegations = delegations
     node.task_erased.append(delegations.erase)
     forgetting.eraser.erase_delegated = partial(delegations.forget_continued_by, forgetting)
     watcher = DelegationWatcher(node, delegations)
@@ -796,8 +805,8 @@ def _forgetting(node: NodeContext) -> ForgetService:
         node.tasks,
         node.me,
         node.task_erased,
-        node.hooks.has_served,
-        node.hooks.erase_workspace,
+        node.receipts.has_served,
+        node.workspace.forget,
         lambda: [
             *filter(node.trust.is_own_device, node.trust.store.own_devices()),
             *node.trust.former_devices(),

@@ -12,7 +12,7 @@ from dataclasses import KW_ONLY, dataclass
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.compat.reason_texts import missing_right_in, missing_trust_in
-from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
     Why,
@@ -229,7 +229,7 @@ class Explainer:
     name_of: Callable[[bytes], str]  # returns a node's display name
     clock: Callable[[], Moment]
     is_queued: Callable[[bytes], bool]  # whether a task's approval request waits behind others
-    hooks: NodeHooks
+    providers: Providers
 
     async def renew(self, view: TaskView) -> None:
         """Ask the peer that runs an unfinished task for the current state of its agents.
@@ -237,7 +237,7 @@ class Explainer:
         This waits only briefly for the response, and does nothing for a local task.
         """
         if self._is_open_on_peer(view) and not view.is_placing:
-            await self.hooks.ask_for_agents(view.peer)
+            await self.providers.directory.ask_briefly(view.peer)
 
     def _is_open_on_peer(self, view: TaskView) -> bool:
         return not view.is_ended and view.role == "sent" and view.peer != self.did.public_key
@@ -252,7 +252,8 @@ class Explainer:
         if is_submitted and view.progress and status_text(view.progress) == HELD:
             resume = f"{RunOn.OTHER_MACHINE} akshi-node task resume {view.id.hex()}"
             return quoted(self.name_of(view.peer), HELD), resume
-        state = self.hooks.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
+        directory = self.providers.directory
+        state = directory.state_there(view.peer, view.agent) if self._is_open_on_peer(view) else ""
         if state == Condition.STARTING and self.clock().wall_ms - view.created_ms >= SLOW_START_MS:
             return f"agent {view.agent} is starting on {self.name_of(view.peer)}", ""
         if state == Condition.STOPPED:
@@ -284,7 +285,8 @@ class Explainer:
             return "", ""
         if wait is not WaitReason.APPROVAL:
             return self.placed(view, wait), ""
-        where = "" if self.hooks.has_open_request_from(view.peer) else f"{RunOn.OTHER_MACHINE} "
+        is_here = self.providers.approvals.has_open_request_from(view.peer)
+        where = "" if is_here else f"{RunOn.OTHER_MACHINE} "
         return self.placed(view, wait), f"{where}akshi-node approvals list"
 
     def is_held(self, view: TaskView) -> bool:
@@ -327,7 +329,7 @@ class Explainer:
         if view.state is TaskState.COMPLETED and not view.reason:
             return "", ""
         if view.is_placing:
-            return self.hooks.why_unplaced(view)
+            return self.providers.pool.explain(view)
         if self.mesh.tasks.views.question(view) is not None and not view.is_cancel_asked:
             reply = f"akshi-node task reply {view.id.hex()[:8]} TEXT"
             may_reply = view.role == "sent" or self.mesh.tasks.views.of_own_device(view.id)
@@ -464,7 +466,7 @@ class Explainer:
             return ""
         if mail.waits_for_link(view.id):
             return "the task has a file that is too large for mail, so it waits for a link"
-        why, remedy = self.hooks.mail_error(view.peer)
+        why, remedy = self.providers.mail.error(view.peer)
         return why and f"the task is not posted: {why}" + (f" ({remedy})" if remedy else "")
 
     def _grantee_at(self, peer: bytes) -> str:
@@ -502,7 +504,7 @@ class Explainer:
         view = self.mesh.tasks.views.get(task_id)
         peer = self.name_of(view.peer)
         if view.is_placing:
-            why, hint = self.hooks.why_unplaced(view)
+            why, hint = self.providers.pool.explain(view)
             story = [escape_text(line) for line in unplaced(facts, peer, why) if line]
             return {"id": task_id.hex(), "kind": "task", "story": story, "hint": hint}
         if view.pool is not None:

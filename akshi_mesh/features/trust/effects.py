@@ -449,12 +449,12 @@ def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) 
         trust,
         send=node.router.send,
         is_too_old=lambda peer: node.mesh.support.lacks(peer, Feature.FLEETS),
-        is_of_fleet=lambda url: bool(node.hooks.members().broker_login(url)),
+        is_of_fleet=lambda url: bool(node.fleet.broker_login(url)),
     )
     node.links.authenticator.members.fill(lambda: fleets)
     node.links.may_dial.fill(trust.may_dial)
     node.links.brokers.serve(fleets.serve)
-    node.hooks.catch_up_revocations.fill(fleets.catch_up)
+    node.revocations = fleets
     node.router.on_message[FLEET] = fleets.message
     node.observers.append(fleets)
     node.warnings.append(warnings)

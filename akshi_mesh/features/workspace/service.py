@@ -131,6 +131,9 @@ class WorkspaceService:
         await self._delete([workspace.directory for workspace in found], "removed")
         return [self._info(workspace) for workspace in found]
 
+    def directory_of(self, agent: str, key: bytes) -> Path:
+        return self.store.directory_of(agent, key)
+
     async def forget(self, key: bytes) -> bool:
         """Delete a conversation's workspace, or return False if a task is running in it."""
         directories = self.store.directories_of(key)
@@ -317,11 +320,10 @@ def build(node: "NodeContext") -> WorkspaceService:
         name_of=node.name_of,
         now_ms=lambda: min(wall_ms(), node.passed_ms()),  # a clock jump must not expire workspaces
         received=node.tasks.received,
-        end_program=node.hooks.end_program_in,
+        end_program=node.programs.end_in,
     )
     node.ports.workspaces = service
-    node.hooks.erase_workspace.fill(service.forget)
-    node.hooks.workspace_of.fill(service.store.directory_of)
+    node.workspace = service
     node.runs.append(service.run)
     return service
 

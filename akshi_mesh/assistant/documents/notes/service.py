@@ -282,14 +282,14 @@ class NoteService:
 
 
 def attach(node: NodeContext) -> None:
-    """Create the note service, and register its port and hooks with `node`."""
+    """Create the note service, and register its port with `node`."""
 
     def conversation_of(task: TaskRun) -> bytes | None:
         received = node.tasks.received.get(task.id)
         return None if received is None else received.conversation_key
 
     def is_open_to_others(agent: str) -> bool:
-        is_for_clients = node.hooks.is_open_to_clients(f"{node.did}/{agent}")
+        is_for_clients = node.clients.is_exposed(f"{node.did}/{agent}")
         return is_for_clients or node.trust.is_open_to_others(agent)
 
     node.database.create(TABLES)
@@ -302,10 +302,6 @@ def attach(node: NodeContext) -> None:
         is_open_to_others,
     )
     node.runs.append(notes.settle_interrupted)
-    node.hooks.undoable_turns.fill(lambda: notes.turns)
-    node.hooks.undo_notes_of.fill(notes.undo_task)
-    node.hooks.undo_note.fill(notes.undo)
-    node.hooks.older_note_change.fill(notes.older_change)
     node.task_erased.append(notes.erase)
 
 

@@ -129,7 +129,7 @@ class LabelAdapter:
         if is_here:
             client = self.node.tasks.sent.client_of(task.id)
             return client and f"client:self/{client}"
-        return "" if self.node.hooks.is_operator(did) else f"peer:{self.name_of(did)}"
+        return "" if self.node.approvals.may_vote(did) else f"peer:{self.name_of(did)}"
 
     @refuse_without_storage()
     def of_message(self, task: TaskRun, rules: LabelRules, *, reply: int | None = None) -> Label:
@@ -201,7 +201,7 @@ class LabelAdapter:
     def is_own_documents_agent(self, did: str, agent: str) -> bool:
         if not did.startswith("did:"):
             return False
-        return self.node.hooks.is_own_documents_agent(Did.parse(did).public_key, agent)
+        return self.node.documents.is_own_agent(Did.parse(did).public_key, agent)
 
     def name_of(self, did: str) -> str:
         return self.node.name_of(Did.parse(did).public_key) if did.startswith("did:") else did
@@ -215,7 +215,7 @@ class LabelAdapter:
 def attach(node: NodeContext, shared_journals: Callable[[], Collection[str]]) -> LabelAdapter:
     """Set up data-flow label tracking for the agents of a running node."""
     node.ports.labels = labels = LabelAdapter(node, shared_journals)
-    node.hooks.label_bits.fill(labels.bits_of)
+    node.labels = labels
     labels.use_config(node.config)
     node.follow(labels.use_config)
     return labels

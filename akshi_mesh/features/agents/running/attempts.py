@@ -78,7 +78,7 @@ class Attempts:
     commit: SharedCommit
     flushed: Flushed = trio.lowlevel.checkpoint_if_cancelled
     tracer: Tracer = OFF
-    token_of: Callable[[str], bytes] = lambda _: b""  # see `NodeHooks.token_of_client`
+    token_of: Callable[[str], bytes] = lambda _: b""  # see `ClientsProvider.token_of`
     is_unrestricted_device: Callable[[bytes], bool] = lambda _: False
     approvals: ports.ApprovalPort | None = None
     labels: "LabelAdapter | None" = None

@@ -5,7 +5,7 @@ This is separate from `service.py` so that commands on a stopped node do not hav
 
 import hashlib
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
@@ -16,6 +16,8 @@ from typing import Protocol
 import structlog
 import trio
 
+from akshi_mesh.api.readiness import Lack
+from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
@@ -134,12 +136,13 @@ class AgentHost:
             commit=node.router.commit,
             flushed=node.flusher.wait,
             tracer=self.ports.tracer,
-            token_of=node.hooks.token_of_client,
-            is_unrestricted_device=node.hooks.is_unrestricted_device,
+            token_of=lambda hop: node.clients.token_of(hop),
+            is_unrestricted_device=lambda key: node.devices.is_unrestricted(key),
             approvals=self.approvals,
         )
         self.service = self._service()
-        self._fill_hooks()
+        node.early_runs += self.supervisor.run, self.attempts.run
+        node.agent_host = self
 
     async def precompile(self) -> None:
         """Compile the Python runtime, so that the first Python agent does not wait for it."""
@@ -171,16 +174,21 @@ class AgentHost:
             on_error=audit_error,
         )
 
-    def _fill_hooks(self) -> None:
-        node = self.node
-        node.early_runs += self.supervisor.run, self.attempts.run
-        node.hooks.agent_infos.fill(self.service.all)
-        node.hooks.lacks_of.fill(lambda name: self.service.lacks(node.agents[name]))
-        node.hooks.failures_of.fill(self._failures_of)
+    def infos(self) -> list[AgentInfo]:
+        return self.service.all()
 
-    def _failures_of(self, name: str) -> tuple[int, float]:
+    def lacks_of(self, agent: str) -> Sequence[Lack]:
+        return self.service.lacks(self.node.agents[agent])
+
+    def capacity_of(self, agent: str) -> int:
+        return self.supervisor.capacity(agent)
+
+    def has_records(self, agent: str) -> bool:
+        return self._records.has(agent)
+
+    def failures_of(self, agent: str) -> tuple[int, float]:
         with suppress(UnknownAgent):  # it is being added
-            usage = self.supervisor.agent(name).usage
+            usage = self.supervisor.agent(agent).usage
             return usage.failed_in_row, usage.failed_s
         return 0, 0.0
 
@@ -192,7 +200,6 @@ class AgentHost:
             records.import_files()
             self._components.settle(records, node.config.agents)
         node.warnings.append(lambda: (f"{error}; {error.hint}" for error in records.unreadable()))
-        node.hooks.has_agent_records.fill(records.has)
         return records
 
     def _ports(self) -> Ports:
@@ -217,12 +224,12 @@ class AgentHost:
                 now,
                 DeadlockCheck(workers_of, blocks_others),
                 scope_of=self.permissions.scope_of,
-                label_bits=node.hooks.label_bits,
-                is_detached=node.hooks.is_subtask_detached,
+                label_bits=lambda task_id: node.labels.bits_of(task_id),
+                is_detached=lambda subtask: node.task.is_detached(subtask),
                 tracer=tracer,
             ),
             journals=JournalAdapter(
-                node.mesh, self.search, node.agent_keys, now, node.hooks.fetch_journal
+                node.mesh, self.search, node.agent_keys, now, node.journal.fetch_from_keepers
             ),
             audit=node.audit,
             log=self._log,
@@ -280,9 +287,9 @@ class AgentHost:
             microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
             lines=self._log,
             hidden=[str(node.home.path)],
-            routes=node.hooks.model_routes,
-            traits=node.hooks.model_traits,
-            on_card=node.hooks.card_seen,
+            routes=lambda: node.models.names,
+            traits=lambda agent, name: node.models.traits(agent, name),
+            on_card=lambda agent, card: node.directory.keep_card(agent, card),
         )
         kept = KeptCode(node.home.code_path)
         on_features = partial(note_features, node.database)
@@ -290,8 +297,7 @@ class AgentHost:
         self._trials = WasmRuntime(self.zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
-        node.hooks.end_program_in.fill(native.end_in)
-        node.hooks.program_in.fill(native.program_in)
+        node.programs = native
         return TieredRuntime(wasm, native), codes
 
     def _service(self) -> AgentService:
@@ -321,12 +327,12 @@ class AgentHost:
             parked=lambda name: node.tasks.parked.counts[name],
             on_stop=on_stop,
             on_removed=self._fail_tasks,
-            schedules=node.hooks.schedules,
+            schedules=lambda: node.schedule.rules_by_agent(),
             configured=configured,
             run_agent=self._run_agent,
             cleaned=node.cleaned,
             lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
-            reading=node.hooks.reading,
+            reading=lambda agent: node.documents.progress(agent),
             early_call=self._wasm.early_call,
         )
         service.local = self._local(service)

@@ -44,7 +44,7 @@ class GenerationExchange:
 
         Frequent callers check `_stored` first, which avoids the group lookup if there are none.
         """
-        return self._stored.within(self._node.hooks.group_id())
+        return self._stored.within(self._node.devices.group_id())
 
     async def run(self) -> None:
         """Review the links after each change, until a newer generation stops this node."""
@@ -95,7 +95,7 @@ class GenerationExchange:
         self._stored = changed
         node.mesh.generation = record
         for peer in list(self._sent):  # a device learns it from the HELLO of the next link
-            if node.hooks.device_role(peer):
+            if node.devices.role_of(peer):
                 node.links.close(peer, "this machine has taken over; reconnecting")
 
     # --- before a link is used --------------------------------------------------------------------
@@ -171,7 +171,7 @@ class GenerationExchange:
     def _send_known(self, peer: bytes) -> None:
         """Send a device of the group the generations that it has not received on this link."""
         sent = self._sent.get(peer)
-        if sent is None or not self._stored.known or not self._node.hooks.device_role(peer):
+        if sent is None or not self._stored.known or not self._node.devices.role_of(peer):
             return
         for generation in self._current.known:
             if generation.id not in sent:

@@ -1,7 +1,7 @@
 """Turn speech into text with an OpenAI-compatible `/audio/transcriptions` endpoint.
 
 The transcription route is not one of the router's models, so no prompt, agent, client or peer can
-reach it. Only the node calls it, through `node.hooks.transcriber`. Start with `transcriber.py`.
+reach it. Only the node calls it, through `node.inference.transcriber`. Start with `transcriber.py`.
 
     transcriber.py  reserves the cost of a recording, and settles it
     duration.py     the longest time that a recording can last

@@ -24,7 +24,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.context.hooks import KeepSecret
+from akshi_mesh.context.providers.agents import SecretsProvider
 from akshi_mesh.features.mcp.login.issuer import REQUEST_S, ask_issuer
 from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTokens
 from identity.errors import AkshiError
@@ -71,7 +71,7 @@ class Logins:
     database: Database
     _: KW_ONLY
     secrets: SecretsPort
-    keeper: Callable[[], KeepSecret]
+    vault: SecretsProvider
     wall_ms: Callable[[], int]
     acts: OpenActs = field(default_factory=OpenActs)
     _known: dict[tuple[str, str], "Login"] = field(default_factory=dict, init=False)
@@ -221,7 +221,7 @@ class Login:
         # Store the refresh token first, so that after a crash it can get a new access token.
         if tokens.refresh_token:
             await self._store_secret(client, "refresh", tokens.refresh_token)
-        await self._logins.keeper()(
+        await self._logins.vault.keep(
             self._name,
             tokens.access_token,
             endpoint=_secret_endpoint(client.server_url),
@@ -242,7 +242,7 @@ class Login:
             )
 
     async def _store_secret(self, client: OAuthClient, kind: str, value: str) -> None:
-        await self._logins.keeper()(
+        await self._logins.vault.keep(
             f"{self._name}.{kind}",
             value if len(value) >= VALUE_BYTES_MIN else _FILLER + value,
             endpoint=_secret_endpoint(client.token_endpoint),

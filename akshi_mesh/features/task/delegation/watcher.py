@@ -225,7 +225,7 @@ class DelegationWatcher:
             label=label,
             reason=reason,
         )
-        self._node.hooks.posts().add(post)
+        self._node.posts.add(post)
 
     def _text_of(self, subtask: SentTask) -> str:
         address = self._delegations.address_of(subtask)

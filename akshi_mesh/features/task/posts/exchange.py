@@ -229,7 +229,7 @@ def attach(node: NodeContext) -> PostStore:
         *(node.database, node.mesh, node.ports.labels, node.flusher),
         devices_of=devices_of,
         sponsor_of=trust.sponsor_of,
-        has_notifications=node.hooks.has_notifications,
+        has_notifications=lambda: node.notify.is_on,
         cleaned=node.cleaned,
         wall_ms=wall_ms,
     )
@@ -241,10 +241,15 @@ def attach(node: NodeContext) -> PostStore:
     node.router.on_message[POSTS] = exchange.take
     node.observers.append(exchange)
     node.runs.append(exchange.run)
-    node.hooks.posts.fill(lambda: store)
-    reach = OwnerReach(node.mesh, node.hooks, own_devices=own_devices, devices_of=devices_of)
-    node.hooks.will_tell_owner.fill(reach.will_tell)
-    node.hooks.destinations_changed.fill(reach.advertise)
+    node.posts = store
+    reach = OwnerReach(
+        node.mesh,
+        node.notify,
+        node.hooks.notice_sinks,
+        own_devices=own_devices,
+        devices_of=devices_of,
+    )
+    node.owner_reach = reach
     trust.listen(lambda _before, _after: reach.advertise())
     reach.advertise()
     return store

@@ -7,7 +7,8 @@ each other whose posts they announce, so a device can also rely on the owner's o
 from collections.abc import Callable, Collection
 from dataclasses import KW_ONLY, dataclass
 
-from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.context.posts import NoticeSink
+from akshi_mesh.context.providers.owner import NotifyProvider
 from sync.engine import SyncEngine
 from sync.support import Announces
 
@@ -22,7 +23,8 @@ class OwnerReach:
     """
 
     mesh: SyncEngine
-    hooks: NodeHooks
+    notify: NotifyProvider
+    sinks: Collection[NoticeSink]
     _: KW_ONLY
     own_devices: Callable[[], Collection[bytes]]
     devices_of: Callable[[str], Collection[bytes]]
@@ -46,15 +48,11 @@ class OwnerReach:
     def advertise(self) -> None:
         """Tell other nodes whether this node announces their posts."""
         # A messenger announces the posts in its own chats, whichever node runs the agent.
-        peers = {
-            peer: Announces.OWN_CHATS
-            for sink in self.hooks.notice_sinks
-            for peer in sink.agent_nodes()
-        }
+        peers = {peer: Announces.OWN_CHATS for sink in self.sinks for peer in sink.agent_nodes()}
         if self._announces_here():
             peers |= dict.fromkeys(self.own_devices(), Announces.ALL)
         self.mesh.announce_for(peers)
 
     def _announces_here(self) -> bool:
-        has_messenger = any(sink.is_on() for sink in self.hooks.notice_sinks)
-        return self.hooks.has_notifications() or has_messenger
+        has_messenger = any(sink.is_on() for sink in self.sinks)
+        return self.notify.is_on or has_messenger

@@ -17,8 +17,8 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.assistant.channels.service import RunningChannelService
 from akshi_mesh.assistant.channels.store import SCHEMA
 from akshi_mesh.assistant.channels.telegram import Telegram
-from akshi_mesh.context.hooks import ApprovalText, Waiting
 from akshi_mesh.context.posts import StoredPost
+from akshi_mesh.context.providers.owner import ApprovalText, Waiting
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.channels import operations
 from akshi_mesh.features.task.operations import Confirmation, TaskState
@@ -74,22 +74,20 @@ class RecordingNode:
             redactor=lambda _user: Redactor(Search([Watch.over("key", SECRET.encode())])),
         )
         self._new_posts, post_queue = trio.open_memory_channel(8)
-        posts = SimpleNamespace(
+        self.posts = SimpleNamespace(
             last_number=lambda: 0,
             wait_after=lambda _number: post_queue.receive(),
             mark_read=lambda _ids: None,
             get=lambda _id: None,
         )
-        self.hooks = SimpleNamespace(
-            notice_sinks=[],
-            notice_sinks_changed=lambda: None,
-            posts=lambda: posts,
-            waiting=self._waiting,
-            describe_approval=lambda reference: self.requests[reference]["text"],
-            dashboard_url=str,
-            transcriber=lambda: None,
-            secret_keeper=lambda: self._keep_secret,
+        self.hooks = SimpleNamespace(notice_sinks=[])
+        self.inference = SimpleNamespace(transcriber=lambda: None)
+        self.notify = SimpleNamespace(sinks_changed=lambda: None)
+        self.approvals = SimpleNamespace(
+            waiting=self._waiting, describe=lambda reference: self.requests[reference]["text"]
         )
+        self.dashboard = SimpleNamespace(url=str)
+        self.vault = SimpleNamespace(keep=self._keep_secret)
         self._secrets = []
         self._tasks = {}
         self._changed = Signal()

@@ -165,13 +165,13 @@ async def test_removing_a_connecting_channel_fails_its_add_and_is_not_rolled_bac
 
 async def test_failed_add_removes_the_token_that_it_has_stored(unpaired, mock_clock):
     async with unpaired(mock_clock, "telegram") as chat:
-        keep = chat.node.hooks.secret_keeper()
+        keep = chat.node.vault.keep
 
         async def keep_and_fail(*args, **kwargs):
             await keep(*args, **kwargs)
             raise BadRequest("could not reload the secrets")
 
-        chat.node.hooks.secret_keeper = lambda: keep_and_fail
+        chat.node.vault.keep = keep_and_fail
         with pytest.raises(BadRequest, match="reload"):
             await chat.add("telegram")
         assert chat.node.secrets.injections() == []

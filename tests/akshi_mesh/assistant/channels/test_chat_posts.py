@@ -35,7 +35,7 @@ class PostChat:
         self._posts = SimpleNamespace(mark_read=self.read.extend, get=lambda _id: None)
         self._node = SimpleNamespace(
             me=ALICE.public_key,
-            hooks=SimpleNamespace(posts=lambda: self._posts),
+            posts=self._posts,
             trust=SimpleNamespace(is_own_device=LAPTOP.__eq__),
             flusher=SimpleNamespace(wait=trio.lowlevel.checkpoint),
             cleaned=str,

@@ -47,7 +47,7 @@ async def latest(chat):
 
 async def post(chat, text, *, age_s=0, context_id="other", reason="reminder"):
     """Deliver a post, and return its ID."""
-    posts = chat.node.hooks.posts()
+    posts = chat.node.posts
     known = vars(posts).setdefault("known", {})
     post_id = bytes([len(known)]) * 32
     at_ms = int((time.time() - age_s) * 1_000)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from akshi_mesh.context.hooks import ApprovalText
+from akshi_mesh.context.providers.owner import ApprovalText
 from akshi_mesh.features.approvals.operations import REMEMBER
 from akshi_mesh.features.channels.operations import MESSENGERS
 

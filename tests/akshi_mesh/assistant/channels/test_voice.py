@@ -41,7 +41,7 @@ def add_route(chat):
             raise CommandFailed("the server is down")
         return audio.decode()
 
-    chat.node.hooks.transcriber = lambda: transcribe
+    chat.node.inference.transcriber = lambda: transcribe
     return recordings
 
 

@@ -14,9 +14,9 @@ def commands():
     spec = SimpleNamespace(name="assistant", builtin=ASSISTANT, labels=None, model="home")
     routes = [SimpleNamespace(name=name, model="qwen3", price_in=None) for name in ("home", "host")]
     node = Mock(call=AsyncMock(return_value=routes), cleaned=str, agents={"assistant": spec})
-    node.hooks.prompt_models.return_value = ["home", "host"]
-    node.hooks.usual_models.return_value = []
-    node.hooks.undo_note = AsyncMock(return_value=None)
+    node.models.prompt_names.return_value = ["home", "host"]
+    node.models.usual_names.return_value = []
+    node.ports.notes.undo = AsyncMock(return_value=None)
     return NodeCommands(node, spec, requester=bytes(32), is_trusted=True)
 
 
@@ -26,12 +26,12 @@ async def test_model_that_several_routes_serve_selects_the_last_as_in_0_7(comman
 
 
 async def test_route_name_wins_over_the_providers_name(commands):
-    commands.node.hooks.prompt_models.return_value.append("qwen3")
+    commands.node.models.prompt_names.return_value.append("qwen3")
     await commands.answer("model", "Qwen3")
     assert commands.node.call.call_args.kwargs == {"model": "qwen3"}
 
 
 async def test_undo_with_a_blank_argument_leaves_an_older_change_alone(commands):
-    commands.node.hooks.older_note_change.return_value = "added milk"
+    commands.node.ports.notes.older_change.return_value = "added milk"
     await commands.answer("undo", " ")
-    commands.node.hooks.undo_note.assert_not_called()
+    commands.node.ports.notes.undo.assert_not_called()

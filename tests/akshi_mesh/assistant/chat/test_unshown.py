@@ -23,9 +23,9 @@ class Node:
         self.me = ALICE.public_key
         self.agents = {"clerk": None}
         self.confirmations = []
-        self.posts = []
+        self.posted = []
         self.tasks = SimpleNamespace(received={TASK: SimpleNamespace(agent="clerk", context="c")})
-        self.hooks = SimpleNamespace(posts=lambda: SimpleNamespace(add=self.posts.append))
+        self.posts = SimpleNamespace(add=self.posted.append)
 
     def find_agent(self, _target):
         return f"{ALICE.did}/clerk"
@@ -60,10 +60,10 @@ async def test_unshown_changes_are_posted_once_even_after_a_restart(node, autoju
         node.confirm(**WHOLE)
         node.confirm()
         await trio.sleep(WAIT_S - 1)
-    assert node.posts == []
+    assert node.posted == []
     async with node.running():
         await trio.sleep(5 * WAIT_S)
-    (post,) = node.posts
+    (post,) = node.posted
     assert post.text.splitlines()[1:] == [
         *("Change 1:", "│ - milk", "│ + eggs", "Change 2:", "│ short"),
         "To undo them: /undo_000102030405",
@@ -78,9 +78,9 @@ async def test_only_the_changes_after_a_report_are_posted(node, autojump_clock):
         await trio.sleep(WAIT_S - 1)
         node.confirm(**WHOLE)
         await trio.sleep(WAIT_S - 1)
-        assert node.posts == []
+        assert node.posted == []
         await trio.sleep(2)
-    assert ["Change 1" in post.text for post in node.posts] == [False]
+    assert ["Change 1" in post.text for post in node.posted] == [False]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True], ids=["ordinary change", "deleted task"])
@@ -90,7 +90,7 @@ async def test_nothing_else_is_posted_or_stays_listed(node, is_deleted, autojump
         if is_deleted:
             node.tasks.received.clear()
         await trio.sleep(WAIT_S + 1)
-    assert node.posts == node.database.rows("SELECT * FROM unshown_confirmations") == []
+    assert node.posted == node.database.rows("SELECT * FROM unshown_confirmations") == []
 
 
 async def test_untrusted_chat_cannot_report_a_change_as_shown(node, autojump_clock):
@@ -99,7 +99,7 @@ async def test_untrusted_chat_cannot_report_a_change_as_shown(node, autojump_clo
         with pytest.raises(BadRequest, match="unknown command"):
             await node.chat.command("self/clerk", "shown", f"{TASK.hex()} 1", is_trusted=False)
         await trio.sleep(WAIT_S + 1)
-    assert len(node.posts) == 1
+    assert len(node.posted) == 1
 
 
 async def test_brief_changes_cannot_push_a_whole_one_past_the_end_of_a_post(node, autojump_clock):
@@ -107,7 +107,7 @@ async def test_brief_changes_cannot_push_a_whole_one_past_the_end_of_a_post(node
         node.confirm()
         node.confirm(**WHOLE)
         await trio.sleep(WAIT_S + 1)
-    assert node.posts[0].text.splitlines()[1:4] == ["Change 2:", "│ - milk", "│ + eggs"]
+    assert node.posted[0].text.splitlines()[1:4] == ["Change 2:", "│ - milk", "│ + eggs"]
 
 
 async def test_change_whose_post_failed_is_included_in_the_next_post(node, autojump_clock):
@@ -120,6 +120,6 @@ async def test_change_whose_post_failed_is_included_in_the_next_post(node, autoj
         node.confirm(**WHOLE)
         node.confirm(**WHOLE)
         await trio.sleep(5 * WAIT_S)
-    (post,) = node.posts
+    (post,) = node.posted
     assert "Change 1:" in post.text
     assert "Change 2:" in post.text

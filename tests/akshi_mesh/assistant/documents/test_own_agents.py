@@ -22,9 +22,9 @@ def documents_agents(member):
     """Return what `member` knows, if each peer's last hello advertised a documents agent."""
     devices = SimpleNamespace(_state=member.state, _node=member, entries=member.entries)
     devices.role_of = partial(DevicesService.role_of, devices)
-    hooks = SimpleNamespace(is_unrestricted_device=partial(DevicesService.is_unrestricted, devices))
+    group = SimpleNamespace(is_unrestricted=partial(DevicesService.is_unrestricted, devices))
     mesh = SimpleNamespace(support=SimpleNamespace(advertises=lambda _peer, _name: True))
-    return OwnDocumentsAgents(SimpleNamespace(me=key("server"), mesh=mesh, hooks=hooks))
+    return OwnDocumentsAgents(SimpleNamespace(me=key("server"), mesh=mesh, devices=group))
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

@@ -22,9 +22,9 @@ def test_notice_waits_for_the_owners_chat_and_is_given_once(task_id):
         schedule_creator={b"scheduled": b"device"}.get,
     )
     store = SimpleNamespace(facts=lambda _task, is_private: ["a fact"])
-    hooks = SimpleNamespace(confirm=lambda task, _sentence, _quote: told.append(task))
+    tasks = SimpleNamespace(confirm=lambda task, _sentence, _quote: told.append(task))
     with closing(Database.open(":memory:", schemas=[records.TABLE])) as database:
-        notice = HiddenFactsNotice(SimpleNamespace(database=database, hooks=hooks), store, owner)
+        notice = HiddenFactsNotice(SimpleNamespace(database=database, task=tasks), store, owner)
         for task in (SimpleNamespace(id=task_id, agent="assistant"), CHAT, CHAT):
             notice.before_prompt(task)
     assert told == [CHAT]

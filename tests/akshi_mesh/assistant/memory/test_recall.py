@@ -61,11 +61,11 @@ class World:
                 store=SimpleNamespace(own_devices=lambda: self.devices),
                 former_devices=lambda: {RETIRED: "old", LOST: "stolen"},
             ),
-            hooks=SimpleNamespace(
-                is_retired_device=lambda key: key == RETIRED,
-                is_unrestricted_device=lambda key: key == LAPTOP,
-                schedule_creator=lambda _: self.creator,
+            devices=SimpleNamespace(
+                is_retired=lambda key: key == RETIRED,
+                is_unrestricted=lambda key: key == LAPTOP,
             ),
+            schedule=SimpleNamespace(creator_of=lambda _: self.creator),
             ports=SimpleNamespace(permissions=SimpleNamespace(is_owner=lambda _: self.is_owner)),
             tasks=SimpleNamespace(received=SimpleNamespace(get=lambda _: self.received)),
         )

@@ -36,8 +36,8 @@ async def test_task_reports_slow_agent_start_on_peer(monkeypatch):
         monkeypatch.setattr(why, "SLOW_START_MS", 1 << 40)
         sent = await send.run(a.task, OWNER, send.bind(f"{b.did}/echo", "hi"))
         with trio.fail_after(30):
-            while not a.task.hooks.state_there(b.me, "echo"):
-                await a.task.hooks.ask_for_agents(b.me)
+            while not a.directory.state_there(b.me, "echo"):
+                await a.directory.ask_briefly(b.me)
                 await trio.sleep(0.01)
         assert a.task.get(OWNER, sent["id"])["why"] == ""
         monkeypatch.setattr(why, "SLOW_START_MS", 0)

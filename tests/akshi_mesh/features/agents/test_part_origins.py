@@ -39,7 +39,7 @@ def tracked(part, *, node="self", agent="", client="", rules=None):
             did=Did(NODES["self"]),
             name_of=name_of,
             trust=SimpleNamespace(is_own_device=lambda key: key == NODES["laptop"]),
-            hooks=SimpleNamespace(is_operator=lambda _: node != "bob"),
+            approvals=SimpleNamespace(may_vote=lambda _: node != "bob"),
             tasks=SimpleNamespace(
                 received=SimpleNamespace(get=lambda _: received),
                 sent=SimpleNamespace(client_of=lambda _: client),

@@ -114,7 +114,7 @@ def test_damage_is_not_copied(directory, file):
 async def test_owner_is_notified_of_damage_at_once_and_only_once(tmp_path, monkeypatch):
     async with copying(tmp_path) as (node, _copies):
         announce = Mock()
-        monkeypatch.setattr(node.hooks, "announce_problem", announce)
+        monkeypatch.setattr(node.notify, "announce_problem", announce)
         (node.home.security / "node_key.pem").write_bytes(plain_pem(bytes(32)))
         for _ in range(2):
             with pytest.raises(Damaged):

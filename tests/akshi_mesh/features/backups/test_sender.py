@@ -198,7 +198,7 @@ async def test_erasure_leads_to_a_full_copy_within_a_day(tmp_path, made, skip):
 async def test_owner_is_told_once_after_three_days_of_failure(tmp_path, skip):
     async with copying(tmp_path) as (node, _):
         told = []
-        node.hooks.announce_problem = lambda _who, sentence: told.append(sentence)
+        node.notify.announce_problem = lambda _who, sentence: told.append(sentence)
         before_ms = await settled(node)
         (tmp_path / "usb").rename(tmp_path / "unmounted")
         (tmp_path / "usb").mkdir()

@@ -177,8 +177,8 @@ async def test_copies_expire_unless_their_device_was_removed(
     for day in range(3):
         deliver(store.held_folder(home), [part()], START_MS + day * DAY_MS)
     monkeypatch.setattr(transfer, "wall_ms", lambda: START_MS + 365 * DAY_MS)
-    hooks = SimpleNamespace(is_unrestricted_device=lambda _device: is_member)
-    await transfer.CopyHolder(SimpleNamespace(home=home, hooks=hooks)).prune()
+    devices = SimpleNamespace(is_unrestricted=lambda _device: is_member)
+    await transfer.CopyHolder(SimpleNamespace(home=home, devices=devices)).prune()
     assert len(stored(store.held_folder(home))) == kept
 
 

@@ -201,7 +201,7 @@ def installer_of(bob, answer):
     """Return an installer for a node that runs `clerk`. Its operations return `answer`."""
     node = Mock(trust=bob.trust, home=Home(bob.home), cleaned=str, cleaned_for_others=str)
     node.call, node.agents = AsyncMock(return_value=answer), {"clerk": Mock(path="/x")}
-    node.config.journals, node.hooks.agent_infos = [], list
+    node.config.journals, node.agent_host.infos = [], list
     approvals = Mock(ask=AsyncMock(return_value=ApprovalDenied()))
     return OrderInstaller(node, bob.orders, bob.rights, AsyncMock(), approvals, Mock())
 

@@ -33,7 +33,7 @@ def after_join(folder, *, is_old=True, is_blocking=True, sponsor="server"):
 
 def places_that_warn(service, node):
     texts = {
-        "notification": str(node.hooks.announce_device.call_args_list),
+        "notification": str(node.notify.announce_device.call_args_list),
         "status": " ".join(service.listing.warnings()),
         "list": service.listing.devices()[key("laptop")].note,
     }

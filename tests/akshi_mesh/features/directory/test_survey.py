@@ -2,7 +2,7 @@
 
 import trio
 
-from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.features.directory.operations import AgentHealth, ListedAgent, Machine
 from akshi_mesh.features.directory.survey import (
     AT_ONCE,

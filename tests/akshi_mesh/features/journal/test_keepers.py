@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.providers.mesh import Member
 from akshi_mesh.features.journal.keepers import PAUSE_MAX_S, READ_S, ROUND_S, Keepers
 from akshi_mesh.features.journal.service import TABLES
 from akshi_mesh.transport.demand import IDLE_S

@@ -25,7 +25,7 @@ class LoginWorld(World):
         self.logins = logins = Logins(
             vault.database,
             secrets=vault.broker,
-            keeper=lambda: vault.service.keep,
+            vault=vault.service,
             wall_ms=lambda: vault.now_ms,
         )
         super().__init__(spec, database=vault.database, secrets=vault.broker, logins=logins)

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from akshi_mesh.context.hooks import Waiting
+from akshi_mesh.context.providers.owner import Waiting
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.notify.config import NotifyConfig
 from akshi_mesh.features.notify.message import TEXT_CHARS_MAX, Notice, NotifyEvent, notice_of

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.context.hooks import ScheduledRuns
+from akshi_mesh.context.providers.agents import ScheduledRuns
 from akshi_mesh.features.notify.config import NotifyConfig
 from akshi_mesh.features.notify.service import TABLES
 from akshi_mesh.features.notify.tasks import TaskEventPoller

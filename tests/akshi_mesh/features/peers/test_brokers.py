@@ -18,7 +18,7 @@ def test_refused_login_hint_mentions_known_revocation(monkeypatch, revoked, hint
         me=b"me",
         secrets=None,
         links=SimpleNamespace(brokers=SimpleNamespace(), use_brokers=lambda _urls: None),
-        hooks=SimpleNamespace(members=lambda: SimpleNamespace(broker_login=lambda _url: "login")),
+        fleet=SimpleNamespace(broker_login=lambda _url: "login"),
         trust=SimpleNamespace(members=SimpleNamespace(is_revoked=revoked.__contains__)),
         config=SimpleNamespace(mesh=SimpleNamespace(brokers=())),
         follow=lambda _follower: None,

@@ -49,7 +49,7 @@ def agents_port(node, *, is_owner=True, confirm=lambda *_: None, turns=None):
         will_tell_owner=lambda *_: True,
         zone_of=lambda _agent: "Asia/Tokyo",
         confirm=confirm,
-        undo=ScheduleUndo(node.stored, lambda: turns, confirm),
+        undo=ScheduleUndo(node.stored, turns, confirm),
     )
 
 

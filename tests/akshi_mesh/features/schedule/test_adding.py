@@ -12,7 +12,7 @@ from tests.akshi_mesh.features.schedule.owner import CHAT, add, texts
 def restore_paused(node, kind):
     me = node.mesh.me
     context = Mock(database=node.database, me=me)
-    context.hooks.is_retired_device.return_value = False
+    context.devices.is_retired.return_value = False
     copied = CopiedSchedule(
         name="copied",
         kind=kind,

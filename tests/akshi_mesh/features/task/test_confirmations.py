@@ -36,7 +36,7 @@ def port_of(node, *, is_owner=True, is_own_device=True, own_devices=()):
         redact=lambda text: text.replace("open sesame", "[redacted]"),
         require_flush=node.db.require_flush,
         clock=lambda: node.clock.now,
-        expect_shown=lambda *_: None,
+        on_attended=[],
     )
 
 

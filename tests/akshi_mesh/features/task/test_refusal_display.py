@@ -119,7 +119,8 @@ def test_task_waiting_for_capacity_quotes_peer_reason() -> None:
     explainer: Any = object.__new__(Explainer)
     explainer.mesh, explainer.did = mesh_with(views), ME
     explainer.name_of, explainer._hint = lambda _: "bob", lambda _: ""
-    explainer.hooks = SimpleNamespace(state_there=lambda _peer, _agent: "")
+    directory = SimpleNamespace(state_there=lambda _peer, _agent: "")
+    explainer.providers = SimpleNamespace(directory=directory)
     waiting = REFUSED._replace(state=TaskState.SUBMITTED, reason="", ended_ms=None)
     assert (
         explainer.briefly(waiting)[0] == 'it is waiting for capacity: bob says "its queue is full"'

@@ -147,19 +147,14 @@ def test_build_registers_service_with_clock_that_ignores_jumps(
     wall_ms, passed_ms, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(module, "wall_ms", lambda: wall_ms)
-    filled = []
     node = SimpleNamespace(
         home=SimpleNamespace(workspaces_path=tmp_path),
         name_of=str,
         passed_ms=lambda: passed_ms,
         tasks=SimpleNamespace(received=None),
-        hooks=SimpleNamespace(
-            end_program_in=None,
-            workspace_of=SimpleNamespace(fill=lambda _: None),
-            erase_workspace=SimpleNamespace(fill=filled.append),
-        ),
+        programs=SimpleNamespace(end_in=None),
         ports=SimpleNamespace(),
         runs=[],
     )
     service = module.build(node)
-    assert (service.now_ms(), filled, node.runs) == (5, [service.forget], [service.run])
+    assert (service.now_ms(), node.workspace, node.runs) == (5, service, [service.run])

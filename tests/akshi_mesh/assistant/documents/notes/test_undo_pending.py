@@ -16,9 +16,7 @@ from sandbox.rules.labels import LabelRules
 def chat(request, desk):
     desk.spec = replace(desk.spec, labels=LabelRules(ask_less=request.param))
     node = Mock(cleaned=str, ports=desk.notes.ports)
-    node.hooks.undoable_turns = lambda: desk.notes.turns
-    node.hooks.undo_note = desk.notes.undo
-    node.hooks.undo_notes_of = desk.notes.undo_task
+    node.ports.notes = desk.notes
     return NodeCommands(node, desk.spec, requester=bytes(32), is_trusted=True)
 
 
@@ -107,15 +105,17 @@ async def test_undo_names_every_note_that_changed_while_it_ran(desk, chat):
     for name in ["shopping", *names]:
         await turn.append(name, "a")
 
+    undo_task = desk.notes.undo_task
+
     async def undo_while_notes_are_deleted(task_id, begin):
         def begin_and_delete():
             begin()
             for name in names:
                 (desk.folder / name).unlink()
 
-        await desk.notes.undo_task(task_id, begin_and_delete)
+        await undo_task(task_id, begin_and_delete)
 
-    chat.node.hooks.undo_notes_of = undo_while_notes_are_deleted
+    desk.notes.undo_task = undo_while_notes_are_deleted
     reply = await chat.answer("undo", "older")
     assert reply.text.startswith("Only some changes were undone")
     assert [name for name in names if name in reply.text] == names

@@ -39,12 +39,9 @@ class Node:
         }
         self.config = SimpleNamespace(agents=self.agents.values())
         self.agent_keys, self.home = {"a": AGENT}, SimpleNamespace(databases_path=path)
-        self.task_erased, self.followers, self.filled, self.shared = [], [], [], []
+        self.task_erased, self.followers, self.shared = [], [], []
         self.follow, self.ports = self.followers.append, SimpleNamespace()
-        self.hooks = SimpleNamespace(
-            label_bits=SimpleNamespace(fill=self.filled.append),
-            is_operator=lambda did: did == str(PHONE.did),
-        )
+        self.approvals = SimpleNamespace(may_vote=lambda did: did == str(PHONE.did))
         self.received, self.sent, self.questions, self.client = {}, {}, {}, ""
         self.tasks = SimpleNamespace(
             received=self.received,
@@ -76,7 +73,7 @@ def node(tmp_path):
 
 def test_port_registers_hooks_and_drops_stores_of_unlabeled_agents(node):
     port = node.ports.labels
-    assert (node.filled, node.followers) == ([port.bits_of], [port.use_config])
+    assert (node.labels, node.followers) == (port, [port.use_config])
     assert (len(node.task_erased), node.at_start) == (1, [NOTES, None])
     assert [port.has_labels(name) for name in "abc"] == [True, False, False]
 

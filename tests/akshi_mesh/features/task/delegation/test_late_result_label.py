@@ -22,7 +22,7 @@ def test_post_has_both_labels_or_is_unknown(parent, label):
     node = SimpleNamespace(
         agents={"assistant": SimpleNamespace(labels=LabelRules())},
         ports=SimpleNamespace(labels=labels),
-        hooks=SimpleNamespace(posts=lambda: SimpleNamespace(add=posts.append)),
+        posts=SimpleNamespace(add=posts.append),
     )
     watcher = DelegationWatcher(node, None)
     watcher._text_of = lambda _subtask: "done"

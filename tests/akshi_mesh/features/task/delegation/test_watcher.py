@@ -46,7 +46,7 @@ class World:
             tasks=server.store,
             agents={"assistant": SimpleNamespace(labels=None)},
             ports=SimpleNamespace(labels=self.posts.labels),
-            hooks=SimpleNamespace(posts=lambda: self.posts),
+            posts=self.posts,
             name_of=lambda _key: "desktop",
             router=SimpleNamespace(
                 is_linked=self.is_linked,

@@ -13,8 +13,10 @@ LAPTOP = BOB.public_key
 
 
 def reach_of(node, *, devices=()):
-    hooks = SimpleNamespace(has_notifications=lambda: False, notice_sinks=[])
-    return OwnerReach(node.mesh, hooks, own_devices=lambda: devices, devices_of=lambda _: devices)
+    notify = SimpleNamespace(is_on=False)
+    return OwnerReach(
+        node.mesh, notify, [], own_devices=lambda: devices, devices_of=lambda _: devices
+    )
 
 
 @pytest.mark.parametrize(
@@ -40,7 +42,7 @@ def test_server_knows_which_posts_the_laptop_announces(
 
     assert answers() == [False, False]
     nodes = [SERVER] if has_messenger_for_server else []
-    at_laptop.hooks.notice_sinks = [SimpleNamespace(is_on=lambda: True, agent_nodes=lambda: nodes)]
+    at_laptop.sinks = [SimpleNamespace(is_on=lambda: True, agent_nodes=lambda: nodes)]
     assert answers() == expected
-    at_laptop.hooks.notice_sinks = []
+    at_laptop.sinks = []
     assert answers() == [False, False]

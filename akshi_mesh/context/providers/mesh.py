@@ -1,0 +1,129 @@
+"""The features that find other nodes, and exchange tasks and journals with them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import JournalGap
+    from akshi_mesh.context.providers.agents import Encoder
+    from akshi_mesh.transport.broker_session import BrokerSession
+    from akshi_mesh.transport.broker_url import BrokerUrl
+    from sandbox.formats.a2a.profile import Profile
+    from sandbox.rules.permissions import Permissions
+    from sync.tasks.views import TaskView
+
+
+class Member(NamedTuple):
+    """A node that can be selected by tag: a fleet member, or a peer that the owner has labeled."""
+
+    key: bytes
+    name: str
+    tags: frozenset[str]
+
+
+class MemberFinder(Protocol):
+    """Finds the members of this node's fleet."""
+
+    async def members_with(self, tag: str, /) -> Sequence[Member]:
+        """Return all nodes with `tag` (`*` for any), including offline nodes and this one."""
+
+    async def find_member(self, who: str, /) -> Member | None:
+        """Look up a member by name or DID, and cache its addresses."""
+
+    def member_named(self, who: str, /) -> bytes | None:
+        """Return the public key of the node named `who`, or None, without any network request.
+
+        This searches the fleet members that `find_member` has cached, and then the trusted nodes.
+        """
+
+    def require_registrar(self, who: str, /) -> None:
+        """Raise ControlError if the fleet's registrar denied or did not answer the lookup of `who`.
+
+        The registrar is the node that keeps the fleet's member list.
+        """
+
+    def is_known_non_member(self, key: bytes, /) -> bool:
+        """Return whether the node `key` is known not to belong to any fleet that this node trusts.
+
+        This is only known if this node trusts no fleet but its own, and an earlier lookup found no
+        such member in that fleet.
+        """
+
+    def broker_login(self, url: BrokerUrl, /) -> str:
+        """Return this node's credentials for a broker in its fleet, or "" for other brokers."""
+
+
+class RevocationsProvider(Protocol):
+    async def catch_up(self, session: BrokerSession) -> None:
+        """Ask the registrars at a broker for revocations that this node missed. Waits briefly."""
+
+
+class PermissionsProvider(Protocol):
+    def for_model(self, peer: bytes, model: str) -> tuple[Permissions, ...]:
+        """Return the limits on a peer's calls to a model that is shared with it."""
+
+
+class InviteProvider(Protocol):
+    def used_by(self, invitation: bytes) -> bytes | None:
+        """Return the key that used an invitation: empty while it is open, None once it is void."""
+
+    def undo(self, invitation_id: str) -> object:
+        """Withdraw the invitation with this hexadecimal ID, and the trust that it created."""
+
+
+class DiscoveryProvider(Protocol):
+    def can_find_peers(self) -> bool:
+        """Return whether discovery is enabled, on the local network or through other peers."""
+
+    def lan_hint(self) -> str:
+        """Return a hint on how to find a peer on the local network."""
+
+
+class DirectoryProvider(Protocol):
+    def last_seen_ms(self, peer: bytes) -> int | None:
+        """Return when `peer` was last connected, or None."""
+
+    def state_there(self, peer: bytes, agent: str) -> str:
+        """Return the state that `peer` recently reported for one of its agents, or ""."""
+
+    async def ask_briefly(self, peer: bytes) -> None:
+        """Ask `peer` for the state of its agents, and wait briefly."""
+
+    def keep_card(self, agent: str, card: Profile) -> None:
+        """Store the agent card of a local agent that is an A2A server."""
+
+
+class MailProvider(Protocol):
+    def error(self, peer: bytes) -> tuple[str, str]:
+        """Return why mail cannot be sent to `peer` and a hint, or two empty strings."""
+
+
+class ReceiptsProvider(Protocol):
+    def has_served(self, peer: bytes, task_id: bytes) -> bool:
+        """Return whether a receipt proves that this node ran the task for `peer`."""
+
+
+class PoolProvider(Protocol):
+    def is_draining(self) -> bool:
+        """Return whether this node has stopped accepting pool tasks."""
+
+    def require(self, tag: str) -> None:
+        """Raise NotFound if no task for the pool with this tag could ever get a member."""
+
+    def explain(self, view: TaskView) -> tuple[str, str]:
+        """Return why a pool task has not been assigned to a member, and a hint."""
+
+
+class JournalProvider(Protocol):
+    encoder: Encoder | None
+
+    def may_share(self, journal: str) -> bool:
+        """Return whether `journal` can be shared with a new peer immediately."""
+
+    async def fetch_from_keepers(self, journal: str) -> object:
+        """Fetch a journal's entries from its keepers, if any, waiting a few seconds."""
+
+    def gaps_with(self, peer: bytes) -> list[JournalGap]:
+        """Return what is missing from the journals that are shared with `peer`."""
