@@ -81,11 +81,11 @@ class ForkServer:
         return subprocess.CompletedProcess(command, child.returncode, *texts)
 
 
-class ServerChild(subprocess.Popen[bytes]):
+class ServerChild(subprocess.Popen[Any]):
     """Runs `command` in a fork of `server`. A terminal on `stdin` becomes its controlling one."""
 
     # `Popen.communicate` reads these attributes.
-    text_mode = _communication_started = False
+    _communication_started = False
     _input = None
     _sigint_wait_secs = 0
 
@@ -99,9 +99,12 @@ class ServerChild(subprocess.Popen[bytes]):
         stderr: int = 2,
         cwd: Path | None = None,
         env: Mapping[str, str] | None = None,
+        text: bool = False,
     ) -> None:
         self.args = command
         self.returncode = None
+        self.text_mode = text
+        kind = "t" if text else "b"
         self._turn = threading.Lock()
         self._server = server
         request = {
@@ -110,10 +113,10 @@ class ServerChild(subprocess.Popen[bytes]):
             "environment": dict(os.environ if env is None else env),
         }
         with contextlib.ExitStack() as theirs:
-            self.stdin, its_in = _stream(stdin, "wb", theirs)
-            self.stdout, its_out = _stream(stdout, "rb", theirs)
+            self.stdin, its_in = _stream(stdin, f"w{kind}", theirs)
+            self.stdout, its_out = _stream(stdout, f"r{kind}", theirs)
             stderr = its_out if stderr == subprocess.STDOUT else stderr
-            self.stderr, its_err = _stream(stderr, "rb", theirs)
+            self.stderr, its_err = _stream(stderr, f"r{kind}", theirs)
             self.pid = server.ask(request, its_in, its_out, its_err)
 
     def poll(self) -> int | None:
@@ -132,13 +135,13 @@ class ServerChild(subprocess.Popen[bytes]):
         return code
 
 
-def _stream(given: int, mode: str, theirs: contextlib.ExitStack) -> tuple[IO[bytes] | None, int]:
+def _stream(given: int, mode: str, theirs: contextlib.ExitStack) -> tuple[IO[Any] | None, int]:
     """Return our end in `mode`, if `given` requests a pipe, and the child's end."""
     if given == subprocess.DEVNULL:
         return None, theirs.enter_context(Path(os.devnull).open("r+b")).fileno()
     if given != subprocess.PIPE:
         return None, given
-    ours, its = os.pipe() if mode == "rb" else reversed(os.pipe())
+    ours, its = os.pipe() if "r" in mode else reversed(os.pipe())
     theirs.callback(os.close, its)
     return os.fdopen(ours, mode), its
 

@@ -43,6 +43,13 @@ class ForkedNode(NodeProcess):
         return Fork([*self.command, *arguments], stdout=pipe, stderr=pipe)
 
 
+def running_fleet(*arguments: Any, **options: Any) -> Any:
+    """Run a fleet of forked nodes."""
+    from testnet import fleet  # not in the zygote's server
+
+    return fleet.running_fleet(*arguments, **{"node_class": ForkedNode, **options})
+
+
 class ForkedZygote(Zygote):
     """A zygote that is forked, for tests of what agents do. Tests of the jail use `Zygote`."""
 

@@ -16,7 +16,7 @@ from unittest.mock import patch
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
-from tests.forks import Fork
+from tests import forks
 from tests.howto.elision import Elision
 from tests.howto.page import File, Page, Step
 from tests.patient import PATIENT
@@ -134,10 +134,14 @@ class Workbench:
             os.chdir(self._here)
             (self._here / ".venv").symlink_to(ROOT / ".venv")  # instead of making one
             return 0, ""
+        is_plain = typed.startswith("akshi-node ") and not _SHELL.search(typed)
         if " --detach" in typed:  # which forks, so it has a process of its own
             typed = typed.replace("akshi-node", shlex.join(PATIENT), 1)
+            if is_plain:
+                forked = forks.run(shlex.split(typed), stderr=subprocess.STDOUT, timeout=WAIT_S)
+                return forked.returncode, forked.stdout
         # A second pytest in this process would remove the signal handlers of wasmtime's traps.
-        elif re.match("akshi-node (?!agents test)", typed) and not _SHELL.search(typed):
+        elif is_plain and not typed.startswith("akshi-node agents test"):
             return _typed(shlex.split(typed)[1:])
         done = subprocess.run(
             ["bash", "-c", typed],
@@ -156,7 +160,7 @@ class Workbench:
             if logged := _LOGGED.fullmatch(typed):
                 with Path(logged[2]).open("wb") as log:
                     command = [*COMMAND, *shlex.split(logged[1])]
-                    process = Fork(command, stdout=file.fileno(), stderr=log.fileno())
+                    process = forks.Fork(command, stdout=file.fileno(), stderr=log.fileno())
             else:
                 process = subprocess.Popen(
                     ["bash", "-c", f"exec {typed}"],

@@ -44,7 +44,7 @@ def home():
         notes, pages = directory / "notes", directory / "pages"
         notes.mkdir()
         pages.mkdir()
-        node = world.node(directory, "ann", model.route, process=world.NodeProcess)
+        node = world.node(directory, "ann", model.route)
         node.process.command = [sys.executable, str(DYING), str(node.home)]
         node.must("agents", "add", "assistant", "--labels")
         node.must("agents", "labels", "assistant", "--ask-less")

@@ -51,7 +51,8 @@ WAIT_S = 120.0  # a generous timeout, so that a busy machine does not fail tests
 ANSWER_S = 300.0  # agents have a low CPU priority, so other tests can slow them down tenfold
 CAPS = ("a2a", "filesystem", "journal")  # the capabilities that these tests' agents use for peers
 POLL_S = 0.02
-POLL_S_MAX = 0.1  # a long wait polls less often, because each poll takes CPU time from the nodes
+POLL_PAUSE_RATIO = 30
+POLL_S_MAX = 0.2  # a long wait polls less often, because each poll takes CPU time from the nodes
 STOP_LIMITS = {"STOP_ANSWER_S": END_S, "STOP_END_S": END_S, "GIVE_UP_S": 2 * END_S}
 
 # Run one command at a time, because output capture is process-wide.
@@ -279,10 +280,15 @@ def agent(
 def wait_until(claim: Callable[[], object], what: str) -> None:
     """Return when `claim` holds; fail if that takes longer than WAIT_S."""
     start_s = time.monotonic()
-    while not claim():
+    while True:
+        cpu_s = time.thread_time()
+        if claim():
+            return
+        # A poll that runs a command or calls a node would otherwise slow down what it waits for.
+        pause_s = POLL_PAUSE_RATIO * (time.thread_time() - cpu_s)
         waited_s = time.monotonic() - start_s
         assert waited_s < WAIT_S, f"no {what} within {WAIT_S:g} s"
-        time.sleep(min(max(POLL_S, waited_s / 20), POLL_S_MAX))
+        time.sleep(min(max(POLL_S, waited_s / 20, pause_s), POLL_S_MAX))
 
 
 def children(pid: int) -> list[int]:

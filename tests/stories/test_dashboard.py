@@ -20,7 +20,6 @@ from playwright.sync_api import expect
 
 from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.task import operations as tasks
-from testnet.fleet import running_fleet
 from tests import strict_providers as strict
 from tests.akshi_mesh.features.inference.scripted_model import serving_model
 from tests.akshi_mesh.features.mcp.world import SERVER
@@ -36,6 +35,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     log_in,
     wait_idle,
 )
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import agent
 

@@ -3,8 +3,8 @@
 import pytest
 
 from akshi_mesh.features.deploy import operations
-from testnet.fleet import running_fleet
 from tests.akshi_mesh.features.deploy.packing import BROKEN, package, states
+from tests.forks import running_fleet
 from tests.promises import world
 
 pytestmark = pytest.mark.slow

@@ -32,7 +32,7 @@ def answer(bob):
 
 def test_crash_during_deployment_leaves_old_or_new_version_running(tmp_path):
     with world.directory() as parent:
-        ann, bob = world.node(parent, "ann"), world.node(parent, "bob", process=world.NodeProcess)
+        ann, bob = world.node(parent, "ann"), world.node(parent, "bob")
         bob.process.command = [sys.executable, str(DYING), str(bob.home)]
         with world.running(ann, bob):
             ann.must("trust", "add", bob.did, "--name", "bob", "--address", bob.address)

@@ -25,11 +25,11 @@ from identity.files import load_node_key, write_private
 from identity.membership import make_membership
 from sync.storage.database import Database
 from testnet.broker import configured_broker
-from testnet.fleet import free_ports, running_fleet, wait_mailbox
+from testnet.fleet import free_ports, wait_mailbox
 from testnet.processes import COMMAND, agent, running_nodes
 from tests.attacks.broker_checks import try_all_reply_subjects
 from tests.brokers import needs_broker, tls_settings
-from tests.forks import ForkedNode
+from tests.forks import ForkedNode, running_fleet
 
 pytestmark = [pytest.mark.slow, needs_broker]
 TIMEOUT_S = 90
@@ -78,7 +78,7 @@ def test_nodes_join_with_one_invitation_and_revocation_applies_everywhere(direct
     nodes = [ForkedNode.create(f"gpu-{n}", directory / f"gpu-{n}", agent("echo")) for n in range(4)]
     revoked, sender, receiver, _ = nodes
     with (
-        running_fleet(directory, {}, broker=broker, node_class=ForkedNode) as fleet,
+        running_fleet(directory, {}, broker=broker) as fleet,
         running_nodes(nodes, listen="127.0.0.1:0"),
     ):
         join_and_revoke(fleet, nodes)
@@ -113,7 +113,7 @@ def test_shared_journal_does_not_keep_revoked_member_trusted(directory, typed):
 
 
 def test_name_lookup_reports_offline_registrar_instead_of_unknown_name(directory, typed):
-    with running_fleet(directory, {"ann": [], "bob": []}, node_class=ForkedNode) as fleet:
+    with running_fleet(directory, {"ann": [], "bob": []}) as fleet:
         ann = fleet.nodes["ann"]
         assert "no trusted node" in typed(ann.home, "task", "send", "eve/echo", "hello", code=2)
         fleet.registrar.stop()
@@ -193,7 +193,7 @@ def test_revocations_survive_broker_data_loss_and_registrar_restore(directory, t
     write_private(directory / "phrase", b"a long passphrase")
     monkeypatch.setenv(FILE_VARIABLE, str(directory / "phrase"))
     with (
-        running_fleet(directory, {"early": [], "late": []}, node_class=ForkedNode) as fleet,
+        running_fleet(directory, {"early": [], "late": []}) as fleet,
         ExitStack() as stack,
     ):
         hq, config = fleet.registrar, Path(fleet.configs[0])
@@ -250,7 +250,7 @@ def test_doctor_reports_publish_denied_by_broker(directory, typed, monkeypatch):
     """The broker's template is missing the link subjects until the registrar sends the
     right one.
     """
-    with running_fleet(directory, {"a": []}, node_class=ForkedNode) as fleet:
+    with running_fleet(directory, {"a": []}) as fleet:
         hq, node, config = fleet.registrar, fleet.nodes["a"], Path(fleet.configs[0])
         assert "a member of fleet, named a" in typed(node.home, "doctor")
         hq.stop()

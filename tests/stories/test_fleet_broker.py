@@ -15,11 +15,11 @@ from identity.files import load_node_key
 from identity.keys import Did, SigningKey
 from testnet import broker
 from testnet.broker import configured_broker, running_broker
-from testnet.fleet import free_ports, running_fleet, wait_mailbox
+from testnet.fleet import free_ports, wait_mailbox
 from tests.attacks import broker_checks
 from tests.attacks.broker_checks import logged_in, member
 from tests.brokers import needs_broker
-from tests.forks import ForkedNode
+from tests.forks import ForkedNode, running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 from tests.stories.mail_helpers import send, wait_for
@@ -38,7 +38,7 @@ def test_a_starting_node_gets_a_revocation_from_the_broker(monkeypatch, kind, pr
     members = {"ann": ["ci"], "eve": ["ci"], "bob": []}
     with (
         world.directory() as path,
-        running_fleet(path, members, config=CONFIG, broker=kind, node_class=ForkedNode) as fleet,
+        running_fleet(path, members, config=CONFIG, broker=kind) as fleet,
     ):
         ann, eve, bob = (Node(fleet.nodes[name]) for name in members)
         is_old = "nats-server 2.9.10, which is unsafe" in bob.type("doctor").out
@@ -60,7 +60,7 @@ def test_only_one_of_two_member_copies_works_and_both_report_it():
     members = {"ann": ["ci"], "bob": ["gpu"]}
     with (
         world.directory() as path,
-        running_fleet(path, members, config=CONFIG, node_class=ForkedNode) as fleet,
+        running_fleet(path, members, config=CONFIG) as fleet,
     ):
         ann, bob = (Node(fleet.nodes[name]) for name in members)
         fleet.allow("a2a:echo", tag="ci")
@@ -82,7 +82,7 @@ def test_only_one_of_two_member_copies_works_and_both_report_it():
 
 
 def test_leaf_node_restricts_members_and_is_revoked_on_removal():
-    with world.directory() as path, running_fleet(path, {}, node_class=ForkedNode) as fleet:
+    with world.directory() as path, running_fleet(path, {}) as fleet:
         hq, (port, hub_port) = Node(fleet.registrar), free_ports(2)
         url = f"nats://127.0.0.1:{port}"
         hq.must("fleet", "site", "north", "--broker", url, "--hub-port", str(hub_port))
@@ -101,7 +101,7 @@ def test_leaf_node_restricts_members_and_is_revoked_on_removal():
 
 
 def test_member_that_fills_mail_storage_loses_only_its_own_messages():
-    with world.directory() as path, running_fleet(path, {}, node_class=ForkedNode) as fleet:
+    with world.directory() as path, running_fleet(path, {}) as fleet:
         trio.run(fill_and_post, fleet)
         assert "filled the broker's mail" in Node(fleet.registrar).type("doctor").out
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from testnet.fleet import running_fleet
 from tests.brokers import needs_broker
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 from tests.stories.mail_helpers import hand_over, send, wait_for

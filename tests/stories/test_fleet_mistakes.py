@@ -2,10 +2,9 @@
 
 import pytest
 
-from testnet.fleet import running_fleet
 from testnet.processes import agent
 from tests.brokers import needs_broker
-from tests.forks import ForkedNode
+from tests.forks import ForkedNode, running_fleet
 from tests.memberships import fresh_key
 from tests.promises import world
 

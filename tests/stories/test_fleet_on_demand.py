@@ -6,8 +6,9 @@ import pytest
 
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as tasks
-from testnet.fleet import running_fleet, wait_connected
+from testnet.fleet import wait_connected
 from tests.brokers import needs_broker
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 

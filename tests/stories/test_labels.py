@@ -21,7 +21,8 @@ from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from sync.storage.database import Database
-from testnet.processes import NodeProcess, Testnet
+from testnet.processes import Testnet
+from tests.forks import ForkedNode
 from tests.promises.world import Node
 
 pytestmark = pytest.mark.slow
@@ -219,7 +220,7 @@ def mesh(tmp_path_factory):
         (at / name).parent.mkdir(exist_ok=True)
         (at / name).write_text(text.replace("SINK", sink).replace("SITE", site))
     nodes = [
-        NodeProcess.create(name, at / name, text) for name, text in configs(at, site, sink).items()
+        ForkedNode.create(name, at / name, text) for name, text in configs(at, site, sink).items()
     ]
     try:
         with Testnet(nodes).running():

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from testnet.broker import configured_broker, mesh_broker, running_broker
-from testnet.fleet import running_fleet
 from tests.brokers import needs_broker
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 from tests.stories.mail_helpers import hand_over, send, task, wait_for

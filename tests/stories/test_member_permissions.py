@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from akshi_mesh.features.task import operations as tasks
-from testnet.fleet import running_fleet
+from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import HOSTILE, JSON_LOGS, Node, agent
 

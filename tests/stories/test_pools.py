@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -22,10 +21,11 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.process.home import Home
 from sync.support import RELEASE
-from testnet.fleet import running_fleet
 from testnet.processes import COMMAND, NodeProcess, Testnet
+from tests import forks
 from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.brokers import needs_broker
+from tests.forks import ForkedNode, running_fleet
 from tests.promises.world import Node
 from tests.strict_providers import TEXT, serving_providers
 
@@ -76,7 +76,7 @@ def clerk(directory, node):
 
 def run(node, *arguments, typed=""):
     command = [*COMMAND, *arguments, "--home", str(node.home.path)]
-    return subprocess.run(command, input=typed, capture_output=True, text=True, check=False)
+    return forks.run(command, input=typed.encode(), timeout=WAIT_S)
 
 
 def ask(node, target, text="hello", **options):
@@ -116,7 +116,7 @@ def ann(tmp_path_factory):
     rights = '[agents.capabilities]\na2a = true\n[agents.peers]\nallowed = ["@gpu/*", "@none/*"]'
     configs = {"ann": "[clients]\nport = 0\n" + agent(directory, "asker", ASKER, rights)}
     configs |= {name: clerk(directory, name) for name in ("bob", "cy")}
-    nodes = [NodeProcess.create(name, directory / name, text) for name, text in configs.items()]
+    nodes = [ForkedNode.create(name, directory / name, text) for name, text in configs.items()]
     with Testnet(nodes).running():
         nodes[0].client.call(trust.add, "bob", tags=["gpu", "one"])
         assert not run(nodes[0], "trust", "add", "cy", "--tag", "gpu").returncode

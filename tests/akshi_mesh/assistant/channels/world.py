@@ -5,6 +5,7 @@ import sys
 
 from akshi_mesh.features.channels import operations
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN
+from tests.forks import Fork
 from tests.promises.world import wait_until
 
 CLERK = r"""
@@ -50,7 +51,7 @@ def add_channel(node, phone, credential, *arguments):
     """Run `channels add --yes`, and scan its link. Return the link and all of the output."""
     command = [sys.executable, "-m", "akshi_mesh", "channels", "add", *arguments, "--yes"]
     pipe = subprocess.PIPE
-    with subprocess.Popen(
+    with Fork(
         [*command, "--home", node.home], stdin=pipe, stdout=pipe, stderr=pipe, text=True
     ) as adding:
         try:

@@ -6,6 +6,7 @@ import pty
 import select
 import struct
 import subprocess
+import sys
 import termios
 import time
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from contextlib import contextmanager, suppress
 import pyte
 
 from testnet.processes import COMMAND
+from tests.forks import Fork
 from tests.promises import world
 from tests.promises.world import WAIT_S, Node, wait_until
 
@@ -98,13 +100,13 @@ class Terminal:
         self._read = 0  # rows that `see` has passed
         self._ours, theirs = pty.openpty()
         fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 120, 100, 0, 0))
-        self.process = subprocess.Popen(
-            ["setsid", "--ctty", "env", "--default-signal=INT", "TERM=xterm", *command, *arguments],
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
-            **options,
-        )
+        options |= dict.fromkeys(("stdin", "stdout", "stderr"), theirs)
+        options["env"] = {**(options.get("env") or os.environ), "TERM": "xterm"}
+        if command[0] == sys.executable:
+            self.process = Fork([*command, *arguments], **options)
+        else:
+            session = ["setsid", "--ctty", "env", "--default-signal=INT"]
+            self.process = subprocess.Popen([*session, *command, *arguments], **options)
         os.close(theirs)
 
     def __enter__(self) -> "Terminal":

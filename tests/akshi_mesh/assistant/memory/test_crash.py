@@ -28,7 +28,7 @@ def is_recorded(node, word):
 )
 def test_recordings_of_a_deleted_fact_are_erased_at_the_next_start(command):
     with world.directory() as directory, obedient_model() as model:
-        node = world.node(directory, "ann", model.route, process=world.NodeProcess)
+        node = world.node(directory, "ann", model.route)
         node.process.command = [sys.executable, dying_memory_node.__file__, str(node.home)]
         node.must("agents", "add", "assistant")
         node.must("memory", "on", "assistant")

@@ -24,6 +24,7 @@ from tests.akshi_mesh.features.mcp.http_server import served
 from tests.akshi_mesh.features.mcp.oauth_server import Issuer, protected
 from tests.akshi_mesh.features.mcp.signed_in import LoginWorld, consent
 from tests.akshi_mesh.features.mcp.world import AGENT
+from tests.forks import Fork
 from tests.promises import world as nodes
 
 pytestmark = pytest.mark.slow("processes")
@@ -169,7 +170,7 @@ def _use_the_commands(config: str, issuer: Issuer) -> None:
         assert "mcp login reader/far" in str(node.type("mcp", "show", "reader/far").err)
         for is_pasted in (True, False):
             argv = ["mcp", "login", "far", "--no-browser", "--json", "--home", str(node.home)]
-            with subprocess.Popen(
+            with Fork(
                 [sys.executable, "-m", "akshi_mesh", *argv],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -14,6 +14,7 @@ from tests.akshi_mesh.features.mcp.oauth_server import protected
 from tests.akshi_mesh.features.mcp.remote_server import TOKEN, Remote
 from tests.akshi_mesh.features.mcp.signed_in import consent
 from tests.akshi_mesh.http.tunnels import proxy_to
+from tests.forks import Fork
 from tests.promises import world
 from tests.strict_providers import TEXT, serving_providers
 
@@ -103,7 +104,7 @@ async def test_running_node_signs_in_and_calls_tool_through_proxy(monkeypatch):
 def sign_in(node):
     argv = ["mcp", "login", "far", "--no-browser", "--home", str(node.home)]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    with subprocess.Popen([sys.executable, "-m", "akshi_mesh", *argv], text=True, **pipes) as login:
+    with Fork([sys.executable, "-m", "akshi_mesh", *argv], text=True, **pipes) as login:
         try:
             said = login.stderr.readline()
             assert "open this page" in said, said

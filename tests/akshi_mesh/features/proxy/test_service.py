@@ -13,9 +13,9 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.proxy.config import ProxyConfig
 from akshi_mesh.program.main import main
 from sandbox.rules.names import NAME_PATTERN
-from testnet.processes import NodeProcess
 from tests.akshi_mesh.http.tunnels import proxy_to
 from tests.akshi_mesh.http.world import OK, saying, serving
+from tests.forks import ForkedNode
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -37,7 +37,7 @@ async def test_an_agent_fetches_through_a_proxy_with_a_password(tmp_path: Path) 
     wanted = f"Proxy-Authorization: Basic {base64.b64encode(LOGIN.encode()).decode()}\r\n"
     async with serving(saying(OK)) as server, proxy_to(server, wants=wanted) as proxy:
         section = f'[proxy]\nurl = "127.0.0.1:{proxy.port}"\n'
-        node = NodeProcess.create("n", tmp_path / "n", AGENT + section)
+        node = ForkedNode.create("n", tmp_path / "n", AGENT + section)
         (node.home.path / "reader.py").write_text(SOURCE)
 
         def use_it() -> None:
