@@ -159,7 +159,7 @@ class CommandHooks:
 
 @cache
 def command_hooks() -> CommandHooks:
-    """Return the command hooks, filled by the features."""
+    """Return the providers. The first call imports each `hooks.py`."""
     hooks = CommandHooks()
     import_module("akshi_mesh.hook_providers").fill_commands(hooks)
     return hooks

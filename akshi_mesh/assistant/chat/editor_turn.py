@@ -165,15 +165,12 @@ class EditorTurn:
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
         """Ask about `request`, and offer to approve the other calls of its step with it."""
-        sentence, lines = command_hooks().approvals.describe(request.info)
+        wording = command_hooks().approvals
+        sentence, lines = wording.describe(request.info)
         # An editor has only one "always" button, so offer no rule broader than the destination.
         rules = [] if request.info["is_cut"] else request.rules()
         rule = next((option for option in rules if option.kind in ("", "destination")), None)
-        labels = (
-            {}
-            if request.info["is_cut"]
-            else {"yes": command_hooks().approvals.button_label(request.info)}
-        )
+        labels = {} if request.info["is_cut"] else {"yes": wording.button_label(request.info)}
         if rule is not None:
             labels["always"] = "Allow always"
             lines.append(revealed(f"always    writes into {rule.file}: {rule.after}", lines=True))
@@ -183,7 +180,7 @@ class EditorTurn:
             labels = {key: f"{label} (only the first)" for key, label in labels.items()}
             labels["all"] = f"Allow all {len(others) + 1}"
             for other in others:
-                lines += ["", *command_hooks().approvals.describe(other.info)[1]]
+                lines += ["", *wording.describe(other.info)[1]]
         choice = self._view.choose(
             sentence,
             labels,

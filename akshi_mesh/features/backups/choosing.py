@@ -133,9 +133,8 @@ def restore_command(session: Session, copy: ChosenCopy) -> str:
 
 
 def _name_of(copy: ChosenCopy) -> str | None:
-    names = (
-        home_hooks().devices.stored_group(home).names.get(copy.device) for home in copy.local_homes
-    )
+    groups = map(home_hooks().devices.stored_group, copy.local_homes)
+    names = (group.names.get(copy.device) for group in groups)
     return next(filter(None, names), None)
 
 

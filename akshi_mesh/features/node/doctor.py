@@ -244,11 +244,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        if (
-            config is not None
-            and config.agents
-            and not home_hooks().backups.stood_down(session.home)
-        ):
+        if config and config.agents and not home_hooks().backups.stood_down(session.home):
             why = "not running, so no agent answers and no reminder is sent"
             yield warned("node", why, NoNode.hint)
         else:
