@@ -1,6 +1,7 @@
 """The shape of the repository: short functions, documented modules, numbered decisions."""
 
 import ast
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -57,6 +58,17 @@ def test_modules_have_docstrings_short_functions_and_unique_class_names() -> Non
                 classes.setdefault(node.name, []).append(place)
     assert faults == []
     assert {name: places for name, places in classes.items() if len(places) > 1} == {}
+
+
+def test_no_module_imports_a_test_file() -> None:
+    """Code that tests share belongs in a helper module or a conftest.py."""
+    imports = re.compile(r"^ *(?:from|import) (?:tests\b|\.)[\w., ]*(?:\([^)]*)?", re.MULTILINE)
+    importers = [
+        str(path.relative_to(ROOT))
+        for path in SOURCES
+        if re.search(r"\btest_", " ".join(imports.findall(path.read_text())))
+    ]
+    assert importers == []
 
 
 def test_adr_numbers_are_unique() -> None:

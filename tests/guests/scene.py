@@ -14,6 +14,9 @@ from tests.sandbox.builtin.pdf_files import write_pdf
 COMPLETED = "TASK_STATE_COMPLETED"
 STORY_S = 3 * 3_600.0  # includes the first build of the guest
 CAPABILITIES = ("database", "filesystem", "http_fetch", "inference", "journal")
+UNIT = "akshi-node.service"
+# An emulated start may exceed the unit's timeout.
+TIMEOUT = b"[Service]\nTimeoutStartSec=infinity\n"
 
 
 @dataclass

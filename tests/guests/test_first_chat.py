@@ -8,7 +8,7 @@ from tests.akshi_mesh.assistant.chat import world as terminals
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, serving
 from tests.guests import image, machine, scene
 from tests.guests.machine import QemuMachine, wait_until
-from tests.guests.test_small_server import TIMEOUT, UNIT
+from tests.guests.scene import TIMEOUT, UNIT
 from tests.promises import world
 
 pytestmark = [pytest.mark.slow("machines"), pytest.mark.timeout(scene.STORY_S)]

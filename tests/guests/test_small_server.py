@@ -9,14 +9,11 @@ import pytest
 from akshi_mesh.features.task import operations as tasks
 from tests.guests import image, scene
 from tests.guests.machine import wait_until
-from tests.guests.scene import COMPLETED
+from tests.guests.scene import COMPLETED, TIMEOUT, UNIT
 
 pytestmark = [pytest.mark.slow("machines"), pytest.mark.timeout(scene.STORY_S)]
 
-UNIT = "akshi-node.service"
 GROUP = f"/sys/fs/cgroup/user.slice/user-1000.slice/user@1000.service/app.slice/{UNIT}"
-# An emulated start may exceed the unit's timeout.
-TIMEOUT = b"[Service]\nTimeoutStartSec=infinity\n"
 STREAM = 6  # orders in flight at each power loss
 WAITING_S = 8  # Linux has not written its buffers after this time
 

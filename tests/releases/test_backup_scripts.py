@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.akshi_mesh.features.backups.test_folders import AGENT
+from tests.akshi_mesh.features.backups.lost_machine import AGENT
 from tests.releases.nodes import Node, python_of
 
 pytestmark = pytest.mark.slow("releases")

@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from akshi_mesh.features.approvals import operations as approvals
-from tests.akshi_mesh.assistant.chat.test_editor import editing
+from tests.akshi_mesh.assistant.chat.editor import editing
 from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture

@@ -8,24 +8,11 @@ from akshi_mesh.assistant.channels.menu import RETRY_S
 from akshi_mesh.assistant.channels.messenger import MessengerFailed
 from akshi_mesh.features.channels import operations
 from akshi_mesh.features.chat.operations import CommandReply
+from tests.akshi_mesh.assistant.channels.commands import record_commands
 from tests.akshi_mesh.assistant.channels.in_memory import OWNER
 
 both_messengers = pytest.mark.parametrize("messenger", ["telegram", "deltachat"])
 MENU = ["new", "stop", "status", "cost", "model", "reminders", "memory", "undo", "help"]
-
-
-def record_commands(chat, reply=None):
-    """Return the list of the commands that reach the node."""
-    commands = []
-
-    def command(_agent, name, argument, *, is_trusted, context_id):
-        commands.append((name, argument, is_trusted))
-        if isinstance(reply, Exception):
-            raise reply
-        return reply or CommandReply("Done.")
-
-    chat.node._chat_command = command
-    return commands
 
 
 def pause(chat, **info):

@@ -6,8 +6,8 @@ from akshi_mesh.context.undoable_turns import shown_size
 from akshi_mesh.features.task.operations import TaskState
 from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange
+from tests.akshi_mesh.assistant.channels.commands import record_commands
 from tests.akshi_mesh.assistant.channels.fake_telegram import ApiError
-from tests.akshi_mesh.assistant.channels.test_chat_commands import record_commands
 from tests.sync.engine_node import BOB
 
 REMINDER = ("Reminder r1 set:", "parcel")

@@ -5,20 +5,18 @@ import base64
 import io
 import json
 import random
-from contextlib import asynccontextmanager
 
 import acp
 import pytest
 from acp import schema
-from acp.schema import AllowedOutcome, DeniedOutcome, RequestPermissionResponse
 
 from akshi_mesh.assistant.chat import editor_wire
 from akshi_mesh.assistant.chat.editor_wire import EditorWire
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
-from testnet.processes import COMMAND
+from tests.akshi_mesh.assistant.chat.editor import editing
 from tests.akshi_mesh.assistant.chat.world import two_nodes
-from tests.promises.world import WAIT_S, wait_until
+from tests.promises.world import wait_until
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -27,53 +25,6 @@ pytestmark = pytest.mark.slow("processes")
 def ann():
     with two_nodes() as (ann, _):
         yield ann
-
-
-class Editor:
-    """A mock editor that records updates. `choices` holds the user's answers."""
-
-    def __init__(self):
-        self.updates, self.requests = [], asyncio.Queue()
-        self.choices = asyncio.Queue()
-
-    async def session_update(self, session_id, update, **_):
-        self.updates.append(update)
-
-    async def request_permission(self, session_id, tool_call, options, **_):
-        self.requests.put_nowait((tool_call, [option.option_id for option in options]))
-        if (choice := await self.choices.get()) is None:
-            return RequestPermissionResponse(outcome=DeniedOutcome(outcome="cancelled"))
-        outcome = AllowedOutcome(outcome="selected", option_id=choice)
-        return RequestPermissionResponse(outcome=outcome)
-
-    def text(self, kind="agent_message_chunk"):
-        return "".join(
-            update.content.text for update in self.updates if update.session_update == kind
-        )
-
-    async def say(self, text, *blocks):
-        self.updates.clear()
-        prompt = [schema.TextContentBlock(type="text", text=text), *blocks]
-        self.stop = (await self.agent.prompt(session_id=self.name, prompt=prompt)).stop_reason
-        return self.text()
-
-    async def until(self, text):
-        while text not in self.text():
-            await asyncio.sleep(0.05)
-
-
-@asynccontextmanager
-async def editing(node, target="bob/clerk", name=None):
-    editor = Editor()
-    words = (*COMMAND, "acp", target, "--home", str(node.home))
-    async with asyncio.timeout(WAIT_S), acp.spawn_agent_process(editor, *words) as (agent, _):
-        assert (await agent.initialize(protocol_version=1)).agent_capabilities.load_session
-        editor.agent, editor.name = agent, name
-        if name is None:
-            editor.name = (await agent.new_session(cwd="/shop", mcp_servers=[])).session_id
-        else:
-            await agent.load_session(cwd="/shop", session_id=name, mcp_servers=[])
-        yield editor
 
 
 def test_an_editor_holds_a_conversation_and_loads_it_again(ann):

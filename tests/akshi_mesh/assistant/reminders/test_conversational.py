@@ -20,10 +20,13 @@ from sandbox.capabilities.base import Allow
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.labels import CLEAN
-from tests.akshi_mesh.assistant.reminders import test_changes
+from tests.akshi_mesh.assistant.reminders import tokyo
 from tests.akshi_mesh.features.schedule.owner import HOURLY, TASK, add, texts
-from tests.akshi_mesh.features.schedule.test_moments import BERLIN, NOW_MS  # Friday 01-15 10:00
-from tests.akshi_mesh.features.schedule.test_stored import end_run, start_run
+from tests.akshi_mesh.features.schedule.runs import end_run, start_run
+from tests.akshi_mesh.features.schedule.world import (
+    BERLIN,  # Friday 01-15 10:00
+    NOW_MS,  # Friday 01-15 10:00
+)
 
 DAY_S = 86_400
 TIMES = {
@@ -191,7 +194,7 @@ def test_any_text_gives_a_rule_that_can_be_stored_or_our_error():
             assert isinstance(rule, Once) or parse_repeating(str(rule)) == rule
 
 
-class Assistant(test_changes.Assistant):
+class Assistant(tokyo.Assistant):
     """An agent in Tokyo, where it is Friday 2027-01-15 17:00, that calls as the tools do."""
 
     def __init__(self):
@@ -308,7 +311,7 @@ def test_move_to_the_same_time_says_so_and_confirms_nothing(agent, kind, old, wh
     agent.add("Dentist", old, kind)
     agent.confirmed.clear()
     call = MoveMatch("dentist", when, is_conversational=True)
-    assert isinstance(agent.verdict(call, test_changes.WEB), Allow)
+    assert isinstance(agent.verdict(call, tokyo.WEB), Allow)
     assert agent.change("dentist", when).text.startswith("Nothing changed")
     assert agent.confirmed == []
 

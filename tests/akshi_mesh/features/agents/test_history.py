@@ -1,11 +1,7 @@
 """Purging an agent erases its history and its tasks, and nothing else."""
 
 from akshi_mesh.features.agents.history import erase_history
-from tests.akshi_mesh.features.task.test_conversation_deletion import (
-    count,
-    done,
-    erased_by_expiry,
-)
+from tests.akshi_mesh.features.task.erasing import count, done, erased_by_expiry
 from tests.sync.task_nodes import linked, pair, pass_time
 
 

@@ -5,7 +5,6 @@ import re
 import shlex
 import shutil
 import tarfile
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -13,13 +12,7 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.features.backups import (
-    backup_file,
-    encryption,
-    live_databases,
-    pieces,
-    snapshot,
-)
+from akshi_mesh.features.backups import backup_file, encryption, live_databases, pieces, snapshot
 from akshi_mesh.features.backups.health import manual_backup_path
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
@@ -33,6 +26,7 @@ from sandbox.rules.secrets import SecretBinding
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sync.storage.database import Database
 from sync.tasks.schema import SCHEMA
+from tests.akshi_mesh.features.backups.conftest import Run
 from tests.akshi_mesh.features.secrets.world import VALUE, FakeKeyring
 from tests.promises import world
 from tests.sync.tasks.sample_rows import ONE, ROW
@@ -49,19 +43,6 @@ source = "tasks.py"
 name = "reader"
 source = "{elsewhere}"  # a comment stays
 """
-Run = Callable[..., int]
-
-
-@pytest.fixture
-def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Return a function that runs a command on a named home, with a passphrase file."""
-    passphrase = tmp_path / "passphrase"
-    passphrase.write_text("correct horse")
-    passphrase.chmod(0o600)
-    monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-    monkeypatch.setattr(backup_file, "KDF_PASSES", backup_file.argon2id.OPSLIMIT_MIN)
-    monkeypatch.setattr(backup_file, "KDF_MEMORY_BYTES", backup_file.argon2id.MEMLIMIT_MIN)
-    return lambda home, *argv: main([*argv, "--home", str(tmp_path / home)])
 
 
 @pytest.fixture

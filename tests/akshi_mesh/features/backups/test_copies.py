@@ -4,20 +4,26 @@ import os
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.features.backups import pieces
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
-from akshi_mesh.process.home import Home, shared_cache
+from akshi_mesh.process.home import Home
 from identity.files import load_node_key
-from identity.recovery_code import format_recovery_code, recovery_key
+from identity.recovery_code import recovery_key
 from testnet.broker import mesh_broker, running_broker
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.akshi_mesh.assistant.chat.world import Terminal
+from tests.akshi_mesh.features.backups.device_pair import (
+    OTHER_CODE,
+    add_assistant,
+    group,
+    held,
+    kill,
+    turn_on,
+)
 from tests.akshi_mesh.features.backups.sealed_parts import make_part
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import add_device, recovery_code
@@ -26,50 +32,6 @@ from tests.obedient_model import call, obedient_model
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
-
-OTHER_CODE = format_recovery_code(bytes(16))
-
-
-@pytest.fixture
-def directory(monkeypatch):
-    with world.directory() as directory:
-        monkeypatch.setenv("XDG_CACHE_HOME", str(shared_cache(os.environ).parent))
-        monkeypatch.setenv("HOME", str(directory))
-        monkeypatch.delenv("XDG_DATA_HOME", raising=False)
-        yield directory
-
-
-@contextmanager
-def group(directory, server_config="", laptop_config="", *options):
-    server = world.node(directory, "server", server_config)
-    laptop = world.node(directory, "laptop", laptop_config)
-    with world.running(server, laptop):
-        code = add_device(server, laptop, *options)
-        server.wait_linked(laptop)
-        yield SimpleNamespace(server=server, laptop=laptop, code=code, stdin=code.encode())
-
-
-def turn_on(node, stdin, *options):
-    done = node.type("backup", "--automatic", "--yes", *options, stdin=stdin)
-    assert done.code == 0, done
-    return done
-
-
-def held(node):
-    rows = node.must("backup", "--list", "--json").objects
-    return [row for row in rows if row["holder"] == "self"]
-
-
-def kill(node, witness):
-    node.process.kill()
-    world.wait_until(lambda: not witness.is_linked(node.did), "the end of the link")
-
-
-def add_assistant(node, notes):
-    notes.mkdir()
-    node.must("agents", "add", "assistant", "--no-labels")
-    node.must("memory", "on", "assistant")
-    node.must("agents", "allow", "assistant", f"filesystem:{notes}", "--write")
 
 
 def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):

@@ -20,22 +20,20 @@ from identity.keys import plain_pem
 from identity.recovery_code import recovery_key
 from sync.storage.database import Database
 from sync.tasks.schema import SCHEMA
-from tests.akshi_mesh.features.backups.sealed_parts import make_part
-from tests.akshi_mesh.features.backups.test_copies import (  # noqa: F401 - `directory` is a fixture
+from tests.akshi_mesh.features.backups.copying import copying
+from tests.akshi_mesh.features.backups.device_pair import (
     OTHER_CODE,
     add_assistant,
-    directory,
     group,
     held,
     kill,
     turn_on,
 )
-from tests.akshi_mesh.features.backups.test_sender import copying
+from tests.akshi_mesh.features.backups.sealed_parts import make_part
 from tests.obedient_model import obedient_model
 from tests.promises import world
 from tests.sync.tasks.sample_rows import ONE, ROW
 
-# ruff: noqa: F811
 pytestmark = pytest.mark.slow("processes")
 
 CODE = OTHER_CODE.encode()

@@ -32,8 +32,8 @@ from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.features.backups.withheld import WithheldKey
 from akshi_mesh.program import footprint
 from sync.support import RELEASE
+from tests.akshi_mesh.features.backups.lost_machine import LostMachine, write
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, make_part
-from tests.akshi_mesh.features.backups.test_folders import LostMachine, write
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")

@@ -2,7 +2,7 @@
 
 import os
 import time
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -17,16 +17,15 @@ from akshi_mesh.features.backups import (
     packing,
     sealed,
     sender,
-    store,
 )
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, HolderState, MadePart
 from akshi_mesh.features.backups.retention import DAY_MS
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
-from akshi_mesh.process.home import did_of
-from bench.local_node import local_node, wait_until
+from bench.local_node import wait_until
 from sync.storage.database import Database
 from sync.support import RELEASE
 from testnet.processes import NodeProcess
+from tests.akshi_mesh.features.backups.copying import copying, write
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, flip_bit
 
 pytestmark = pytest.mark.slow("processes")
@@ -60,27 +59,6 @@ def skip(monkeypatch):
         monkeypatch.setattr(sender, "wall_ms", lambda: wall_ms() + step_ms)
 
     return forward
-
-
-@asynccontextmanager
-async def copying(tmp_path):
-    """Yield a node that copies itself to a folder, and a function that lists those copies."""
-    process = NodeProcess.create("server", tmp_path / "home", "")
-    (tmp_path / "usb").mkdir()
-    (tmp_path / "usb" / store.MARKER).touch()
-    device = did_of(process.home).public_key
-    permit = CopyPermit.sign(RECOVERY, device, "server")
-    CopySettings(1, permit, str(tmp_path / "usb")).save(process.home)
-    async with local_node(process) as node:
-        write(node, "CREATE TABLE diary (text)")
-        write(node, "INSERT INTO diary VALUES (randomblob(300000))")
-        await node.call(operations.copy)  # also waits for a copy that began before these writes
-        yield node, lambda: store.copies_in(store.folder_of(tmp_path / "usb", device))
-
-
-def write(node, sql):
-    with node.database.transaction():
-        node.database.execute(sql)
 
 
 async def settled(node, after_ms=0):

@@ -2,16 +2,13 @@
 
 import random
 from contextlib import suppress
-from datetime import datetime
-from zoneinfo import ZoneInfo
 
 import pytest
 
 from akshi_mesh.features.schedule.moments import describe_moment, parse_moment
 from sandbox.errors import MalformedInput
+from tests.akshi_mesh.features.schedule.world import BERLIN, NOW_MS
 
-BERLIN = ZoneInfo("Europe/Berlin")
-NOW_MS = round(datetime(2027, 1, 15, 10, 0, tzinfo=BERLIN).timestamp() * 1_000)  # a Friday
 TIMES = {
     "18:30": "01-15 18:30",
     "9:00": "01-16 09:00",

@@ -16,15 +16,12 @@ from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.times import Cron
 from akshi_mesh.features.task.posts.exchange import PostContent, PostExchange
 from identity.trust import CapRight, Scope
-from sandbox.capabilities.labels import TaskLabel
 from sandbox.errors import ActFailed
 from sandbox.rules.labels import CLEAN, Label
 from sandbox.rules.origins import UNTYPED
-from sync.tasks import messages
 from sync.tasks.conversations import StoredMessage, sent_conversation
 from sync.tasks.device_context import DeviceContext
-from sync.tasks.messages import Completed, Failed
-from sync.tasks.states import SenderPhase
+from sync.tasks.messages import Failed
 from tests.akshi_mesh.features.schedule.owner import (
     CHAT,
     HOURLY,
@@ -36,30 +33,11 @@ from tests.akshi_mesh.features.schedule.owner import (
     request,
     texts,
 )
+from tests.akshi_mesh.features.schedule.runs import end_run, start_run
 from tests.akshi_mesh.features.schedule.world import NODE, START_MS, Node, options
 from tests.sync.engine_node import BOB as LAPTOP
 
 WEB = Label.from_outside("https://shop.example")
-
-
-def start_run(node, seconds=3_600):
-    node.passes(seconds)
-    node.poll()
-    (task_id,) = node.open_tasks()
-    return task_id
-
-
-def end_run(node, task_id, outcome, label=CLEAN):
-    if isinstance(outcome, str):
-        outcome = Completed(messages.text_parts(outcome))
-    result = messages.result_task(task_id.hex(), None, outcome, node.wall_ms)
-    store = node.mesh.tasks.views._store
-    with node.mesh.transaction():
-        store.sent.end(
-            task_id, SenderPhase.ANSWERED, ended_ms=node.wall_ms, reason="", result=result
-        )
-        node.posts.labels.keep(task_id, TaskLabel(label))
-    node.poll()
 
 
 # --- reminders ------------------------------------------------------------------------------------

@@ -2,7 +2,9 @@
 
 import random
 import re
+from datetime import datetime
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from akshi_mesh.features.schedule.clock import ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig
@@ -34,6 +36,8 @@ NETWORK = "test"
 START_MS = 1_800_000_000_000  # 2027-01-15 08:00 UTC
 NODE, DIGEST = (SigningKey.from_seed(letter * 32) for letter in (b"n", b"d"))
 _WRITES = ("INSERT", "UPDATE", "DELETE", "COMMIT", "RELEASE")
+BERLIN = ZoneInfo("Europe/Berlin")
+NOW_MS = round(datetime(2027, 1, 15, 10, 0, tzinfo=BERLIN).timestamp() * 1_000)  # a Friday
 
 
 class Killed(Exception):

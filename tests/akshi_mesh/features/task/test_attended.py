@@ -18,7 +18,7 @@ from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
 from sync.tasks import dialogue
 from sync.tasks.events import StartAttempt
-from tests.akshi_mesh.features.task.test_service import ME, SERVICES, UNUSED
+from tests.akshi_mesh.features.task.world import ME, SERVICES, UNUSED
 from tests.sync.engine_node import ALICE, BOB
 from tests.sync.task_nodes import deliver, linked, pair, ready
 

@@ -3,13 +3,12 @@
 import random
 from contextlib import suppress
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from akshi_mesh.features.task.config import Keep, TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations
-from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
 from akshi_mesh.storage.erasure import Erasure
 from identity.errors import Malformed
@@ -19,33 +18,9 @@ from sync.messages import Hello
 from sync.tasks import conversations
 from sync.tasks.running import Recordings
 from sync.tasks.steps import WorkStep
+from tests.akshi_mesh.features.task.erasing import count, done, erased_by_expiry, eraser_of
 from tests.sync.task_nodes import Node, linked, pair, pass_time, ready
 from tests.sync.tasks.running_task import working
-
-
-def eraser_of(node):
-    return TaskEraser(
-        node.db,
-        node.store,
-        node.me,
-        [],
-        lambda _peer, _task_id: False,
-        AsyncMock(return_value=True),
-    )
-
-
-def done(ann, bob, text="a secret"):
-    """Return the id and envelope of a task that bob answered."""
-    task_id = ann.submit(bob, text, context_id="trip")
-    data = ann.wire[-1].data
-    pass_time(1, ann, bob)
-    bob.finish(task_id, text)
-    pass_time(1, ann, bob)
-    return task_id, data
-
-
-def count(node, table):
-    return node.db.value(f"SELECT count(*) FROM {table}")
 
 
 async def test_erased_task_does_not_run_again_when_replayed():
@@ -184,19 +159,6 @@ def test_the_owner_has_a_larger_size_limit_and_is_warned_before_it(monkeypatch):
         ann.submit(bob, "x" * 10_000, context_id=str(number))
         assert count(ann, "conversations") == min(number, 9)
         assert any(own.warnings()) == (number >= 8)
-
-
-async def erased_by_expiry(node):
-    """Erase the due turns, and return the tasks that the features were told to erase."""
-    erased = []
-
-    async def erase(_peer, task_id):
-        erased.append(task_id)
-
-    eraser = eraser_of(node)
-    eraser.others = [erase]
-    await eraser.erase_dropped()
-    return set(erased)
 
 
 @pytest.mark.parametrize("is_own", [True, False])

@@ -12,7 +12,6 @@ from akshi_mesh.features.agents.running.attempts import task_run
 from akshi_mesh.features.task.listing import BATCH_ROWS
 from akshi_mesh.features.task.service import TaskService
 from akshi_mesh.router import CommitWindow
-from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.pacing.spans import Span, Tracer
 from sync.storage.database import Database
@@ -20,15 +19,10 @@ from sync.tasks.events import StartAttempt
 from sync.tasks.lists import Page, Wanted
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
+from tests.akshi_mesh.features.task.world import ME, SERVICES, UNUSED
 
-ME = SigningKey.from_seed(bytes(32)).did
 TASKS = 100
-UNUSED: Any = SimpleNamespace()
 _OPTIONS = ("context_id", "message_id", "expires_s", "scope")
-SERVICES: dict[str, Any] = dict.fromkeys(
-    ("trust", "agents", "wait_changed", "commit", "name_of", "clock"),
-    UNUSED,
-) | {"explainer": SimpleNamespace(placed=lambda _view, text: text)}
 
 
 class Views:

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
+from typing import Any
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import Caller
@@ -14,6 +15,7 @@ from akshi_mesh.features.task.operations import (
     TaskStep,
     Why,
 )
+from identity.keys import SigningKey
 
 DID = "did:key:z6MktKwz7Ge1Yxzr4JHavN33wiwa8y81QdcMRLXQsrH9T53b"
 TASK_ID = "ab" * 32
@@ -26,6 +28,12 @@ ENDINGS = {
     "cancelled": ("expired", "TASK_STATE_CANCELED"),
     "failed": ("acknowledged", "TASK_STATE_FAILED"),
 }
+ME = SigningKey.from_seed(bytes(32)).did
+UNUSED: Any = SimpleNamespace()
+SERVICES: dict[str, Any] = dict.fromkeys(
+    ("trust", "agents", "wait_changed", "commit", "name_of", "clock"),
+    UNUSED,
+) | {"explainer": SimpleNamespace(placed=lambda _view, text: text)}
 
 
 def info(state: str = "TASK_STATE_COMPLETED", *, final: bool = True) -> TaskInfo:

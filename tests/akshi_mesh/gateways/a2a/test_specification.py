@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import httpx
@@ -20,8 +21,6 @@ from google.protobuf.json_format import ParseDict
 
 from akshi_mesh.gateways.a2a.card import MESH
 from akshi_mesh.gateways.a2a.messages import ROLES, STATES
-from tests.akshi_mesh.gateways import test_clients
-from tests.akshi_mesh.gateways.a2a import test_official_client
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -661,27 +660,30 @@ def test_endpoints_accept_trailing_slash(echo: Asking) -> None:
 
 
 def test_every_must_requirement_is_covered_by_a_test() -> None:
-    elsewhere: dict[Callable[..., object], tuple[str, ...]] = {
-        test_official_client.test_card_is_signed_by_the_node: (
+    elsewhere = {
+        "test_official_client.py::test_card_is_signed_by_the_node": (
             "CARD-SIGN-001",
             "CARD-SIGN-002",
             "CARD-SIGN-003",
         ),
-        test_official_client.test_push_notification_is_retried_and_delivered: (
+        "test_official_client.py::test_push_notification_is_retried_and_delivered": (
             "PUSH-DELIVER-001",
             "PUSH-DELIVER-002",
             "PUSH-DELIVER-003",
         ),
-        test_official_client.test_client_cannot_see_tasks_of_another_client: (
+        "test_official_client.py::test_client_cannot_see_tasks_of_another_client": (
             "CORE-LIST-001",
             "AUTH-SCOPE-002",
         ),
-        test_clients.test_request_without_valid_token_gets_empty_401: ("AUTH-SERVER-002",),
-        test_clients.test_forbidden_and_unknown_agents_both_return_404: (
+        "../test_clients.py::test_request_without_valid_token_gets_empty_401": ("AUTH-SERVER-002",),
+        "../test_clients.py::test_forbidden_and_unknown_agents_both_return_404": (
             "AUTH-SCOPE-001",
             "AUTH-SCOPE-003",
         ),
     }
+    for test in elsewhere:
+        file, name = test.split("::")
+        assert f"def {name}(" in (Path(__file__).parent / file).read_text(), test
     held = COVERED_BY.keys() | {name for names in elsewhere.values() for name in names}
     assert held == MUSTS.keys()
     assert not MUSTS.keys() & NOT_OURS.keys()
