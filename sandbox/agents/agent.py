@@ -27,10 +27,10 @@ from functools import partial
 import trio
 
 from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent_context import AgentContext, Usage
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.replay import Replayed, rerun
-from sandbox.agents.task_context import AgentContext, Usage
 from sandbox.agents.trace import Trace
 from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession

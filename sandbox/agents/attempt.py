@@ -20,10 +20,11 @@ import structlog
 import trio
 
 from identity.trust import Capability
+from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.answers import WaitMark
 from sandbox.agents.frames import take_batch
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
+from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.base import Effect, WaitTerms

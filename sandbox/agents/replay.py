@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import trio
 
-from sandbox.agents.task_context import AgentContext
+from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.trace import Trace
 from sandbox.agents.worker_session import WorkerBroken, WorkerSession
 from sandbox.errors import AgentFault

@@ -8,7 +8,7 @@ import trio
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Agent, AgentStatus, Condition
-from sandbox.agents.task_context import AgentContext, HostContext
+from sandbox.agents.agent_context import AgentContext, HostContext
 from sandbox.errors import AuditUnavailable, UnknownAgent
 from sandbox.pacing import drain
 from sandbox.pacing.signal import Signal

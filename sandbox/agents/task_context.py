@@ -1,50 +1,26 @@
-"""The state that host calls share, at three levels.
-
-    HostContext    per node: ports, clock and risk table
-    AgentContext   per agent: audit budget, event loop share and mounts
-    TaskContext    per task: rules, time limit, stored results and open calls
+"""The state that the host calls of one task share.
 
 A call counts toward its rate limit when it is first checked. Its duration counts toward the guest's
 time limit, except while it waits for a model, a user, another agent or a slot. The default time
 limit is an inactivity timeout: it also pauses for servers, and resets on progress.
-
-A separate thread enforces guest deadlines, so that they apply even when the event loop is busy:
-
-    event loop ── watch, moved ──▶ thread ── deadline ──▶ SIGKILL to the worker
-        ▲                             │
-        └──── schedules `abandon` ────┘
-
-The thread sleeps until the earliest deadline, and never wakes while no guest is running.
 """
 
 import math
-import threading
-import time
-from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import KW_ONLY, dataclass, field, replace
-from pathlib import Path
-from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, fingerprint
+from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
-from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
-from sandbox.capabilities import RISKS
-from sandbox.capabilities.base import (
-    NeedApproval,
-    NodeState,
-    Resolve,
-    Rules,
-)
+from sandbox.capabilities.base import NeedApproval, NodeState, Rules
 from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
@@ -52,9 +28,8 @@ from sandbox.formats.plain_text import truncate
 from sandbox.gate import Request
 from sandbox.hostcall import Call
 from sandbox.pacing import alarm
-from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
-from sandbox.ports import Grants, Ports, TaskRun
-from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
+from sandbox.ports import Grants, TaskRun
+from sandbox.rules.approvals import Question, Subject, digest_of, nonce_of
 from sandbox.rules.budget import Account, Cost, room
 from sandbox.rules.labels import Egress, Label
 from sandbox.rules.permissions import Permissions
@@ -64,245 +39,16 @@ from sandbox.runtimes.base import ProcessLabel
 if TYPE_CHECKING:
     from sandbox.agents.worker_lease import WorkerLease
 
-# The share of the loop's time that the calls of one agent may use. An agent that floods the node
-# with calls gets less than half a core.
-LOOP_SHARE = 0.4
-LOOP_BURST_MS = 400.0
 # The estimated event loop time to send or receive a frame, which is not metered directly. It was
 # measured at 2 to 4 ms per MiB.
 MS_PER_MIB = 5.0
-# The rate limit on each agent's log output, about 5 GB per day.
-LOG_CHARS_BURST = 1 << 20
-LOG_CHARS_PER_S = float(64 << 10)
 LOG_LINE_CHARS = 200  # length of a log line without the agent's text
-THREADS_PER_AGENT = 2  # a hanging file system blocks only these threads, not other agents
 AnswerT = TypeVar("AnswerT")
 SUMMARY_CHARS_MAX: Final = 200
-FORMER_RULES_MAX: Final = 64  # old rule versions kept per agent, for its parked tasks
 _NOTHING_SPENT: Final = Account()
 EXPIRY_GRACE_S: Final = 5.0  # lets a wait report the task's expiry before the guest is killed
 # Calls with these capabilities wait for an external server, and have their own timeouts.
 _SERVER_CAPABILITIES: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
-
-
-class Watched(Protocol):
-    """The interface through which the deadline thread monitors a running task."""
-
-    @property
-    def deadline_s(self) -> float:
-        """The deadline on trio's clock. Read by the deadline thread."""
-
-    def expire(self) -> None:
-        """Kill the worker. Runs in the deadline thread, so it must not use the event loop."""
-
-    def abandon(self) -> None:
-        """Cancel the task's pending host call. Called on the event loop, after `expire`."""
-
-
-class Deadlines:
-    """Enforces the deadlines of all guests from a background thread, started by `running`."""
-
-    def __init__(self) -> None:
-        self._changed = threading.Condition()
-        self._watched: set[Watched] = set()
-        self._wakes_s = math.inf
-
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        """Run the thread that enforces deadlines for the duration of the `with` block.
-
-        Deadlines are measured on trio's clock.
-        """
-        # Threads cannot read trio's clock, so pass its offset from the monotonic clock.
-        ahead_s = trio.current_time() - time.monotonic()
-        token = trio.lowlevel.current_trio_token()
-        over = threading.Event()
-        thread = threading.Thread(
-            target=self._run, args=(token, ahead_s, over), name="deadlines", daemon=True
-        )
-        thread.start()
-        try:
-            yield
-        finally:
-            over.set()
-            with self._changed:
-                self._changed.notify_all()
-            thread.join()
-
-    @contextmanager
-    def watch(self, session: Watched) -> Iterator[None]:
-        """Kill the worker of `session` if its deadline passes during the `with` block."""
-        with self._changed:
-            self._watched.add(session)
-        self.moved(session.deadline_s)
-        try:
-            yield
-        finally:
-            with self._changed:
-                self._watched.discard(session)
-
-    def moved(self, deadline_s: float) -> None:
-        """Tell the deadline thread that a task's deadline is now `deadline_s`.
-
-        This is only required if the deadline moved earlier.
-        """
-        with self._changed:
-            if deadline_s < self._wakes_s:
-                self._changed.notify_all()
-
-    def _run(self, token: trio.lowlevel.TrioToken, ahead_s: float, over: threading.Event) -> None:
-        with self._changed:
-            while not over.is_set():
-                now_s = time.monotonic() + ahead_s
-                due = [session for session in self._watched if session.deadline_s <= now_s]
-                for session in due:
-                    self._watched.discard(session)
-                    session.expire()
-                    token.run_sync_soon(session.abandon)
-                self._wakes_s = min(
-                    (session.deadline_s for session in self._watched), default=math.inf
-                )
-                pause_s = self._wakes_s - now_s
-                self._changed.wait(None if math.isinf(pause_s) else max(0.0, pause_s))
-
-
-@dataclass(slots=True)
-class Usage:
-    """Usage counters for one agent."""
-
-    completed: int = 0
-    failed: int = 0
-    fuel: int = 0  # used by all attempts that were not killed
-    fuel_last: int = 0
-    run_s: float = 0.0  # wall-clock time that guests spent running or waiting for a call
-    calls: Counter[str] = field(default_factory=Counter)  # by host function
-    refused: Counter[str] = field(default_factory=Counter)  # the calls that returned a fault
-    unlogged: int = 0  # log lines dropped by the rate limit
-    failed_in_row: int = 0
-    failed_s: float = 0.0  # when the latest task failed
-
-    def add_fuel(self, fuel: int) -> None:
-        """Add a finished attempt's fuel, wasmtime's measure of executed instructions."""
-        self.fuel += fuel
-        self.fuel_last = fuel
-
-
-@dataclass(eq=False, repr=False)
-class HostContext:
-    """The node-wide state and services that host calls use."""
-
-    ports: Ports
-    _: KW_ONLY
-    me: str  # this node's DID
-    resolve: Resolve  # returns the DID for a peer's local name, using the current trust store
-    wall_ms: Callable[[], int]
-    random_bytes: Callable[[int], bytes]
-    did_of: Callable[[str], str]  # looks up a local agent's DID by name
-    settled_ms: Callable[[], int] | None = None  # like `wall_ms`, but follows a jump after a delay
-    risks: RiskTable = RISKS
-    hidden: Sequence[str] = ()  # directories that no agent may see, such as the node's home
-
-    def __post_init__(self) -> None:
-        self.hidden = tuple(str(Path(path).resolve()) for path in self.hidden)
-        self.stopped: str | None = None
-        self.deadlines = Deadlines()
-        self.processes = 0  # worker processes currently leased to tasks
-        # Waiting tasks that keep their process to avoid a costly replay.
-        self.kept: set[bytes] = set()
-        self._watchers: dict[bytes, set[Callable[[], None]]] = {}
-
-    @contextmanager
-    def watch(self, keys: Sequence[bytes], on_wake: Callable[[], None]) -> Iterator[None]:
-        """During the block, call `on_wake` whenever `wake` is called with one of `keys`."""
-        for key in keys:
-            self._watchers.setdefault(key, set()).add(on_wake)
-        try:
-            yield
-        finally:
-            for key in set(keys):
-                self._watchers[key].remove(on_wake)
-                if not self._watchers[key]:
-                    del self._watchers[key]
-
-    def wake(self, key: bytes) -> None:
-        """Wake the pending host calls that are waiting for the event identified by `key`."""
-        for on_wake in self._watchers.get(key, ()):
-            on_wake()
-
-    @property
-    def spend_halted(self) -> bool:
-        """Whether the spending service has halted all payments, as the kill switch does."""
-        return self.ports.spend is not None and self.ports.spend.halted
-
-    def stop(self, why: str) -> None:
-        """Refuse all host calls from now on."""
-        self.stopped = why
-        alarm.ring()
-
-    def agent_context(self, spec: AgentSpec) -> "AgentContext":
-        return AgentContext(self, spec)
-
-
-class AgentContext:
-    """The state shared by all host calls of one agent, such as its rate limits."""
-
-    def __init__(self, host_context: HostContext, spec: AgentSpec) -> None:
-        now_s = trio.current_time()
-        self.host_context = host_context
-        self.spec = spec
-        self.mounts = {root: Mount(root, host_context.hidden) for root in spec.filesystem_allowed}
-        self.audit_writer = AuditWriter(host_context.ports.audit, now_s=now_s)
-        self.log_chars = TokenBucket(burst=LOG_CHARS_BURST, per_s=LOG_CHARS_PER_S, now_s=now_s)
-        self.log_left_out = 0  # lines dropped since the last written one
-        self.share = LoopShare(share=LOOP_SHARE, burst_ms=LOOP_BURST_MS)
-        self.rates = budgets(spec.rates, now_s=now_s)
-        self.usage = Usage()
-        self.module_cid = ""  # the CID of the running component, once it is compiled
-        self.threads = trio.CapacityLimiter(THREADS_PER_AGENT)
-        self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
-
-    def name_rules(self, rules: Rules) -> str:
-        """Remember a snapshot of the agent's configuration, `rules`, and return a key for it.
-
-        A later attempt at a task uses the key to restore it. Snapshots are only kept in memory.
-        """
-        for name, known in self.former_rules.items():
-            if known.agent is rules.agent and known.risks is rules.risks:
-                return name
-        if len(self.former_rules) >= FORMER_RULES_MAX:
-            del self.former_rules[next(iter(self.former_rules))]
-        name = token_hex(8)
-        self.former_rules[name] = rules
-        return name
-
-    @property
-    def rules(self) -> Rules:
-        """The agent's current configuration, together with the node's `[risk]` settings."""
-        return Rules(self.spec, self.host_context.risks)
-
-    def change(self, spec: AgentSpec) -> None:
-        """Apply a new configuration, including to calls made by running tasks."""
-        if spec.rates != self.spec.rates:
-            self.rates = budgets(spec.rates, now_s=trio.current_time())
-        for root in spec.filesystem_allowed:  # keep old mounts, which a call may still be using
-            self.mounts.setdefault(root, Mount(root, self.host_context.hidden))
-        self.spec = spec
-        alarm.ring()
-
-    def note(
-        self, event: AuditEvent, *, code: str, detail: str, task: TaskRun | None = None
-    ) -> None:
-        """Write an audit record about the agent, not a host call. Raises AuditUnavailable."""
-        record = AuditRecord.of_change(
-            at_ms=self.host_context.wall_ms(),
-            event=event,
-            agent=self.spec.name,
-            originator=task.originator if task else "",
-            task_id=task.id if task else b"",
-            code=code,
-            detail=detail,
-        )
-        self.audit_writer.record(record, now_s=trio.current_time())
 
 
 class TaskContext:

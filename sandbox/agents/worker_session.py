@@ -19,7 +19,7 @@ from typing import Generic, Protocol, TypeVar
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.task_context import AgentContext
+from sandbox.agents.agent_context import AgentContext
 from sandbox.capabilities.base import Effect
 from sandbox.capabilities.http_fetch import body_sink
 from sandbox.capabilities.inference.ask_model import on_text

@@ -12,7 +12,7 @@ import trio
 from identity.keys import SigningKey
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.task_context import HostContext
+from sandbox.agents.agent_context import HostContext
 from sandbox.assistant.calls.routes import ROUTES
 from sandbox.audit import AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused

@@ -26,9 +26,9 @@ from identity.trust import Capability
 from sandbox import gate
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents import worker_lease
+from sandbox.agents.agent_context import HostContext
 from sandbox.agents.databases import Databases
 from sandbox.agents.supervisor import Supervisor
-from sandbox.agents.task_context import HostContext
 from sandbox.errors import ApprovalRefused, FaultCode, PortRefused, WorkerLost
 from sandbox.hostcall import Call, GuestReturned, Run
 from sandbox.ports import Ports

@@ -26,8 +26,8 @@ from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability, Scope
 from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent_context import AgentContext, HostContext
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.task_context import AgentContext, HostContext
 from sandbox.capabilities.inference.ask_model import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import Answer

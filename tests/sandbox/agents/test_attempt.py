@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from sandbox import gate
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents import attempt as attempts
+from sandbox.agents.agent_context import LOG_CHARS_BURST, LOOP_BURST_MS, LOOP_SHARE
 from sandbox.agents.answers import STORED_AT_ONCE
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.task_context import LOG_CHARS_BURST, LOOP_BURST_MS, LOOP_SHARE
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.base import Effect
 from sandbox.errors import (

@@ -8,8 +8,8 @@ from typing import Any
 import trio
 
 from identity.trust import Capability
+from sandbox.agents.agent_context import HostContext
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.task_context import HostContext
 from sandbox.capabilities.inference.answer import ModelAnswer
 from sandbox.capabilities.inference.prompt import Prompt
 from sandbox.capabilities.inference.route import Route

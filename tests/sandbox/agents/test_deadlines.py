@@ -8,7 +8,8 @@ import time
 import pytest
 import trio
 
-from sandbox.agents.task_context import Deadlines, TaskContext
+from sandbox.agents.deadlines import Deadlines
+from sandbox.agents.task_context import TaskContext
 from sandbox.ports import AttemptFailed, Outcome
 from tests.sandbox.agents.timed_guest import Guest
 from tests.sandbox.agents.world import WAIT_S, hostile

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from sandbox.agents import task_context
+from sandbox.agents import deadlines
 from sandbox.agents.agent import ATTEMPTS_MAX, Condition
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.supervisor import Supervisor
@@ -246,7 +246,7 @@ async def test_waiting_for_a_subtask_does_not_count_against_time_limit(
 ) -> None:
     """The relay agent sends a task, waits longer than its time limit, and returns the result."""
     mock_clock.rate = 1.0
-    monkeypatch.setattr(task_context, "time", SimpleNamespace(monotonic=mock_clock.current_time))
+    monkeypatch.setattr(deadlines, "time", SimpleNamespace(monotonic=mock_clock.current_time))
     relay = spec(name="relay", wasm_path=RELAY, wall_clock_s=25.0, peers_allowed=("friend/*",))
     world = await start(relay)
     answer = '[{"text":"from afar"}]'

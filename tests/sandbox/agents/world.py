@@ -8,8 +8,8 @@ import trio
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import AgentStatus
+from sandbox.agents.agent_context import HostContext
 from sandbox.agents.supervisor import Supervisor
-from sandbox.agents.task_context import HostContext
 from sandbox.ports import Outcome, TaskRun
 from sandbox.runtimes.wasm.zygote import Zygote
 from tests.sandbox.fakes import FakeNode, spec, task

@@ -42,10 +42,10 @@ from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
 from akshi_mesh.storage.audit_log import as_store_error
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent_context import HostContext
 from sandbox.agents.databases import Databases
 from sandbox.agents.readers import Readers
 from sandbox.agents.supervisor import Supervisor
-from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
 from sandbox.errors import JailMissing, SandboxError, UnknownAgent
 from sandbox.pacing.spans import Tracer
