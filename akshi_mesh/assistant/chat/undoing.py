@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from akshi_mesh.assistant.parts import notes_of, reminders_of
-from akshi_mesh.context.undoable_turns import UndoConflict
+from akshi_mesh.assistant.undoable_turns import UndoConflict
 from sandbox.errors import MalformedInput, PortRefused
 from sync.errors import StorageUnavailable
 

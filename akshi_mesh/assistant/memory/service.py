@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.assistant.memory.copies import RecordedCopies
+from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
 from akshi_mesh.features.memory.operations import StoredFact
-from akshi_mesh.storage.turn_changes import TurnLog
 from identity.keys import Did
 from sandbox.formats.plain_text import truncate
 from sync.storage.database import Database

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
-from akshi_mesh.context.undoable_turns import UndoableTurns
+from akshi_mesh.assistant.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import COLUMN_NAMES, StoredSchedule, select
 from akshi_mesh.features.schedule.stored import StoredSchedules

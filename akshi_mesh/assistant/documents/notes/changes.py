@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Final, Literal
 
+from akshi_mesh.assistant import turn_changes
 from akshi_mesh.assistant.documents.notes.folder import FolderFile, Swap
 from akshi_mesh.assistant.documents.notes.undoing import Reversal
-from akshi_mesh.storage import turn_changes
 from sandbox.assistant.calls.notes import Kind
 from sync.storage.database import Database
 

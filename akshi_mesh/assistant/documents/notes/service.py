@@ -30,10 +30,10 @@ from akshi_mesh.assistant.documents.notes.descriptions import SENTENCES, full_co
 from akshi_mesh.assistant.documents.notes.folder import NO_FILE, FolderFile, digest_of
 from akshi_mesh.assistant.documents.notes.planning import Draft, Planner, plan_undo, undone
 from akshi_mesh.assistant.documents.notes.writer import NoteWriter, as_unknown
+from akshi_mesh.assistant.turn_changes import TurnLog
+from akshi_mesh.assistant.undoable_turns import UndoableTurns, UndoConflict
 from akshi_mesh.context.node_context import NodeContext
-from akshi_mesh.context.undoable_turns import UndoableTurns, UndoConflict
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.notes import NoteChange, WriteRequest
 from sandbox.assistant.rules import undoable

@@ -19,7 +19,7 @@ from akshi_mesh.assistant.documents.notes.changes import (
 )
 from akshi_mesh.assistant.documents.notes.folder import FolderFile, Swap, digest_of
 from akshi_mesh.assistant.documents.notes.planning import Draft
-from akshi_mesh.context.undoable_turns import UndoableTurns
+from akshi_mesh.assistant.undoable_turns import UndoableTurns
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.ports import Ports

@@ -2,7 +2,7 @@
 
 import pytest
 
-from akshi_mesh.context.undoable_turns import shown_size
+from akshi_mesh.assistant.undoable_turns import shown_size
 from akshi_mesh.features.task.operations import TaskState
 from sandbox.assistant.rules import undoable
 from sandbox.capabilities.confirmations import UndoableChange

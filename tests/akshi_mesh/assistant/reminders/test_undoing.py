@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.assistant.reminders.changes import ScheduleChanges
-from akshi_mesh.context.undoable_turns import UndoableTurns
-from akshi_mesh.storage.turn_changes import TABLES, TurnLog
+from akshi_mesh.assistant.turn_changes import TABLES, TurnLog
+from akshi_mesh.assistant.undoable_turns import UndoableTurns
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.errors import MalformedInput

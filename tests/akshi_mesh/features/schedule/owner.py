@@ -7,11 +7,11 @@ import trio
 
 from akshi_mesh.assistant.reminders import port
 from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
-from akshi_mesh.context.undoable_turns import UndoableTurns
+from akshi_mesh.assistant.turn_changes import TurnLog
+from akshi_mesh.assistant.undoable_turns import UndoableTurns
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.rows import StoredSchedule
 from akshi_mesh.features.schedule.times import Interval
-from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.assistant.calls.schedules import ScheduleRequest
 from sandbox.ports import TaskRun
 from sync.tasks.device_context import DeviceContext

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 import trio
 
+from akshi_mesh.assistant import turn_changes
 from akshi_mesh.assistant.documents.notes import planning, service
 from akshi_mesh.assistant.documents.notes.folder import FolderFile
-from akshi_mesh.context.undoable_turns import UndoConflict
-from akshi_mesh.storage import turn_changes
+from akshi_mesh.assistant.undoable_turns import UndoConflict
 from identity.trust import Capability
 from sandbox.mcp_server_spec import McpServerSpec
 from sandbox.rules.approvals import ApprovalRule

@@ -8,6 +8,7 @@ notes and schedules, because a turn has one size limit for both. The rules thems
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
+from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.presentation.chat_text import (
     LINE_CHARS,
     escape_link_syntax,
@@ -15,7 +16,6 @@ from akshi_mesh.presentation.chat_text import (
     utf16_units,
 )
 from akshi_mesh.presentation.exact import exact_change
-from akshi_mesh.storage.turn_changes import TurnLog
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.rules import undoable
 from sandbox.assistant.rules.undoable import ShownSize

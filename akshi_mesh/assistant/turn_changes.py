@@ -13,7 +13,7 @@ a schedule starts as `made`. If an undo is impossible, the turn's changes become
 `made` again when the owner retries.
 
 Each row stores the change's confirmation, so that the owner gets it after a crash, even if the task
-never runs again. Changes are added through `akshi_mesh.context.undoable_turns`.
+never runs again. Changes are added through `akshi_mesh.assistant.undoable_turns`.
 """
 
 import json
