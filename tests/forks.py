@@ -97,6 +97,10 @@ def main() -> int:
             sys.argv = ["akshi_mesh", *arguments]
             shared_work.use_probe()  # the other programs may change what the kernel allows
             return akshi_node()
+        case ["-I", "-c", text, *arguments]:  # the command line of tests/releases
+            sys.argv = ["-c", *arguments]
+            shared_work.use_probe()
+            exec(text, {"__name__": "__main__"})
         case ["-c", text, *arguments]:
             sys.argv = ["-c", *arguments]
             exec(text, {"__name__": "__main__"})
