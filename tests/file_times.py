@@ -1,6 +1,5 @@
 """Record how long each test file takes, so that the next run can start the slowest files first."""
 
-import os
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
@@ -8,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.process.home import shared_cache
+from tests.build_cache import CACHE
 
 # The second folder outlives the checkout, so that a fresh clone can use the times too.
 FOLDERS = (
     Path(__file__).parents[1] / "build/test-times",
-    shared_cache(os.environ).with_name("akshi-tests") / "times",
+    CACHE / "times",
 )
 # A quicker file cannot leave the other workers idle for long, so it keeps its shuffled position.
 SLOW_S = 30

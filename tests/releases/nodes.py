@@ -1,7 +1,7 @@
 """Install a commit from this repository's history, and run nodes of it or of the work tree."""
 
-import fcntl
 import hashlib
+import inspect
 import io
 import json
 import os
@@ -10,15 +10,21 @@ import sys
 import tarfile
 import time
 from contextlib import contextmanager
+from functools import cache, partial
 from pathlib import Path
 
 import httpx
+
+from tests import forks
+from tests.build_cache import CACHE, cached, filled
+from tests.fork_server import ForkServer, ServerChild
 
 ROOT = Path(__file__).parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
 RELEASES = sorted(path.parent.name for path in FIXTURES.glob("*/surface.txt"))
 PASSPHRASE = "the backup of a fixture keeps nothing secret"
 TIMEOUT_S = 400  # enough for a busy machine to compile the Python runtime
+_PYTHON = Path(sys.executable).resolve()  # outside the checkout, which the cache outlives
 # The command line, with a wall clock that is some nanoseconds behind.
 _MAIN = """
 import sys, time
@@ -33,15 +39,15 @@ sys.exit(main())
 """
 
 
-def installed(commit, *, under=ROOT / ".venv-releases"):
+def installed(commit, *, under=None):
     """Return the folder with the files of `commit`, and its own locked libraries in `.venv`."""
-    folder = under / commit
-    under.mkdir(parents=True, exist_ok=True)
-    with (under / f"{commit}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may be installing it
-        if not (folder / ".installed").exists():
-            _install(commit, folder)
-    return folder
+    install = partial(_install, commit)
+    if under:
+        return filled(under / commit, install)
+    tree = subprocess.check_output(["git", "rev-parse", f"{commit}^{{tree}}"], cwd=ROOT)
+    # A virtual environment contains its own absolute path, and that of its interpreter.
+    inputs = (tree, str(CACHE), str(_PYTHON), sys.version, inspect.getsource(_install))
+    return cached("releases", inputs, install)
 
 
 def _install(commit, folder):
@@ -51,12 +57,11 @@ def _install(commit, folder):
         archive.extractall(folder)
     install = ("pip", "install", "--python", ".venv")
     for argv in (
-        ("venv", "--clear", "--python", sys.executable, ".venv"),
+        ("venv", "--python", _PYTHON, ".venv"),
         (*install, "-r", "requirements.lock"),
         (*install, "--no-deps", "--no-build-isolation", "-e", "."),
     ):
         subprocess.run([sys.executable, "-m", "uv", "-q", *argv], cwd=folder, check=True)
-    (folder / ".installed").touch()
 
 
 def python_of(commit):
@@ -92,11 +97,27 @@ def unpack_home(commit, home, archive_name="home.tar.xz", *, below="."):
 
 def wait_for(find):
     """Return the first result of `find` that is true."""
-    until_s = time.monotonic() + TIMEOUT_S
+    start_s = time.monotonic()
     while not (found := find()):
-        assert time.monotonic() < until_s, "waited in vain"
-        time.sleep(0.05)
+        waited_s = time.monotonic() - start_s
+        assert waited_s < TIMEOUT_S, "waited in vain"
+        time.sleep(min(0.05 + waited_s / 10, 0.5))  # each attempt costs the node CPU time
     return found
+
+
+@cache
+def _server_of(python):
+    return ForkServer([python, "-I", Path(__file__).with_name("release_server.py")])
+
+
+def _start(argv, **options):
+    """Start a command by forking, unless its test has an installation of its own."""
+    python = argv[0]
+    if sys.platform == "linux" and python == sys.executable:
+        return forks.Fork(argv, **options)
+    if sys.platform == "linux" and Path(python).is_relative_to(CACHE):
+        return ServerChild(_server_of(python), argv, **options)
+    return subprocess.Popen(argv, **options)
 
 
 class Node:
@@ -111,10 +132,13 @@ class Node:
         return [self.python, "-I", "-c", _MAIN, str(self._behind_ns), *words, "--home", self.home]
 
     def run(self, *argv, typed="", env=None):
-        env = os.environ | (env or {})
-        return subprocess.run(
-            self.argv(*argv), input=typed, capture_output=True, text=True, env=env, check=False
-        )
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        with _start(self.argv(*argv), env=os.environ | (env or {}), **pipes) as process:
+            try:
+                out, err = process.communicate(typed.encode())
+            finally:
+                process.kill()
+        return subprocess.CompletedProcess(argv, process.returncode, out.decode(), err.decode())
 
     def command(self, *words, typed="", env=None):
         """Run a command that must succeed, and return what it prints."""
@@ -133,7 +157,7 @@ class Node:
         """Run the node, and end it as a service manager does."""
         log = self.home.with_suffix(".log")
         with log.open("w") as out:
-            process = subprocess.Popen(self.argv("run", *argv), stdout=out, stderr=out)
+            process = _start(self.argv("run", *argv), stdout=out.fileno(), stderr=out.fileno())
         try:
             wait_for(lambda: "ready in" in log.read_text() or process.poll() is not None)
             assert process.poll() is None, log.read_text()

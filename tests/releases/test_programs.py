@@ -19,6 +19,11 @@ RESULTS = {
 }
 
 QUIET_S = 0.2  # replaces the 10 s after which a stream starts without content
+SHORTEN_QUIET = f"""
+from sandbox.pacing import keep_alive
+from sandbox.runtimes.native.loopback import tools
+keep_alive.QUIET_S = tools.QUIET_S = {QUIET_S}
+"""
 
 
 class QuickNode(Node):
@@ -27,7 +32,7 @@ class QuickNode(Node):
     def argv(self, *words):
         python, isolated, flag, main, *rest = super().argv(*words)
         if words[0] == "run":
-            main = f"from sandbox.pacing import keep_alive; keep_alive.QUIET_S = {QUIET_S}\n{main}"
+            main = SHORTEN_QUIET + main
         return [python, isolated, flag, main, *rest]
 
 

@@ -15,8 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from akshi_mesh.process.home import shared_cache
 from identity.files import replace_file
+from tests import build_cache
 
 ROOT = Path(__file__).parents[2]
 MODELS = ROOT / "docs/spec/tla"
@@ -26,7 +26,7 @@ JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData
 JAVA += ("-XX:+IgnoreUnrecognizedVMOptions",)  # before Java 13, there is no archive of classes
 TLC = ("-deadlock", "-workers", "1", "-fpmem", "0.01", "-nowarning")
 # TLC's output, keyed by the hash of the model, its constants, these options and the jar.
-CACHE = shared_cache(os.environ).with_name("akshi-tests") / "tlc"
+CACHE = build_cache.CACHE / "tlc"
 HOLDS, VIOLATED = 0, (12, 13)  # exit codes: of an invariant, of a property
 CLAIM = re.compile(r"^(?:INVARIANT|PROPERTY) (\w+)\n", re.MULTILINE)
 # A line of `Next`: one action, perhaps for several arguments.
