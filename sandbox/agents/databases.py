@@ -382,7 +382,8 @@ class Databases:
         session = self._session(agent, task_id)
         if not session.has_write_lock:
             await self._acquire_write_lock(session)
-        return _text(await self._ask(session, Verb.EXECUTE, statement.sql, statement.parameters))
+        arguments = (statement.sql, statement.parameters, statement.rows)
+        return _text(await self._ask(session, Verb.EXECUTE, *arguments))
 
     # --- for the end of a task ------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ Changes are staged: only the task itself sees them, until it succeeds.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Protocol, Self
 
 from identity.trust import Capability
@@ -84,6 +84,13 @@ class ChangeDatabase(_RunSql):
     name = "database.execute"
     past_tense = "changed its database"
     example = ("INSERT INTO notes (text) VALUES (?)", ["buy milk"])
+
+    @classmethod
+    def read(cls, sql: str, parameters: object) -> Self:
+        match parameters:
+            case {"rows": str(rows), **rest} if not rest:
+                return cls(replace(read_statement(sql), rows=rows))
+        return cls(read_statement(sql, parameters))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(reads=DATABASE, writes=DATABASE)  # the row count leaks information

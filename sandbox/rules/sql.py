@@ -199,10 +199,15 @@ TABLE_FUNCTIONS = frozenset({"json_each", "json_tree"})
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """A SQL statement and the values of its parameters."""
+    """A SQL statement and the values of its parameters.
+
+    With `rows`, the statement runs once for each row of that JSON text instead. Only the database
+    process parses it, with `read_rows`, so thousands of values do not delay the node.
+    """
 
     sql: str
     parameters: tuple[Value, ...]
+    rows: str | None = None
 
 
 def read_statement(sql: str, parameters: object = None) -> Statement:
@@ -221,11 +226,22 @@ def read_statement(sql: str, parameters: object = None) -> Statement:
         raise MalformedInput("sql contains a NUL character")
     if not sql.strip(" \t\r\n;"):
         raise MalformedInput("sql is empty")
-    values = [] if parameters is None else parameters
+    return Statement(sql, _values([] if parameters is None else parameters))
+
+
+def read_rows(text: str) -> list[tuple[Value, ...]]:
+    """Parse a JSON array of arrays of parameters. Raises MalformedInput."""
+    rows = guest_json.read(text, chars_max=len(text))  # the size of a call is limited
+    if not isinstance(rows, list):
+        raise MalformedInput("expected a JSON array of rows")
+    return [_values(row) for row in rows]
+
+
+def _values(values: object) -> tuple[Value, ...]:
     if not isinstance(values, list) or len(values) > PARAMETERS_MAX:
         why = f"expected a JSON array of at most {PARAMETERS_MAX} parameters"
         raise MalformedInput(why)
-    return Statement(sql, tuple(_value(number, value) for number, value in enumerate(values, 1)))
+    return tuple(_value(number, value) for number, value in enumerate(values, 1))
 
 
 def _value(number: int, value: object) -> Value:
@@ -302,7 +318,7 @@ class Verb(IntEnum):
 
     OPEN = 1  # limits, durability, forgets, idle_s: the first message, once; no answer
     QUERY = 2  # task, sql, parameters
-    EXECUTE = 3  # task, sql, parameters
+    EXECUTE = 3  # task, sql, parameters, rows
     COMMIT = 4  # task, result
     LET_GO = 5  # task, whether node.db knows its outcome
     ENDED = 6  # value: pairs of task and result

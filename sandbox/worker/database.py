@@ -168,8 +168,8 @@ class Sessions:
         match verb, arguments:
             case Verb.QUERY, [task_id, sql, parameters]:
                 return self._query(task_id, Statement(sql, tuple(parameters)))
-            case Verb.EXECUTE, [task_id, sql, parameters]:
-                return self._execute(task_id, Statement(sql, tuple(parameters)))
+            case Verb.EXECUTE, [task_id, sql, parameters, rows]:
+                return self._execute(task_id, Statement(sql, tuple(parameters), rows))
             case Verb.COMMIT, [task_id, result]:
                 session = self._session(task_id)
                 if session.sql.in_transaction:  # otherwise the earlier execute was refused

@@ -12,14 +12,14 @@ import errno
 import fcntl
 import os
 import struct
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
 import apsw
 
-from sandbox.errors import ActFailed, ChangesLost, FaultCode
+from sandbox.errors import ActFailed, ChangesLost, FaultCode, MalformedInput
 from sandbox.rules.sql import (
     ANSWER_BYTES_MAX,
     HIDDEN_TABLE,
@@ -28,6 +28,7 @@ from sandbox.rules.sql import (
     Statement,
     json_row,
     json_table,
+    read_rows,
 )
 from sandbox.worker.sql_fence import CHECKPOINT_PAGES, PAGE_BYTES, READS, WRITES, Fence
 from sandbox.worker.sql_vectors import with_small_chunks
@@ -113,9 +114,22 @@ class GuestSql:
         """
         assert self.in_transaction, "writes are staged"
         statement = replace(statement, sql=with_small_chunks(statement.sql))
-        columns, rows, changes, last = self._run(statement, WRITES)
+        with nullcontext() if statement.rows is None else self._all_or_nothing():
+            columns, rows, changes, last = self._run(statement, WRITES)
         table = "," + json_table(columns, rows) if columns else ""
         return f'{{"changes":{changes},"last_row_id":{last}{table}}}'
+
+    @contextmanager
+    def _all_or_nothing(self) -> Iterator[None]:
+        """Revert the earlier rows if one fails, because a failed call must change nothing."""
+        self._execute_own("SAVEPOINT many")
+        try:
+            yield
+        except ActFailed:
+            if self.in_transaction:
+                self._execute_own("ROLLBACK TO many; RELEASE many")
+            raise
+        self._execute_own("RELEASE many")
 
     def stop(self, why: ActFailed) -> None:
         """Interrupt the current statement; called by a signal handler."""
@@ -140,6 +154,8 @@ class GuestSql:
             return columns, rows, changes, self._db.last_insert_rowid()
         except (apsw.Error, MemoryError) as failure:
             raise self._explained(failure) from failure
+        except (MalformedInput, UnicodeEncodeError) as failure:
+            raise ActFailed(FaultCode.INVALID, f"invalid rows: {failure}") from failure
         except UnicodeDecodeError as failure:
             why = "the query result contains text that is not UTF-8"
             raise ActFailed(FaultCode.INVALID, why) from failure
@@ -156,7 +172,11 @@ class GuestSql:
         cursor = self._db.cursor()
         cursor.exec_trace = self._only_one(statement, is_query=is_query)
         try:
-            for row in cursor.execute(statement.sql, statement.parameters):
+            if statement.rows is None:
+                cursor.execute(statement.sql, statement.parameters)
+            else:
+                cursor.executemany(statement.sql, read_rows(statement.rows))
+            for row in cursor:
                 if not rows:
                     columns = tuple(name for name, _ in cursor.get_description())
                     left -= sum(len(json_row([name])) for name in columns) + OVERHEAD_BYTES
@@ -176,7 +196,7 @@ class GuestSql:
                 self._stopped = ActFailed(FaultCode.INVALID, "expected one statement in each call")
             elif is_query and not cursor.is_readonly:
                 self._stopped = ActFailed(FaultCode.NOT_ALLOWED, "query only reads; use execute")
-            self._first = False
+            self._first = statement.rows is not None  # each row starts the statement again
             return self._stopped is None
 
         return trace

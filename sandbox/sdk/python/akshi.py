@@ -21,6 +21,7 @@ import errno
 import functools
 import hashlib
 import io
+import itertools
 import json
 import re
 import struct
@@ -118,6 +119,7 @@ _stored_bodies: dict[bytes, str] = {}  # references by SHA-256, as `fetch_async`
 _attached: Parts = []  # the files that `task.attach` adds to the current task's result
 _BLOCK_BYTES = 128 << 10  # the read size for an open file
 _BLOCKS_MAX = 16
+_SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more memory
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
@@ -515,6 +517,19 @@ class database:
     def execute(sql: str, *parameters: Value) -> Rows:
         """Run one SQL statement that changes data, binding `parameters` to its `?` placeholders."""
         return _rows(_call(_database.execute, sql, _values(parameters)))
+
+    @staticmethod
+    def execute_many(sql: str, rows: Iterable[Sequence[Value]]) -> int:
+        """Run one SQL statement for each row of parameters, and return how many rows changed.
+
+        This is much faster than a loop over `execute`. If you catch its `Fault`, some of the
+        earlier rows may have been written.
+        """
+        remaining = iter(rows)
+        changes = 0
+        while chunk := list(itertools.islice(remaining, _SQL_ROWS_MAX)):
+            changes += _execute_rows(sql, chunk)
+        return changes
 
     query_async = staticmethod(_async(query))
     execute_async = staticmethod(_async(execute))
@@ -1041,6 +1056,21 @@ def _bytes(answer: Json, text: str, encoded: str) -> bytes:
 
 def _values(parameters: Sequence[Value]) -> str:
     return json.dumps([{"base64": _base64(v)} if isinstance(v, bytes) else v for v in parameters])
+
+
+def _execute_rows(sql: str, rows: list[Sequence[Value]]) -> int:
+    text = json.dumps(rows, separators=(",", ":"), default=_blob)
+    if len(text) <= _PIECE_BYTES or len(rows) == 1:
+        return _rows(_call(_database.execute, sql, json.dumps({"rows": text}))).changes
+    del text  # agents have little memory
+    middle = len(rows) // 2
+    return _execute_rows(sql, rows[:middle]) + _execute_rows(sql, rows[middle:])
+
+
+def _blob(value: object) -> Json:
+    if not isinstance(value, bytes):
+        raise TypeError(f"expected None, a number, str or bytes in a row, but got {_named(value)}")
+    return {"base64": _base64(value)}
 
 
 def _rows(text: str) -> Rows:
