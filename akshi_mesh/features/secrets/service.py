@@ -6,6 +6,7 @@ A change to the vault is audited before it is made, and again if it fails. None 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 import trio
@@ -24,12 +25,14 @@ from akshi_mesh.features.secrets.known import (
     open_secrets,
     passed_variables,
 )
+from akshi_mesh.features.secrets.late_keyring import unlock_later
 from akshi_mesh.features.secrets.operations import SecretInfo
 from akshi_mesh.features.secrets.vault import LIST, KeyKind
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
+from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.secrets import (
     FORMAT_DEFAULT,
@@ -392,7 +395,9 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
     def use(config: "Config") -> None:
         known.change(config.secrets, passed_variables(config))
         service.sources = config.secrets
+        reloaded.notify()
 
+    reloaded = Signal()
     service = _service(node, known)
     node.vault = service
     node.hooks.needs.append(
@@ -404,6 +409,7 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
     )
     node.starts.append(service.start)
     node.runs.append(service.broker.run)
+    node.runs.append(partial(unlock_later, known, reloaded))
     node.warnings.append(service.warnings)
     node.follow(use)
     return service

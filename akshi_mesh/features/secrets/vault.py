@@ -545,6 +545,10 @@ class Vault:
             raise _damaged(vault._path, malformed) from malformed
         return vault
 
+    def reopened(self) -> Self:
+        """Open the same vault again. Call it in a thread, because a keyring may prompt."""
+        return self.open(self._keys)
+
     def silence(self) -> None:
         """Never ask for a passphrase from now on."""
         self._keys = self._keys.silent()
