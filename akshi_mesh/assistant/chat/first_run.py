@@ -90,7 +90,7 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     # A script may not expect these two questions, and send its first chat message instead of an
     # answer. Each offer returns such a line, which is then passed on to the chat.
     if message := offer_ask_less(session):
-        output.hint("to start the node at boot: akshi-node service install")
+        output.hint("to run the node as a service: akshi-node service install")
     else:
         message = command_hooks().service.offer_boot(session)
     if message:

@@ -23,7 +23,7 @@ from akshi_mesh.cli.keep import keep, note_other_config
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.features.service import handover, lingering
+from akshi_mesh.features.service import handover, lingering, wsl
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.installation import installed_command
 from identity.files import replace_file
@@ -138,7 +138,7 @@ def install_unit(session: Session, config: "Config") -> None:
     _systemctl("daemon-reload")
     _systemctl("enable", path.name)
     starts = not _scope() or lingering.enable()
-    state = "is running, and starts with the machine"
+    state = f"is running, and starts with {'WSL' if wsl.is_wsl() else 'the machine'}"
     if not handover.is_detached(session.home):
         _systemctl("restart", path.name)
         state = state if starts else f"is running, but {lingering.CONSEQUENCE}"
@@ -146,7 +146,11 @@ def install_unit(session: Session, config: "Config") -> None:
         _take_over(session, path, earlier)
     else:  # the background node outlives a logout, and the service would not
         state = "does not start with the machine yet; the node keeps running in the background"
-    session.answer({"unit": str(path), "starts_with_machine": starts}, text=f"{path.name} {state}")
+    result = {"unit": str(path), "starts_with_machine": starts and not wsl.is_wsl()}
+    session.answer(result, text=f"{path.name} {state}")
+    if wsl.is_wsl():
+        output.note(wsl.LIMITATION)
+        output.hint(wsl.REMEDY)
     options = " ".join(_scope())
     output.note(f"to follow the log: journalctl {options} -u {path.name} -f".replace("  ", " "))
     if not starts:
@@ -225,6 +229,8 @@ def findings(home: Home, config: "Config | None") -> "list[Finding]":
         remedy = lingering.remedy()
         why = f"{path.name} needs lingering, or else {lingering.CONSEQUENCE}; run: {remedy}"
         return [warned("service", why, remedy)]
+    if wsl.is_wsl():
+        return [warned("service", f"{path.name} starts with WSL, but {wsl.LIMITATION}", wsl.REMEDY)]
     return [passed("service", f"{path.name} starts with the machine")]
 
 

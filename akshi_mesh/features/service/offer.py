@@ -10,9 +10,10 @@ from akshi_mesh.cli.background_node import with_last_config
 from akshi_mesh.cli.late_question import LateAnswer, ask_late
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.service import commands
+from akshi_mesh.features.service import commands, wsl
 
 QUESTION: Final = "Start the node at boot, as a systemd service?"
+WSL_QUESTION: Final = "Start the node with WSL, as a systemd service?"
 _CONSEQUENCE: Final = "after a reboot, the node stays off and sends no reminders"
 
 
@@ -36,7 +37,7 @@ def offer_boot(session: Session) -> str:
     try:
         config = session.config()
         commands.require_replaceable(session, config)
-        answer = ask_late(QUESTION)
+        answer = ask_late(WSL_QUESTION if wsl.is_wsl() else QUESTION)
         if answer.is_yes:
             commands.install_unit(session, config)
             return ""
@@ -47,5 +48,5 @@ def offer_boot(session: Session) -> str:
         if failure.hint:
             output.hint(failure.hint)
     output.note(_CONSEQUENCE)
-    output.hint("to start it at boot: akshi-node service install")
+    output.hint("to run it as a service: akshi-node service install")
     return answer.other_text

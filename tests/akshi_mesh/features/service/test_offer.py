@@ -102,6 +102,20 @@ def test_node_stays_in_the_background_if_lingering_is_denied(session, systemd, c
     assert "sudo loginctl enable-linger" in capsys.readouterr().err
 
 
+def test_wsl_is_not_promised_a_start_with_the_machine(session, systemd, capsys, monkeypatch):
+    monkeypatch.setattr("platform.release", lambda: "5.15.90.1-microsoft-standard-WSL2")
+    monkeypatch.setattr(commands, "_is_enabled", lambda _path: True)
+    monkeypatch.setattr(commands.lingering, "is_enabled", lambda: True)
+    offer(session, "")
+    (finding,) = commands.findings(session.home, None)
+    for said in ("".join(capsys.readouterr()), finding["why"]):
+        assert "does not start with Windows" in said
+        assert "starts with the machine" not in said
+        assert "at boot" not in said
+    installed = world.typed(session.home.path, "service", "install", "--json")
+    assert installed.objects[0]["starts_with_machine"] is False
+
+
 def test_node_runs_again_if_the_service_fails(session, systemd, capsys):
     start(session)
     systemd.failing = "restart"
