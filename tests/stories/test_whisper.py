@@ -40,7 +40,9 @@ def whisper_server(directory):
     command = ["whisper-server", "--model", INSTALLED / "ggml-tiny.bin", "--port", str(port)]
     command += ["--convert", "--language", "auto", "--split-on-word", "--threads", "1"]
     environment = os.environ | {"PATH": f"{INSTALLED}/bin:{os.environ['PATH']}"}
-    with subprocess.Popen(command, env=environment, cwd=directory) as server:
+    with subprocess.Popen(
+        command, env=environment, cwd=directory, stdin=subprocess.DEVNULL
+    ) as server:
 
         def is_listening():
             assert server.poll() is None, "the Whisper server has exited"
