@@ -257,9 +257,9 @@ def _tools(value: object) -> tuple[ToolDefinition, ...]:
 
 def _tool(item: object) -> ToolDefinition:
     keys = {"name", "description", "inputSchema"}
-    if not isinstance(item, dict) or item.keys() - {"strict"} != keys:
+    if not isinstance(item, dict) or item.keys() - {"strict", "order"} != keys:
         raise MalformedInput(
-            "a tool must have name, description and inputSchema, and may only add strict"
+            "a tool must have name, description and inputSchema, and may only add strict and order"
         )
     schema = _object(item["inputSchema"], "inputSchema")
     if schema.get("type") != "object":
@@ -267,22 +267,21 @@ def _tool(item: object) -> ToolDefinition:
     return ToolDefinition(
         _tool_name(item["name"]),
         _content(item["description"], "the description of a tool"),
-        _required_first(schema),
+        _in_order(schema, item.get("order", schema.get("required"))),
         strict=bool(read_flag(item, "strict")),
     )
 
 
-def _required_first(schema: Table) -> Table:
-    """Put a tool's required parameters first, in the order in which its author listed them.
+def _in_order(schema: Table, first: object) -> Table:
+    """Reorder a tool's parameters, so that they begin with the names in the list `first`.
 
     Keys arrive sorted by length, as canonical CBOR has them. A model tends to write arguments in
     the order of the schema, and does worse if `new` comes before `old`.
     """
     properties = schema.get("properties")
-    required = schema.get("required")
-    if not (isinstance(properties, dict) and isinstance(required, list)):
+    if not (isinstance(properties, dict) and isinstance(first, list)):
         return schema
-    names = [name for name in required if isinstance(name, str) and name in properties]
+    names = [name for name in first if isinstance(name, str) and name in properties]
     return {**schema, "properties": {name: properties[name] for name in names} | properties}
 
 

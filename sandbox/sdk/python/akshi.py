@@ -112,9 +112,9 @@ _PARTS_BYTES_MAX = 48 << 10  # as JSON; longer parts become blobs
 _PIECE_BYTES = 240 << 10
 _INLINE_BODY_BYTES_MAX = 512 << 10
 _BODY_BYTES_MAX = 32 << 20
-# Set by the node's Python runtime. Transferring large HTTP bodies in chunks saves memory, but a
-# compiled component cannot rely on it, because it may run on an older node.
-_streams_bodies = False
+# Set by the node's Python runtime. A compiled component may run on an older node, so it cannot rely
+# on newer options of host calls, such as transferring a large HTTP body in chunks.
+_is_in_node = False
 _stored_bodies: dict[bytes, str] = {}  # references by SHA-256, as `fetch_async` runs `fetch` twice
 _attached: Parts = []  # the files that `task.attach` adds to the current task's result
 _BLOCK_BYTES = 128 << 10  # the read size for an open file
@@ -608,7 +608,7 @@ def _fetch(
     request: Json = {"url": url, "method": method}
     if headers:
         request["headers"] = headers
-    if _streams_bodies and isinstance(body, str | bytes) and len(body) > _INLINE_BODY_BYTES_MAX:
+    if _is_in_node and isinstance(body, str | bytes) and len(body) > _INLINE_BODY_BYTES_MAX:
         request["stored_body"] = _store_body(body.encode() if isinstance(body, str) else body)
     elif isinstance(body, bytes):
         request["body_base64"] = _base64(body)
@@ -616,7 +616,7 @@ def _fetch(
         request["body"] = body
     more = {"timeout_ms": timeout_ms, "payment": payment, "as_page": as_page or None}
     request |= {key: value for key, value in more.items() if value is not None}
-    if _streams_bodies and not str(url).startswith(_BLOBS):
+    if _is_in_node and not str(url).startswith(_BLOBS):
         request["accept_stored_body"] = True
     answer = json.loads(_call(_http_fetch.fetch, json.dumps(request)))
     stored = answer.get("stored_body")

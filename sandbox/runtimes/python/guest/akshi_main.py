@@ -132,7 +132,7 @@ def _answer(main: str, finder) -> str:
     import akshi_loop  # once, in the template
 
     akshi._call = functools.partial(_checked, akshi._call)
-    akshi._streams_bodies = True
+    akshi._is_in_node = True
     akshi._awaited, akshi._together = akshi_calls.awaited, akshi_jobs.together
     try:
         agent = _imported(main, finder)

@@ -82,6 +82,10 @@ class ToolRunner:
             self._tools[ask_user.name] = ask_user
         self._listed = [name for name, tool in self._tools.items() if tool.is_listed]
         self.definitions = [self._tools[name].definition | {"name": name} for name in self._listed]
+        if profile.orders_parameters and akshi._is_in_node:
+            for definition in self.definitions:  # a host call sorts the keys of every object
+                if isinstance(properties := definition["inputSchema"].get("properties"), dict):
+                    definition["order"] = list(properties)
         self.are_optional = all(tool.is_optional for tool in self._tools.values())
         self.shows_facts = any(tool.shows_facts for tool in self._tools.values())
         paragraphs = dict.fromkeys(tool.instructions for tool in self._tools.values())

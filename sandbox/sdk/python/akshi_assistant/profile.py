@@ -20,6 +20,7 @@ class Profile:
         orders_actions: A tool call that takes an action never overlaps another call.
         asks_for_retry: After a call with invalid arguments, the model is told to correct it.
         names_tools: After an empty reply, the model is told the names of its tools.
+        orders_parameters: The model sees a tool's parameters in the order of their declaration.
         max_empty_replies: The number of empty replies that ends a run, or None for no limit.
     """
 
@@ -30,6 +31,7 @@ class Profile:
     orders_actions: bool = False
     asks_for_retry: bool = False
     names_tools: bool = False
+    orders_parameters: bool = False
     max_empty_replies: int | None = None
 
 
@@ -42,6 +44,7 @@ _EDITION_0_7 = Profile(
     orders_actions=True,
     asks_for_retry=True,
     names_tools=True,
+    orders_parameters=True,
     max_empty_replies=2,  # a model that ignores one reminder ignores the later ones too
 )
 
