@@ -379,7 +379,8 @@ class SendTask(HostCall):
         if blobs is not None:
             blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(subtask_id))
         if is_web_agent:
-            web_question.question_in(self.parts_json)  # raising rolls the send back
+            question = web_question.question_in(self.parts_json)  # raising rolls the send back
+            web_question.confirm_if_offered(context, question)
             context.pass_label(subtask_id, is_declassified=True)
         elif node == context.me:
             context.pass_label(subtask_id)

@@ -15,6 +15,7 @@ FACT_DELETED: Final = "Fact deleted"
 FACT_MADE_ORDINARY: Final = "This fact is no longer private"
 FACT_NOT_STORED: Final = "This private fact was not stored"
 FACT_NOT_DELETED: Final = "Nothing was deleted"
+QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
 # Whether a user has approved the host call that is being performed.
 IS_CALL_APPROVED: Final = ContextVar("is_call_approved", default=False)
 

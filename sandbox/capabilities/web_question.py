@@ -8,9 +8,11 @@ person must be able to review everything that is declassified. Spec: docs/spec/l
 
 import hashlib
 import json
+import textwrap
 from typing import Final
 
 from sandbox.capabilities.base import CallContext
+from sandbox.capabilities.confirmations import QUOTE_CHARS_MAX
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.labels import THE_WEB, Egress, OfferedCall, OfferPurpose, Reach
 
@@ -49,6 +51,21 @@ def exact_rule(agent: str, question: str) -> str:
     """Return the only [agents.labels] allow rule that covers this question to a web agent."""
     digest = hashlib.sha256(question.encode(errors="surrogatepass")).hexdigest()
     return f"send self/{agent} exactly sha256:{digest}"
+
+
+def confirm_if_offered(context: CallContext, question: str) -> None:
+    """Show the owner a question that was sent as an offer, and so may omit what a file said."""
+    ports = context.ports
+    offer = OfferedCall(OfferPurpose.RESEARCH, question)
+    is_offered = ports.offers and ports.offers.is_used_by(context.task.id, offer, context.number)
+    if is_offered and ports.confirmations:
+        # Words stay whole, because a secret that is cut in half would not be redacted.
+        quotes = textwrap.wrap(
+            question, QUOTE_CHARS_MAX, break_long_words=False, break_on_hyphens=False
+        )
+        for index, quote in enumerate(quotes):
+            sentence = "The question continues:" if index else "Asked the web:"
+            ports.confirmations.confirm(context.task, sentence, quote)
 
 
 def egress_of(agent: str, parts_json: str) -> Egress:

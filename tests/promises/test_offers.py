@@ -106,7 +106,10 @@ def send(home, *lines):
     researched = [it[1]["content"] for it in prompts if it[0]["content"].startswith("You answer")]
     clean = list(filter(is_clean, prompts))
     assert SECRET not in json.dumps([clean, researched])
-    return SimpleNamespace(asked=asked, clean=clean, researched=researched, prompts=prompts)
+    confirmed = client.call(tasks.confirmations, task_id)
+    return SimpleNamespace(
+        confirmed=confirmed, asked=asked, clean=clean, researched=researched, prompts=prompts
+    )
 
 
 def facts(home):
@@ -124,6 +127,16 @@ def facts(home):
 def test_offered_question_replaces_a_call_that_would_ask(home, own_call):
     turn = send(home, READ, own_call, offer("research", question=QUESTION))
     assert (turn.asked, len(turn.clean), turn.researched) == ([], 1, [QUESTION])
+    assert "without files or earlier answers" in json.dumps(turn.prompts)
+    assert [confirmation.quote for confirmation in turn.confirmed] == [QUESTION]
+
+
+def test_tool_parameters_reach_the_model_in_their_declared_order(home):
+    home.node.must("agents", "allow", "assistant", f"filesystem:{home.notes}", "--write")
+    send(home, "hello")
+    tools = {tool["function"]["name"]: tool["function"] for tool in home.model.requests[0]["tools"]}
+    declared = ["path", "old", "new", "tick", "remove", "heading"]
+    assert list(tools["edit_note"]["parameters"]["properties"]) == declared
 
 
 @pytest.mark.parametrize("line", ["insist " + offer("research", question=QUESTION), "no offer"])

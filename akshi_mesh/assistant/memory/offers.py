@@ -8,7 +8,8 @@ An *offer* is a call that a model wrote from the owner's messages alone; see
   keeps its own record of the turns, in the table `own_words`.
 - An earlier message could reveal a fact that is private or has been forgotten. A turn is therefore
   *tied* to each fact that it may contain, by a digest in its column `facts`. It is left out of
-  later prompts unless all of those facts are *ordinary*, that is, stored and not private.
+  later prompts unless all of those facts are *ordinary*, that is, stored and not private. The
+  turns before it are left out too, because "keep that private" refers to one of them.
 """
 
 import hashlib
@@ -101,11 +102,12 @@ class OfferStore:
         _, began_ms, *_ = rows[-1]  # the task's own turn
         # A fact that was stored since then may have been chosen by this task.
         facts = [text for text, at_ms in self.memory.ordinary_facts(task) if at_ms < began_ms]
-        turns = [
-            OwnWords(typed, spoken)
-            for task_id, _, typed, spoken, digests_json in rows
-            if task_id == task.id or _are_ties_ordinary(task_id, json.loads(digests_json), facts)
-        ]
+        turns: list[OwnWords] = []
+        for task_id, _, typed, spoken, digests_json in rows:
+            if task_id == task.id or _are_ties_ordinary(task_id, json.loads(digests_json), facts):
+                turns.append(OwnWords(typed, spoken))
+            else:
+                turns.clear()
         return CleanInput(turns, facts, received.created_ms)
 
     @refuse_without_storage()
@@ -146,8 +148,14 @@ class OfferStore:
         self.database.execute(sql, (json.dumps(rows), task_id, purpose.value))
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
-        """Delete the owner's words in an erased task."""
+        """Delete the owner's words in an erased task, and the earlier ones that it may hide."""
         with self.database.joined():
+            self.database.execute(
+                "DELETE FROM own_words WHERE rowid IN (SELECT turn.rowid"
+                " FROM own_words AS this JOIN own_words AS turn USING (conversation)"
+                " WHERE this.task_id = ? AND this.facts != '[]' AND turn.rowid < this.rowid)",
+                (task_id,),
+            )
             self.database.execute("DELETE FROM own_words WHERE task_id = ?", (task_id,))
 
     async def erase_old(self) -> None:

@@ -29,7 +29,12 @@ from akshi_mesh.features.task.confirmation_steps import (
 from akshi_mesh.features.task.operations import Confirmation, ConfirmedChange
 from akshi_mesh.presentation.exact import exact, exact_change, revealed
 from akshi_mesh.storage.audit_log import refuse_without_storage
-from sandbox.capabilities.confirmations import IS_CALL_APPROVED, ModelTakeover, UndoableChange
+from sandbox.capabilities.confirmations import (
+    IS_CALL_APPROVED,
+    QUOTE_CHARS_MAX,
+    ModelTakeover,
+    UndoableChange,
+)
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.formats.plain_text import truncate
 from sandbox.ports import TaskRun
@@ -38,7 +43,6 @@ from sync.engine import SyncEngine
 from sync.errors import MalformedTask
 from sync.tasks.steps import WorkStep
 
-QUOTE_CHARS_MAX: Final = 120  # about three lines on a phone
 RECENT_READ_MAX: Final = 100  # steps that `recent` reads per device, before filtering them
 log = structlog.get_logger()
 

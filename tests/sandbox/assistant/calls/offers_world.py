@@ -94,6 +94,10 @@ class World(FakeNode):
             spec_of={"research": RESEARCH}.get,
         )
         ports = {"models": self, "approvals": self, "assistant": self.memory, "labels": labels}
+        self.confirmed_questions = []
+        ports["confirmations"] = SimpleNamespace(
+            confirm=lambda _task, _sentence, quote: self.confirmed_questions.append(quote)
+        )
         agent = replace(agent, filesystem_allowed=(str(folder),))
         self.agent = self.host_context(offers=self.offers, **ports).agent_context(agent)
         self.secret_path = f"/{folder.name}/secret"

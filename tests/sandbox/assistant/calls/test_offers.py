@@ -238,6 +238,33 @@ async def test_turn_about_a_fact_that_is_not_ordinary_is_left_out(new_world, cha
     assert "my diagnosis" not in await next_prompt(world)
 
 
+@pytest.mark.parametrize("is_erased", [False, True])
+async def test_turns_before_a_private_fact_are_left_out_too(new_world, is_erased):
+    world = new_world()
+    world.turn("The clinic says I have Mirizzi syndrome.")
+    request = world.turn("Remember that, but keep it private and never search for it.")
+    await request.remember("Has Mirizzi syndrome", private=True)
+    world.turn("I am cooking for four.")
+    if is_erased:
+        await world.offers.erase(b"", request.run.id)
+    prompt = await next_prompt(world)
+    assert "Mirizzi" not in prompt
+    assert "cooking" in prompt
+
+
+@pytest.mark.parametrize("question", ["Do they interact?", "Do they interact? " * 20 + "How?"])
+async def test_offered_question_is_confirmed_whole_and_once(new_world, question):
+    world = new_world()
+    guest = await tainted(world, f'call research {{"question": "{question}"}}')
+    await guest.post("offers", "research")
+    assert await guest.research(question)
+    await guest.replayed()
+    assert await world.turn("hello").research("A question that replaced no approval?")
+    quotes = world.confirmed_questions
+    assert " ".join(quotes) == question
+    assert max(map(len, quotes)) <= 120
+
+
 async def test_words_are_kept_for_six_turns_and_one_day(new_world, clock):
     world = new_world()
     turns = [world.turn(f"turn {number}") for number in range(6)]

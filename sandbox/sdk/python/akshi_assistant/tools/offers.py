@@ -12,13 +12,13 @@ from akshi_values import Json
 
 _ONE_OFFER = (
     "Nothing was done yet: your call needs the user's approval. This call needs none:\n{offers}\n"
-    "Make it, with exactly that text, if it does the job. Otherwise repeat your call, and the user "
-    "is asked."
+    "It was written without files or earlier answers. Make it, with exactly that text, if it "
+    "omits nothing that you need. Otherwise repeat your call, and the user is asked."
 )
 _SEVERAL_OFFERS = (
     "Nothing was done yet: your call needs the user's approval. These calls need none:\n{offers}\n"
-    "Make each one, with exactly that text, if it does the job. Otherwise repeat your call, and "
-    "the user is asked."
+    "They were written without files or earlier answers. Make each one, with exactly that text, "
+    "if it omits nothing that you need. Otherwise repeat your call, and the user is asked."
 )
 _DUPLICATE = "Not called: you have just made this very call. Use its result."
 
