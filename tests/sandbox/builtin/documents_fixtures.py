@@ -1,20 +1,16 @@
 """Shared fixtures for tests of the documents assistant."""
 
 import random
-import sys
 
 import pytest
 
-from tests.sandbox.builtin.desk import PACKAGE, Desk
+from tests.sandbox.builtin.desk import Desk
 
 
 @pytest.fixture
 def desk(guest, tmp_path):
     yield (desk := Desk(guest[1], tmp_path))
     desk.sql.close()
-    for name in [name for name in sys.modules if name.startswith(PACKAGE)]:
-        del sys.modules[name]
-    vars(sys.modules["sandbox.builtin"]).pop("documents", None)
 
 
 def topics(text: str, *, common: float = 0.0) -> list[float]:

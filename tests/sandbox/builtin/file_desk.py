@@ -2,11 +2,10 @@
 
 import base64
 import json
-import sys
 
 import pytest
 
-from tests.sandbox.builtin.desk import AGENT, PACKAGE, Desk
+from tests.sandbox.builtin.desk import AGENT, Desk
 from tests.sandbox.reader.in_process import fetch_handler
 
 DESKTOP = "desktop/documents"
@@ -105,6 +104,3 @@ class FileDesk(Desk):
 def desk(guest, tmp_path):
     yield (desk := FileDesk(*guest, tmp_path))
     desk.sql.close()
-    for name in [name for name in sys.modules if name.startswith(PACKAGE)]:
-        del sys.modules[name]
-    vars(sys.modules["sandbox.builtin"]).pop("documents", None)
