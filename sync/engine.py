@@ -422,7 +422,7 @@ class SyncEngine:
         Pass the result to `take` to apply it.
         """
         now = self._clock()
-        complaints = list[Callable[[], None]]()
+        complaints: list[Callable[[], None]] = []
         high_ms = self.tasks.clock_high_ms(now)
         events: list[tuple[int, task_events.Event | _FromPeers]] = []
         handled = len(messages)
