@@ -41,6 +41,15 @@ class _Read(NamedTuple):
     is_double: bool
 
 
+@cache
+def _matching(op: Any, value: Any, flags: int) -> frozenset[str]:
+    """Return the characters that one literal or character class matches."""
+    state = _parser.State()
+    state.flags = flags
+    one = _compiler.compile(_parser.SubPattern(state, [(op, value)]), flags)
+    return frozenset(filter(one.fullmatch, _ALPHABET))
+
+
 class _Automaton:
     """The states of one pattern, each with the characters that lead into it."""
 
@@ -121,10 +130,8 @@ class _Automaton:
                 raise NotImplementedError(f"{op} cannot be judged; write it in another way")
 
     def _character(self, op: Any, value: Any) -> _Part:
-        state = _parser.State()
-        state.flags = self._flags
-        one = _compiler.compile(_parser.SubPattern(state, [(op, value)]), self._flags)
-        self._reads.append(frozenset(filter(one.fullmatch, _ALPHABET)))
+        hashable = tuple(value) if isinstance(value, list) else value
+        self._reads.append(_matching(op, hashable, self._flags))
         number = len(self._reads) - 1
         return _Part([number], [number], is_optional=False)
 

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import nullcontext
 from functools import cache
-from itertools import chain
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +71,7 @@ os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
 NEW_OBJECTS_MAX = 5_000
 SLOWEST_FILES = 20
 _SLOW_FILES = pytest.StashKey[dict[str, float]]()
+_folder_numbers = count()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -214,6 +215,13 @@ def _skipped(stats: dict[str, list[Any]]) -> Iterator[str]:
 def pytest_make_parametrize_id(val: object) -> str | None:
     """Give set parameters the same id in every process, although sets are unordered."""
     return repr(sorted(val, key=repr)) if isinstance(val, set | frozenset) else None
+
+
+@pytest.fixture
+def tmp_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a new folder. To number it, pytest's own fixture would list all earlier ones."""
+    name = re.sub(r"\W", "_", request.node.name)[:25]
+    return tmp_path_factory.mktemp(f"{name}_{next(_folder_numbers)}", numbered=False)
 
 
 @pytest.fixture

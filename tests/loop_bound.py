@@ -58,9 +58,10 @@ def limit_event_loop_turns(
     if request.node.get_closest_marker("trio") is not None:
         request.node.add_marker(pytest.mark.trio(run=watched), append=False)
     _turns.clear()
+    # `gc.unfreeze` afterward would also release all that tests/conftest.py has frozen.
+    gc.collect()
     gc.freeze()
     yield
-    gc.unfreeze()
     held = [_told(turn) for turn in _turns if 1_000 * turn.cpu_s >= bound_ms]
     for node in nodes:
         if node.listener is not None:

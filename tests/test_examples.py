@@ -15,8 +15,8 @@ LOCK = json.loads(build.LOCK.read_text())
 LARGE = {recipe.component for recipe in build.RECIPES if recipe.is_slow}
 
 
-def sha256(path: str) -> str:
-    return hashlib.sha256(build.read(ROOT / path)).hexdigest()
+def sha256(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
 
 
 @pytest.mark.parametrize("path", sorted(LOCK["sources"]))
@@ -24,14 +24,16 @@ def test_agent_source_hash_matches_lock(path: str) -> None:
     """A changed source needs a rebuild. This detects the change, and `make agents` verifies the
     build.
     """
-    assert sha256(path) == LOCK["sources"][path], "remedy: python -m examples.build"
+    source = build.read(ROOT / path)
+    assert sha256(source) == LOCK["sources"][path], "remedy: python -m examples.build"
 
 
 @pytest.mark.parametrize("path", sorted(LOCK["components"]))
 def test_component_hash_and_size_match_lock(path: str) -> None:
     component = LOCK["components"][path]
-    assert sha256(path) == component["sha256"], "remedy: python -m examples.build"
-    assert len(build.read(ROOT / path)) == component["bytes"]
+    data = build.read(ROOT / path)
+    assert sha256(data) == component["sha256"], "remedy: python -m examples.build"
+    assert len(data) == component["bytes"]
     assert component["bytes"] <= build.COMPONENT_BYTES_MAX or path in LARGE
 
 

@@ -42,6 +42,8 @@ def _patterns() -> Iterator[tuple[str, str, int, set[Use]]]:
     trees = {path: ast.parse(text) for path, text in texts.items() if MAY_MATCH.search(text)}
     uses = {path: _uses(tree) for path, tree in trees.items()}
     for path, tree in trees.items():
+        if not re.search(r"\bre\.\w", texts[path]):
+            continue
         names: dict[ast.AST | None, str] = {}
         for node in ast.walk(tree):
             if isinstance(node, ast.Assign | ast.AnnAssign):
@@ -56,7 +58,7 @@ def _patterns() -> Iterator[tuple[str, str, int, set[Use]]]:
             flags = [ast.unparse(argument) for argument in (*node.args[1:], *node.keywords)]
             bits = sum(int(getattr(re, flag[3:])) for flag in flags if flag.startswith("re."))
             name = names.get(node, "")
-            how = {use for found in uses.values() for use in found[name]}
+            how = {use for found in uses.values() for use in found.get(name, ())}
             if not how:  # the pattern is passed on, so any name in its file may refer to it
                 how = {use for other, found in uses[path].items() if other != "re" for use in found}
             if function in USES:

@@ -51,6 +51,8 @@ def test_modules_have_docstrings_short_functions_and_unique_class_names() -> Non
             faults.append(f"{place} does not say what it is for")
         for node in _statements(tree):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                if node.end_lineno - node.lineno < FUNCTION_LINES_MAX:
+                    continue
                 lines = _code_lines(node, source_lines)
                 if lines > FUNCTION_LINES_MAX:
                     faults.append(f"{place}: {node.name} has {lines} lines")

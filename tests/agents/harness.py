@@ -6,12 +6,13 @@ exceptions never pass through wasm: they are stored and raised afterward.
 """
 
 import json
+import platform
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
 
-from wasmtime import Config, Engine, Store
+from wasmtime import Config, Engine, Store, _ffi
 from wasmtime.component import Component, Linker, Record, Variant
 
 from sandbox.hostcall import FUNCTIONS, WORKER_FUNCTIONS
@@ -22,6 +23,7 @@ HOSTILE = Path(__file__).parent
 
 MEMORY_BYTES = 16 << 20
 FUEL = 10_000_000_000  # the node's default
+WINCH = 2  # the C API's number for the baseline compiler, which `Config.strategy` does not offer
 
 Argument = str | int
 Handler = Callable[..., str]
@@ -108,6 +110,8 @@ class Agent:
         config = Config()
         config.consume_fuel = True
         config.cranelift_opt_level = "speed" if is_fast else "none"
+        if not is_fast and platform.machine() == "x86_64":  # Winch is incomplete elsewhere
+            _ffi.wasmtime_config_strategy_set(config.ptr(), WINCH)
         self.engine = Engine(config)
         self.component = Component(self.engine, path.read_bytes())
 

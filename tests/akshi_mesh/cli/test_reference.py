@@ -57,8 +57,12 @@ def test_runtime_toml_reference_has_valid_example_and_every_key() -> None:
 def test_every_log_event_is_in_reference(package: str) -> None:
     page = (REFERENCE / "events.md").read_text()
     methods = {"debug", "info", "warning", "error", "exception", "note", "_note"}
+    may_log = re.compile(rf"""\.({"|".join(methods)})\(\s*(#|["'][a-z]+\.)""")
     for path in (ROOT / package).rglob("*.py"):
-        for call in ast.walk(ast.parse(path.read_text())):
+        source = path.read_text()
+        if not may_log.search(source):
+            continue
+        for call in ast.walk(ast.parse(source)):
             if (
                 isinstance(call, ast.Call)
                 and isinstance(call.func, ast.Attribute)

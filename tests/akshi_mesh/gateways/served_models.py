@@ -4,12 +4,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import Any
-
-from openai import OpenAI
+from typing import TYPE_CHECKING, Any
 
 from tests.promises import world
 from tests.promises.world import Node
+
+if TYPE_CHECKING:
+    from openai import OpenAI
 
 USAGE = {"prompt_tokens": 1_000, "completion_tokens": 500}
 
@@ -49,8 +50,10 @@ class Served:
     provider: Provider
     ending: ExitStack  # closes the clients
 
-    def client(self, name: str, *allow: str, spend: str = "") -> OpenAI:
+    def client(self, name: str, *allow: str, spend: str = "") -> "OpenAI":
         """Return the official client, with a token for these models."""
+        from openai import OpenAI  # takes seconds, so it is not imported during collection
+
         rights = [word for right in allow for word in ("--allow", right)]
         amount = ["--spend", spend] if spend else []
         (made,) = self.node.must("client", "add", name, *rights, *amount, "--json").objects

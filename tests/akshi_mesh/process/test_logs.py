@@ -113,7 +113,10 @@ def test_no_log_call_uses_reserved_field_name() -> None:
     found = []
     for package in ("akshi_mesh", "identity", "sandbox", "sync", "testnet"):
         for path in (ROOT / package).rglob("*.py"):
-            for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            source = path.read_text(encoding="utf-8")
+            if not any(f"{name}=" in source for name in RESERVED_FIELDS):
+                continue
+            for node in ast.walk(ast.parse(source)):
                 if isinstance(node, ast.Call) and _is_event(node):
                     names = {keyword.arg for keyword in node.keywords} & RESERVED_FIELDS
                     found += [f"{path.name}:{node.lineno} {name}" for name in names]

@@ -1,5 +1,7 @@
 """A conversational chat shows the node's confirmations, each of them once and without a sound."""
 
+from itertools import takewhile
+
 import pytest
 
 from akshi_mesh.assistant.undoable_turns import shown_size
@@ -132,7 +134,7 @@ async def test_largest_change_without_approval_fits_one_message(
         change = UndoableChange("Note changed:", "", "\n".join([f"+ {text}"] * count))
         return undoable.fits(shown_size(change, is_schedule=False), undoable.ShownSize(0, 0, 0))
 
-    count = max(filter(fits, range(1, 100)))
+    count = max(takewhile(fits, range(1, 100)))
     async with paired(mock_clock, messenger, is_conversational=True) as chat:
         last = await change_note(chat, *[f"+ {text}"] * count)
         assert last["text"].count("│") == count

@@ -2,8 +2,6 @@
 
 from contextlib import ExitStack
 
-import anthropic
-
 from tests import strict_providers as strict
 from tests.akshi_mesh.gateways.served_models import Served
 
@@ -16,6 +14,8 @@ def add(node, *words, key=KEY):
 
 def answers_for_official_clients(node, model):
     """Run streamed tool loops over chat completions, Responses and Messages; return the texts."""
+    import anthropic  # takes seconds, so only the process that runs the test imports it
+
     asked, tool = {"role": "user", "content": "Oslo?"}, {"name": "w", "parameters": strict.CITY}
     with ExitStack() as ending:
         client = Served(node, None, ending).client("app", f"inference:{model}", spend="9.00USD/day")
