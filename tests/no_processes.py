@@ -22,11 +22,17 @@ def _start(process, args, *arguments, **options):
     _POPEN(process, args, *arguments, **options)
 
 
+def _with_subclasses(kind):
+    yield kind
+    for subclass in kind.__subclasses__():
+        yield from _with_subclasses(subclass)
+
+
 @contextmanager
 def refused():
     """Within the block, each start of a process fails the test."""
     with pytest.MonkeyPatch.context() as patch:
-        for kind in (subprocess.Popen, *subprocess.Popen.__subclasses__()):  # such as `Fork`
+        for kind in _with_subclasses(subprocess.Popen):  # such as `Fork`
             patch.setattr(kind, "__init__", _start)
         for name in ("fork", "forkpty", "posix_spawnp", "system"):
             patch.setattr(os, name, _refuse)
