@@ -7,6 +7,7 @@ is generated, so `a or b` is not, because a test that detects the first also det
 import ast
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 BOUNDS = {ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt}
 OPPOSITES = {
@@ -49,9 +50,13 @@ def mutants(tree: ast.Module) -> list[Mutant]:
 
 def _lines(function: Function, statement: ast.stmt, old: ast.expr) -> range:
     # Python 3.11 does not trace a line that follows an exception thrown into `yield from`.
-    delegates = any(isinstance(node, ast.YieldFrom) for node in ast.walk(function))
-    first = function if delegates else statement
+    first = function if _delegates(function) else statement
     return range(first.lineno, (old.end_lineno or 0) + 1)
+
+
+@lru_cache(maxsize=1)  # the mutants of a function are consecutive
+def _delegates(function: Function) -> bool:
+    return any(isinstance(node, ast.YieldFrom) for node in ast.walk(function))
 
 
 def break_tree(tree: ast.Module, mutant: Mutant) -> None:
