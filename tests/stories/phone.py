@@ -10,10 +10,10 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from testnet.processes import leash
+from tests.akshi_mesh.gateways.dashboard.accessibility import violations
 from tests.akshi_mesh.gateways.dashboard.browser import (
     PATIENT,
     PHONE,
@@ -108,8 +108,8 @@ def sees(page, text):
     page.wait_for_load_state()
     # Stop the page from refreshing while axe runs.
     page.evaluate("typeof taken === 'number' && (taken = Infinity)")
-    found = Axe().run(page, options={"resultTypes": ["violations"]})
-    assert not found.violations_count, found.generate_report()
+    report = violations(page)
+    assert not report, report
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
     page.evaluate("typeof taken === 'number' && (taken = asked)")
 

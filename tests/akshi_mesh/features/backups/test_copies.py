@@ -31,7 +31,7 @@ from tests.brokers import needs_broker
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
 
 
 def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):

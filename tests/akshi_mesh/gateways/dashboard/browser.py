@@ -6,18 +6,23 @@ from collections.abc import Iterator
 from urllib.parse import urlsplit
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from akshi_mesh.features.dashboard import operations as dashboard
+from tests.akshi_mesh.gateways.dashboard.accessibility import violations
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 
-# Both use the same engine, but the first draws no window.
 SET_COMPOSER_POSITION = """position => {
   for (const composer of document.querySelectorAll(".composer")) composer.style.position = position;
 }"""
+# Both use the same engine, but the first draws no window.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+# These pages are too short-lived to repay optimizing compilers and frequent garbage collection.
+FLAGS = [
+    "--disable-gpu",
+    "--js-flags=--no-opt --no-maglev --single-threaded-gc --min-semi-space-size=32",
+]
 DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 # The other rules do not depend on colors or sizes, so they only need one pass.
 LOOKS = {"runOnly": ["color-contrast", "target-size"]}
@@ -41,7 +46,7 @@ def chromium() -> Iterator[Browser]:
         pytest.skip("no chromium: make browser")
     expect.set_options(timeout=world.WAIT_S * 1_000)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--disable-gpu"])
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
         yield browser
         browser.close()
 
@@ -94,10 +99,10 @@ def find_problems(page: Page) -> Iterator[str]:
         page.emulate_media(color_scheme=scheme)
         # At some scroll positions, the sticky message box covers part of a button in the chat.
         page.evaluate(SET_COMPOSER_POSITION, "static")
-        found = Axe().run(page, options={"resultTypes": ["violations"], **rules})
+        report = violations(page, **rules)
         page.evaluate(SET_COMPOSER_POSITION, "")
-        if found.violations_count:
-            yield f"{scheme}: {found.generate_report()}"
+        if report:
+            yield f"{scheme}: {report}"
         if (wide := page.evaluate("document.documentElement.scrollWidth")) > size["width"]:
             yield f"{wide} pixels wide in a window of {size['width']}"
     if page.locator("img, body script").count() or page.title() == "owned":
