@@ -19,12 +19,15 @@ from sandbox.jail.policy import JailPolicy
 from sandbox.runtimes.native.program import files_of, probe, require, running, without_jail
 
 # Load the package by path. A normal import would need to list its parent directory, which may be
-# the owner's project.
+# the owner's project. Imports leave almost no garbage, so collecting during them only wastes time.
 _START: Final = """
-import importlib.util, sys
+import gc, importlib.util, sys
+gc.disable()
 spec = importlib.util.spec_from_file_location("{package}", sys.argv[1])
 sys.modules["{package}"] = importlib.util.module_from_spec(spec)
 from {module} import main
+gc.freeze()
+gc.enable()
 main()
 """
 
