@@ -8,6 +8,7 @@ import os
 from importlib import import_module, metadata
 
 from akshi_mesh.program.run import lean_imports
+from tests.akshi_mesh.features.backups import packer_relay
 
 # The modules that a node imports later than `akshi_mesh.node`.
 LATE_MODULES = (
@@ -27,6 +28,7 @@ def load_node() -> None:
         from akshi_mesh.feature import each
 
         list(each("operations"))
+        packer_relay.install()
     from sandbox.advisories.engine import installed_engine
     from sandbox.runtimes.python.source import shared_digest
     from sandbox.runtimes.wasm import code_cache

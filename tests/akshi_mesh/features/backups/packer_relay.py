@@ -1,6 +1,6 @@
 """A tiny program that takes the place of a node's backup packer, and has the test fork a real one.
 
-The packer's imports take ten times as long as packing a test's home. This program lends its
+The packer's imports take far longer than packing a test's home. This program lends its
 standard streams to the fork, passes SIGTERM on to it, and exits with its code. The other end is the
 `forked_packer` fixture.
 """
@@ -17,12 +17,18 @@ def command(address: str) -> tuple[str, ...]:
     return sys.executable, "-IS", __file__, address
 
 
-def use_if_requested() -> None:
-    """Make this process's node use the relay, if its test has the fixture."""
-    if address := os.environ.get(ADDRESS_VARIABLE):
-        from akshi_mesh.features.backups import making
+def install() -> None:
+    """Make each fork of this process use the relay, if its test has the fixture."""
+    from akshi_mesh.features.backups import making, packer  # noqa: F401 - loaded for the forks
 
-        making._PACKER = command(address)
+    run_packer = making._run_packer
+
+    async def run_packer_or_relay(order):
+        if address := os.environ.get(ADDRESS_VARIABLE):
+            making._PACKER = command(address)
+        return await run_packer(order)
+
+    making._run_packer = run_packer_or_relay
 
 
 def main() -> int:

@@ -64,6 +64,7 @@ def test_full_part_alone_is_used_with_a_warning_if_nothing_is_better(directory, 
 
 
 @pytest.mark.slow("processes")
+@pytest.mark.usefixtures("forked_packer")
 def test_restore_names_the_newer_copy_of_a_linked_device_which_keeps_it(directory):
     server, laptop, pi = (world.node(directory, name) for name in ("server", "laptop", "pi"))
     with world.running(server, laptop, pi):
@@ -96,6 +97,7 @@ def test_restore_names_the_newer_copy_of_a_linked_device_which_keeps_it(director
 
 
 @pytest.mark.slow("processes")
+@pytest.mark.usefixtures("forked_packer")
 def test_printed_command_restores_the_last_complete_copy_on_its_holder(directory):
     notes = directory / "notes"
     notes.mkdir()
@@ -122,6 +124,7 @@ def test_printed_command_restores_the_last_complete_copy_on_its_holder(directory
 
 
 @pytest.mark.slow("processes")
+@pytest.mark.usefixtures("forked_packer")
 def test_dialog_pauses_a_task_that_was_sent_before_the_restore(directory):
     server = world.node(directory, "server", world.agent("echo", "echo"))
     laptop = world.node(directory, "laptop")

@@ -16,6 +16,7 @@ from testnet.broker import mesh_broker, running_broker
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.akshi_mesh.assistant.chat.world import Terminal
+from tests.akshi_mesh.features.backups import packer_relay
 from tests.akshi_mesh.features.backups.device_pair import (
     OTHER_CODE,
     add_assistant,
@@ -174,7 +175,8 @@ def test_holder_that_lost_its_copy_gets_it_again_on_the_next_link(directory):
     ("victim", "step"),
     [("server", "server/copies/own/new-*"), ("server", "laptop/**/incoming/*"), ("laptop", "")],
 )
-def test_last_whole_copy_survives_a_kill(directory, victim, step):
+def test_last_whole_copy_survives_a_kill(directory, victim, step, monkeypatch):
+    monkeypatch.delenv(packer_relay.ADDRESS_VARIABLE)  # the packer must be the node's own child
     with group(directory) as mesh, ThreadPoolExecutor() as threads:
         server, laptop = mesh.server, mesh.laptop
         turn_on(server, mesh.stdin)

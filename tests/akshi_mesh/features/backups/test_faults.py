@@ -34,7 +34,7 @@ from tests.obedient_model import obedient_model
 from tests.promises import world
 from tests.sync.tasks.sample_rows import ONE, ROW
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
 
 CODE = OTHER_CODE.encode()
 
