@@ -19,6 +19,7 @@ from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.gateways.dashboard.server import ROUTES, _find
 from akshi_mesh.gateways.dashboard.view import static_file
+from tests.akshi_mesh.gateways.dashboard.accessibility import violations
 from tests.akshi_mesh.gateways.dashboard.browser import (
     PHONE,
     SCRIPT,
@@ -378,4 +379,14 @@ def test_flash_message_survives_live_update(chromium: Browser) -> None:
     page.clock.run_for(2_100)
     expect(page.get_by_text("New")).to_be_visible()
     assert page.locator("main").text_content() == "Saved.New"
+    page.close()
+
+
+def test_accessibility_check_sees_changes_and_later_documents(chromium: Browser) -> None:
+    page = chromium.new_page()
+    for _ in range(2):
+        page.goto("data:text/html,<button>Send</button>")
+        assert "button-name" not in violations(page)
+        page.locator("button").evaluate("button => button.textContent = ''")
+        assert "button-name" in violations(page)
     page.close()
