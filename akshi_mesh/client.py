@@ -1,4 +1,4 @@
-"""Control a node from Python: send tasks to agents and call any API operation.
+"""Control a node from Python: send tasks to agents, use journals and call any API operation.
 
     async with akshi_mesh.client.connect() as node:  # with trio or asyncio
         answer = await node.ask("self/reader", "hello")
@@ -15,7 +15,7 @@ Operations are the typed functions in each feature's `operations.py`:
 
     from akshi_mesh.features.journal import operations as journal
 
-    entry = await node.call(journal.append, "notes", "the train leaves at ten")
+    page = await node.call(journal.search, "notes", "train")
 
 Both clients run the same coroutines. `AsyncClient` suspends the task while it waits, and `Client`
 blocks the thread.
@@ -48,6 +48,7 @@ from akshi_mesh.api.connection import (
 )
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
+from akshi_mesh.api.journal_calls import AsyncJournalMixin, EntryStream, JournalMixin
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
@@ -63,6 +64,7 @@ __all__ = (
     "AsyncClient",
     "Client",
     "ControlError",
+    "EntryStream",
     "EventStream",
     "InputRequired",
     "NoNode",
@@ -159,7 +161,7 @@ def connect(
     return Connecting(RemoteNode(url), token.strip(), patience_s)
 
 
-class Client:
+class Client(JournalMixin):
     """A blocking client. It is thread-safe and reuses its connections."""
 
     def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
@@ -252,7 +254,7 @@ class Client:
         self._requests.close()
 
 
-class AsyncClient:
+class AsyncClient(AsyncJournalMixin):
     """An async client for trio and asyncio. Any number of tasks can use it concurrently."""
 
     def __init__(self, place: "Place", *, token: str, patience_s: float) -> None:

@@ -218,6 +218,16 @@ class NotIndexed(JournalError):
         )
 
 
+class UnknownPosition(JournalError):
+    """A position is not part of a journal's feed on this node."""
+
+    def __init__(self, journal: str, position: str, why: str) -> None:
+        super().__init__(
+            f"could not follow {journal!r} after {position[:80]!r}: {why}",
+            hint=f"start again, and skip known IDs: akshi-node journal follow {journal}",
+        )
+
+
 class MalformedQuery(JournalError):
     """A keyword query contains no words. Hybrid search falls back to semantic search alone."""
 

@@ -106,6 +106,7 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
             store.authors.forget_membership(store.authors.node_of(log.name.author))
         elif not check.is_sound:
             _cut(database, log, store.holes.of(log), edge)
+            store.arrivals.remove_from(log.row, edge.size)
             store.forget_received_bytes()  # peers must be able to send the lost entries again
     return JournalCheck(tuple(checks))
 

@@ -59,6 +59,7 @@ class JournalStore:
         self.holes = HoleTable(database)
         self.entries = EntryTable(database, self.holes)
         self.forks = ForkTable(database)
+        self.arrivals = self.forks.arrivals
         self.authors = AuthorTable(database, self.changed)
         self.pending = PendingEntries(database)
 
@@ -313,7 +314,9 @@ class JournalStore:
             (sum(map(len, batch.entries)), len(batch.entries), log.row),
         )
         left = [Hole(hole.before, edge), Hole(batch.frontier, hole.after)]
-        return self._replace_holes(log, [hole], left)
+        filled = self._replace_holes(log, [hole], left)
+        self.arrivals.add(log.row, edge.size, batch.frontier.size)
+        return filled
 
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:
         """Remove up to `count_max` entries before index `end`.
@@ -340,7 +343,9 @@ class JournalStore:
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
+        self.arrivals.remove_before(log.row, base.size)
         if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
+            self.arrivals.remove_from(log.row, base.size)
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
             sql = "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?"
             self._db.execute(sql, (log.row, log.size))

@@ -7,12 +7,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sync.journal.entry import Cursor, Entry, due_until, wall_of
+from identity.permissions import matches
+from sync.journal.entry import LOG_ID_BYTES, TIME_MAX, Cursor, Entry, due_until, time_at, wall_of
 from sync.journal.tables.pending import Staged
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
 READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for more
+SCANNED_MAX: Final = 20_000  # entries that `matching` examines per page: about 0.3 s
 AHEAD_MAX: Final = 10_000  # future-dated entries that `not_due` examines; takes a few ms
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
 
@@ -30,6 +32,14 @@ class ViewedEntry:
     def place(self) -> tuple[int, bytes, bytes, int]:
         """A sort key for this entry's position among all entries of its journal."""
         return (self.cursor.time, self.author, self.epoch, self.cursor.seq)
+
+
+@dataclass(frozen=True, slots=True)
+class ViewedPage:
+    """Some entries of a journal, and the cursor of the next page, or None at the end."""
+
+    entries: list[ViewedEntry]
+    after: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +106,30 @@ class JournalView:
                     break
             start = (ahead, b"", b"", -1)
         return found
+
+    def matching(
+        self, journal: str, *, after: str, since_ms: int, tag: str, limit: int, now_ms: int
+    ) -> ViewedPage:
+        """Return the entries of `read` from the time `since_ms` on whose tags match a pattern.
+
+        A page can be short or empty without being the last, if few tags match.
+        """
+        since = min(time_at(since_ms), TIME_MAX)
+        if not after or Cursor.parse(after).time < since:
+            after = str(Cursor(since, bytes(LOG_ID_BYTES), 0))  # `read` then starts at that time
+        if not limit:
+            return ViewedPage([], None)
+        count = limit if tag == "*" else READ_MAX
+        found: list[ViewedEntry] = []
+        for _ in range(0, SCANNED_MAX, count):
+            batch = self.read(journal, after=after, limit=count, now_ms=now_ms)
+            found += (seen for seen in batch if matches(tag, seen.entry.tag))
+            if len(found) >= limit:
+                return ViewedPage(found[:limit], str(found[limit - 1].cursor))
+            if len(batch) < count:
+                return ViewedPage(found, None)
+            after = str(batch[-1].cursor)
+        return ViewedPage(found, after)
 
     def newest(
         self,
@@ -199,12 +233,15 @@ class JournalView:
         assert row is not None, "the author must have written an entry"
         return _seen(row)
 
-    def at(self, log: int, seq: int, *, now_ms: int) -> ViewedEntry | None:
-        """Return entry `seq` of the log with row ID `log`, or None if it is missing or hidden."""
+    def at(self, log: int, seq: int, *, now_ms: int | None) -> ViewedEntry | None:
+        """Return entry `seq` of the log with row ID `log`, or None if it is missing or hidden.
+
+        If `now_ms` is None, an entry from the future is returned too.
+        """
         row = self._db.row(
             f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
             " WHERE e.log = ? AND e.seq = ? AND e.time <= ? AND e.seq < l.visible",
-            (log, seq, due_until(now_ms)),
+            (log, seq, TIME_MAX if now_ms is None else due_until(now_ms)),
         )
         return None if row is None else _seen(row)
 

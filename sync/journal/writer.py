@@ -69,7 +69,7 @@ class JournalWriter:
     ) -> None:
         assert len(run) == EPOCH_BYTES
         self.store = store
-        self._run = run
+        self._run = store.arrivals.run = run
         self._authors = authors
         self._random = random
         self.clock: Final = HybridClock(store.entries.last_time(due_until(now.wall_ms)))

@@ -302,6 +302,44 @@ def _unsynced_entries(database: "Database") -> None:
         database.execute(sql)
 
 
+def _journal_applications(database: "Database") -> None:
+    """Add what applications need to build on a journal."""
+    _journal_feed(database)
+
+
+def _journal_feed(database: "Database") -> None:
+    """Put the visible entries into their journals' feeds, one log after another."""
+    if not _columns(database, "journal_logs") or _columns(database, "journal_arrivals"):
+        return
+    database.execute(
+        "CREATE TABLE journal_arrivals (journal INTEGER NOT NULL, last INTEGER NOT NULL,"
+        " log INTEGER NOT NULL, start INTEGER NOT NULL, stop INTEGER NOT NULL,"
+        " PRIMARY KEY (journal, last)) STRICT, WITHOUT ROWID"
+    )
+    database.execute(
+        "CREATE TABLE journal_feed_runs (journal INTEGER NOT NULL, last INTEGER NOT NULL,"
+        " run BLOB NOT NULL, PRIMARY KEY (journal, last)) STRICT, WITHOUT ROWID"
+    )
+    database.execute(
+        "CREATE TABLE journal_withdrawals (log INTEGER PRIMARY KEY, last INTEGER NOT NULL) STRICT"
+    )
+    database.execute(
+        # A range begins with its log or after a hole, and ends at the next hole.
+        "WITH starts (log, start) AS"
+        " (SELECT id, 0 FROM journal_logs UNION SELECT log, stop FROM journal_holes),"
+        " ranges AS (SELECT journal, last_time, log, start, min(visible, coalesce((SELECT"
+        " min(h.start) FROM journal_holes h WHERE h.log = s.log AND h.start >= s.start), visible))"
+        " AS stop FROM starts s JOIN journal_logs ON id = log)"
+        " INSERT INTO journal_arrivals SELECT journal, sum(stop - start) OVER"
+        " (PARTITION BY journal ORDER BY last_time, log, start), log, start, stop"
+        " FROM ranges WHERE start < stop"
+    )
+    database.execute(
+        "INSERT INTO journal_feed_runs SELECT journal, max(last), randomblob(8)"
+        " FROM journal_arrivals GROUP BY journal"
+    )
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -340,6 +378,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _release_0_7,
     _erasing,
     _release_0_9,
+    _journal_applications,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -74,7 +74,8 @@ def signature(name: str, function: Function) -> str:
 
 def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str]:
     bases = [ast.unparse(base) for base in node.bases]
-    members = definitions(*(known[base] for base in bases if base.startswith("_")), node)
+    inlined = [base for base in bases if base.startswith("_") or base.endswith("Mixin")]
+    members = definitions(*(known[base] for base in inlined), node)
     public = {name: member for name, member in members.items() if not name.startswith("_")}
     fields = [member for member in public.values() if isinstance(member, ast.AnnAssign)]
     if "__init__" in members:
@@ -84,7 +85,9 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     yield docstring(node)
     if "__init__" in members:
         yield docstring(members["__init__"])
-    yield from (f"Subclass of `{base}`." for base in bases if not base.startswith(("_", "Generic")))
+    yield from (
+        f"Subclass of `{base}`." for base in bases if not base.startswith((*inlined, "Generic"))
+    )
     for name, member in public.items():
         if isinstance(member, Function):
             yield f"### {node.name}.{name}"
@@ -122,7 +125,8 @@ def sdk_blocks() -> Iterator[str]:
 
 
 def client_blocks() -> Iterator[str]:
-    paths = [f"akshi_mesh/{name}.py" for name in ("client", "api/connection", "api/errors")]
+    names = ("client", "api/connection", "api/errors", "api/journal_calls")
+    paths = [f"akshi_mesh/{name}.py" for name in names]
     return module_blocks("", paths)
 
 

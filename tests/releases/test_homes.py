@@ -273,6 +273,8 @@ def test_a_database_of_each_format_keeps_every_row(path, tmp_path):
     ):
         assert database.value("PRAGMA user_version") == FORMAT
         assert shape_of(new) - shape_of(database) == set()
+        arrivals = database.value("SELECT sum(stop - start) FROM journal_arrivals")
+        assert arrivals == len(before["journal_entries"])
         assert [
             finding for finding in find_in_store(database, network="akshi") if not finding["ok"]
         ] == []

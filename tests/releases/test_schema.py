@@ -13,7 +13,11 @@ from tests.releases.schema import RECORDED, REMEDY, record, schema_lines
 pytestmark = pytest.mark.slow("processes")
 
 # Each has a file of its own, which is rebuilt if it is lost.
-INDEXES = {ROOT / "sync/search.py", ROOT / "akshi_mesh/assistant/memory/recall_index.py"}
+INDEXES = {
+    ROOT / "sync/search.py",
+    ROOT / "sync/tag_index.py",
+    ROOT / "akshi_mesh/assistant/memory/recall_index.py",
+}
 
 
 def test_schema_matches_recording_for_its_format_number():

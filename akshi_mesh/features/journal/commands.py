@@ -1,13 +1,14 @@
-"""`journal append|read|search|writers|verify|proof|list|remove`: the commands for journals.
+"""`journal append|read|follow|search|writers|verify|proof|list|remove`: the journal commands.
 
-The commands that only read work without a running node.
+Except for `follow`, the commands that only read work without a running node.
 """
 
 import shlex
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -15,7 +16,7 @@ import click
 
 from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import given_text
+from akshi_mesh.cli.arguments import given_text, past_ms
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.journal_rows import scope_of, shares_of
@@ -37,12 +38,14 @@ from sandbox.formats.hints import run_on
 
 Name = Annotated[str, Argument("JOURNAL")]
 Ids = Annotated[bool, Option("--ids", help="Start each line with the entry's ID.")]
+Tag = Annotated[str, Option(metavar="PATTERN", help="Only show this tag. * is a wildcard.")]
 Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum number of entries.")]
 
 
 def register(app: CommandGroup) -> None:
     command(app, "append")(append)
     command(app, "read")(read)
+    command(app, "follow")(follow)
     command(app, "search")(search)
     command(app, "verify")(verify)
     derived_command(app, operations.writers, _show_writers)
@@ -216,33 +219,95 @@ def read(
         int | None,
         Option("--last", min=1, max=1_000, help="Only show this many of the newest entries."),
     ] = None,
+    all_: Annotated[bool, Option("--all", help="Show all entries, without a limit.")] = False,
+    since: Annotated[
+        str | None, Option(metavar="TIME", help="Start time, such as 7d or 2026-01-31.")
+    ] = None,
+    tag: Tag = "*",
+    latest: Annotated[bool, Option("--latest", help="Only show each tag's last entry.")] = False,
     ids: Ids = False,
 ) -> None:
     """Print a journal's entries in order.
 
     Example: akshi-node journal read notes --last 10
     """
+    is_filtered = since is not None or tag != "*"
+    empty = f"journal {journal!r} has no {'matching ' if is_filtered else ''}entries here"
+    fetch: Callable[..., EntryPage]
     if last is None:
-        page = session.call(operations.read, journal, after=after, limit=limit)
-    elif after is not None:
-        raise UsageError("--last cannot be combined with --after")
+        since_ms = 0 if since is None else past_ms(since, now_ms=round(time.time() * 1000))
+        operation = operations.latest if latest else operations.read
+        fetch = partial(session.call, operation, journal, since_ms=since_ms, tag=tag)
+    elif after is not None or all_ or is_filtered or latest:
+        raise UsageError(
+            "--last cannot be combined with --after, --all, --since, --tag or --latest"
+        )
     else:
-        page = session.call(operations.newest, journal, limit=last)
+        fetch = partial(session.call, operations.newest, journal)
+    page = _full_page(fetch, after, operations.PAGE_MAX if all_ else last or limit)
+    if last is not None:
         page["entries"].reverse()
-    _print(session, page, empty=f"journal {journal!r} has no entries here", ids=ids)
+    _print(session, page, empty=empty, ids=ids)
+    while all_ and page["after"] is not None:
+        page = _full_page(fetch, page["after"], operations.PAGE_MAX)
+        _print(session, page, ids=ids)
     if page["after"] is None:
         return
     # A full page has a cursor even if nothing follows it.
-    if last is None:
-        following = session.call(operations.read, journal, after=page["after"], limit=1)
-        rest = same_command(after=page["after"])
-    else:
-        following = session.call(operations.newest, journal, after=page["after"], limit=1)
-        rest = same_command(last=None)
+    following = _full_page(fetch, page["after"], 1)
     if following["entries"]:
+        rest = same_command(after=page["after"]) if last is None else same_command(last=None)
         note_shortened(len(page["entries"]), "entry", rest)
     else:
         _print_notes(following["notes"])
+
+
+def _full_page(fetch: Callable[..., EntryPage], after: str | None, limit: int) -> EntryPage:
+    """Return `limit` entries, or all that remain. With a filter, the node's pages can be short."""
+    entries: list[EntryInfo] = []
+    while True:
+        page = fetch(after=after, limit=limit - len(entries))
+        entries += page["entries"]
+        after = page["after"]
+        if after is None or len(entries) >= limit:
+            return {**page, "entries": entries}
+
+
+def follow(
+    session: Session,
+    journal: Name,
+    *,
+    after: Annotated[
+        str, Option(metavar="POSITION", help="Continue after this position, from --json.")
+    ] = "",
+    tag: Tag = "*",
+    wait: Annotated[bool, Option("--wait/--no-wait", help="Wait for more entries.")] = True,
+    ids: Ids = False,
+) -> None:
+    """Print all entries in the order of their arrival, and wait for more.
+
+    Unlike a cursor of `read`, a position never skips an entry that syncs late.
+
+    Example: akshi-node journal follow notes --no-wait
+    """
+    from akshi_mesh.client import connect
+
+    session.node()  # waits for a node that is starting
+    position = after
+    try:
+        with connect(home=session.home.path) as node:  # this client reconnects after a restart
+            for batch in node.call(operations.follow, journal, after=after, tag=tag, wait=wait):
+                if batch.removed:
+                    removed = output.plural(batch.removed, "entry")
+                    output.note(f"skipping {removed} that this node has removed")
+                page = EntryPage(entries=[*batch.entries], after=None, notes=batch.notes)
+                _print(session, page, ids=ids)
+                position = batch.cursor
+        if not position and not session.as_json:
+            output.note(f"journal {journal!r} has no entries here")
+    finally:
+        if position != after and not session.as_json:
+            output.hint(f"to continue: {same_command(after=position)}")
 
 
 def search(
@@ -314,21 +379,22 @@ def _writer(info: WriterInfo) -> Sequence[str]:
     return info["writer"], output.plural(info["entries"], "entry"), hidden
 
 
-def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
+def _print(session: Session, page: EntryPage, *, empty: str = "", ids: bool) -> None:
     """Print a page of journal entries, followed by any notes on why entries are missing."""
-    session.rows(
-        page["entries"],
-        lambda entry: (
-            *((entry["id"],) if ids else ()),
-            output.when(entry["at_ms"]),
-            entry["writer"],
-            _claim(entry),
-            entry["tag"] or "-",
-            entry["text"],
-        ),
-        empty=empty,
-    )
+    if page["entries"] or empty:
+        session.rows(page["entries"], partial(_entry_row, ids=ids), empty=empty)
     _print_notes(page["notes"])
+
+
+def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
+    return (
+        *((entry["id"],) if ids else ()),
+        output.when(entry["at_ms"]),
+        entry["writer"],
+        _claim(entry),
+        entry["tag"] or "-",
+        entry["text"],
+    )
 
 
 def _print_notes(notes: Sequence[operations.Note]) -> None:

@@ -1,6 +1,6 @@
 """Read, search and verify journals, and write entries."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
 
@@ -24,6 +24,7 @@ class EntryInfo(TypedDict):
 
     Attributes:
         author: the DID of the key that signed the entry.
+        node: the DID of the node that wrote it: the author, or the node that runs that agent.
         writer: the author's display name, as NODE for a node or NODE/AGENT for an agent.
         originator: the party on whose behalf the author claims to have written the entry.
         originator_name: the originator's display name.
@@ -32,6 +33,7 @@ class EntryInfo(TypedDict):
     id: str
     journal: str
     author: str
+    node: str
     writer: str
     epoch: str
     seq: int
@@ -66,6 +68,28 @@ class EntryPage(TypedDict):
 
     entries: list[EntryInfo]
     after: str | None
+    notes: list[Note]
+
+
+class FeedEntry(EntryInfo):
+    """A journal entry in the feed. Pass its `position` as `after` to continue with the next one."""
+
+    position: str
+
+
+@dataclass(frozen=True, slots=True)
+class FeedBatch:
+    """The next entries of a journal's feed.
+
+    Attributes:
+        cursor: the position after this batch.
+        removed: the number of entries since the previous position that are no longer stored.
+        notes: new reasons why entries may be missing.
+    """
+
+    cursor: str
+    entries: list[FeedEntry]
+    removed: int
     notes: list[Note]
 
 
@@ -135,6 +159,8 @@ class RefetchedJournal:
 
 # Each entry can be 96 KB of JSON, and a page is serialized without yielding to the event loop.
 CLIENT_PAGE_MAX: Final = 50
+PAGE_MAX: Final = 1_000
+PATTERN_CHARS_MAX: Final = 256  # twice the longest tag
 
 With = Annotated[
     str | None, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
@@ -268,12 +294,63 @@ async def append_batch(
     return {"journal": journal, "ids": journals.append_batch(journal, texts, tag=tag)}
 
 
-@operations.reads(offline=True)
+@operations.reads(offline=True, for_clients=True)
 async def read(
-    journals: "JournalService", journal: str, *, after: str | None = None, limit: int = 100
+    journals: "JournalService",
+    caller: Caller,
+    journal: str,
+    *,
+    after: str | None = None,
+    limit: int = 100,
+    since_ms: int = 0,
+    tag: str = "*",
 ) -> EntryPage:
-    """Return a journal's entries in order, starting after the cursor `after`."""
-    return await journals.read(journal, after=after, limit=limit)
+    """Return a journal's entries in order, starting after the cursor `after`.
+
+    `since_ms` and the pattern `tag` filter them. Only a null `after` marks the last page.
+    """
+    caller.check_journal(journal)
+    limit = _page_size(caller, limit)
+    async with journals.turn_of(caller.client):
+        return await journals.read(
+            journal, after=after, limit=limit, since_ms=since_ms, tag=_pattern(tag)
+        )
+
+
+@operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
+async def latest(
+    journals: "JournalService",
+    caller: Caller,
+    journal: str,
+    *,
+    after: str | None = None,
+    limit: int = 100,
+    since_ms: int = 0,
+    tag: str = "*",
+) -> EntryPage:
+    """Return the last entry of each tag, sorted by tag, with the filters and pages of `read`."""
+    caller.check_journal(journal)
+    limit = _page_size(caller, limit)
+    async with journals.turn_of(caller.client):
+        return await journals.read(
+            journal, after=after, limit=limit, since_ms=since_ms, tag=_pattern(tag), latest=True
+        )
+
+
+@operations.streams(for_clients=True)
+async def follow(
+    journals: "JournalService",
+    caller: Caller,
+    journal: str,
+    *,
+    after: str = "",
+    tag: str = "*",
+    wait: bool = True,
+) -> AsyncIterator[FeedBatch]:
+    """Stream a journal's entries in the order of their arrival, after the position `after`."""
+    caller.check_journal(journal)
+    assert journals.followers is not None, "the node runs"
+    return journals.followers.follow(journal, after=after, tag=_pattern(tag), wait=wait)
 
 
 @operations.reads(offline=True, for_clients=True)
@@ -335,6 +412,16 @@ async def search(
 
 def _limit_for(caller: Caller, limit: int) -> int:
     return limit if caller.client is None else min(limit, CLIENT_PAGE_MAX)
+
+
+def _page_size(caller: Caller, limit: int) -> int:
+    return max(0, min(_limit_for(caller, limit), PAGE_MAX))
+
+
+def _pattern(tag: str) -> str:
+    if len(tag) > PATTERN_CHARS_MAX:
+        raise BadRequest(f"the tag pattern is longer than {PATTERN_CHARS_MAX} characters")
+    return tag
 
 
 def _row_id(after: str) -> int:

@@ -1,6 +1,6 @@
 """Read and verify the journals in a database, and resolve their authors' display names."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 
@@ -12,6 +12,7 @@ from akshi_mesh.features.journal.operations import (
     WRITERS_MAX,
     EntryInfo,
     EntryPage,
+    FeedEntry,
     Note,
     WriterInfo,
 )
@@ -21,11 +22,13 @@ from identity.envelope import own_payload
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.membership import Membership
+from identity.permissions import matches
 from identity.trust import Fleet
 from sync.journal.check import LogCheck, check_journals, kept_membership
 from sync.journal.entry import wall_of
+from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
-from sync.journal.view import JournalView, ViewedEntry
+from sync.journal.view import JournalView, ViewedEntry, ViewedPage
 from sync.storage.database import Database
 from sync.tasks.messages import AGENT
 
@@ -48,6 +51,7 @@ class JournalReader:
 
     def __post_init__(self) -> None:
         self._writers: dict[bytes, str] = {}
+        self._nodes: dict[bytes, str] = {}
 
     def journals(self) -> list[JournalInfo]:
         view = JournalView(self.database)
@@ -57,13 +61,30 @@ class JournalReader:
             if info["entries"] or info["name"] in self.scopes or not view.absent(info["name"])[0]
         ]
 
-    def read(self, journal: str, *, after: str | None, limit: int) -> EntryPage:
-        seen = JournalView(self.database).read(
-            journal, after=after or "", limit=limit, now_ms=self.now_ms
+    def read(
+        self, journal: str, *, after: str | None, limit: int, since_ms: int = 0, tag: str = "*"
+    ) -> EntryPage:
+        found = JournalView(self.database).matching(
+            journal, after=after or "", since_ms=since_ms, tag=tag, limit=limit, now_ms=self.now_ms
         )
-        more = str(seen[-1].cursor) if len(seen) == limit else None
-        entries = [self.entry(journal, viewed) for viewed in seen]
-        return {"entries": entries, "after": more, "notes": [] if more else self.notes(journal)}
+        return self.page(journal, found)
+
+    def page(self, journal: str, found: ViewedPage) -> EntryPage:
+        entries = [self.entry(journal, seen) for seen in found.entries]
+        notes = [] if found.after else self.notes(journal)
+        return {"entries": entries, "after": found.after, "notes": notes}
+
+    def arrived(
+        self, journal: str, arrivals: Iterable[ArrivedEntry], *, tag: str
+    ) -> list[FeedEntry]:
+        """Return the entries of `arrivals` whose tags match the pattern `tag`."""
+        view = JournalView(self.database)
+        entries: list[FeedEntry] = []
+        for arrival in arrivals:
+            seen = view.at(arrival.log, arrival.seq, now_ms=None)
+            if seen is not None and matches(tag, seen.entry.tag):
+                entries.append({**self.entry(journal, seen), "position": str(arrival.position)})
+        return entries
 
     def newest(
         self, journal: str, *, after: str | None, author: Did | None, limit: int
@@ -145,6 +166,7 @@ class JournalReader:
             "id": seen.entry.nonce.hex(),
             "journal": journal,
             "author": str(Did(seen.author)),
+            "node": self._node_did(seen.author),
             "writer": self._writer(seen.author),
             "epoch": seen.epoch.hex(),
             "seq": seen.cursor.seq,
@@ -156,6 +178,12 @@ class JournalReader:
             "task_id": None if seen.entry.task_id is None else seen.entry.task_id.hex(),
             "score": score,
         }
+
+    def _node_did(self, author: bytes) -> str:
+        if author not in self._nodes:
+            tables = JournalTables(self.database, network=self.network)
+            self._nodes[author] = str(Did(tables.authors.node_of(author)))
+        return self._nodes[author]
 
     def _writer(self, author: bytes) -> str:
         """Return an author's display name: a node's name, or `node/agent` for an attested agent."""

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 import structlog
@@ -22,8 +23,10 @@ from akshi_mesh.config.model import JournalConfig
 from sandbox.capabilities.journal import FindEntries
 from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError
+from sync.journal.view import ViewedEntry, ViewedPage
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
+from sync.tag_index import TagIndex
 
 log = structlog.get_logger()
 
@@ -50,9 +53,13 @@ class SearchResult:
 class JournalSearch:
     """The service that updates the search index and answers searches."""
 
-    def __init__(self, database: Database, index: SearchIndex) -> None:
+    def __init__(
+        self, database: Database, index: SearchIndex, tags: TagIndex | None = None
+    ) -> None:
         self._database = database
         self._index = index
+        self._tags = tags or TagIndex()
+        self._tags_turn = trio.Lock()  # callers wait here, so that they occupy no threads
         self._work = Signal()
 
     async def run(
@@ -82,12 +89,16 @@ class JournalSearch:
     async def erase(self) -> bool:
         """Erase removed entries from the index's files. Return False if that must be repeated."""
 
-        def erase() -> bool:
+        def erase(index: SearchIndex | TagIndex) -> bool:
             with closing(self._database.reader()) as source:
-                return self._index.erase(source)
+                return index.erase(source)
 
         try:
-            return await trio.to_thread.run_sync(erase, abandon_on_cancel=True)
+            is_erased = await trio.to_thread.run_sync(erase, self._index, abandon_on_cancel=True)
+            async with self._tags_turn:
+                return is_erased and await trio.to_thread.run_sync(
+                    erase, self._tags, abandon_on_cancel=True
+                )
         finally:
             self.wake()  # an old table is rebuilt instead of merged
 
@@ -115,6 +126,26 @@ class JournalSearch:
         return await self.ask(
             lambda source: look(source, self._index, journal, wanted, now_ms=now_ms, part=part)
         )
+
+    async def latest(
+        self, journal: str, *, tag: str = "*", after: str = "", limit: int = 100, now_ms: int
+    ) -> ViewedPage:
+        """Return the last entry of each tag that matches the pattern `tag`, sorted by tag.
+
+        The first call indexes the whole journal. If it is cancelled, the next one continues.
+
+        Raises:
+            JournalError: `after` is neither empty nor the cursor of such a page.
+        """
+        latest = partial(self._tags.latest, journal=journal, tag=tag, now_ms=now_ms)
+        entries: list[ViewedEntry] = []
+        while True:
+            async with self._tags_turn:
+                page = await self.ask(partial(latest, after=after, limit=limit - len(entries)))
+            entries += page.entries
+            if page.after is None or len(entries) >= limit:
+                return ViewedPage(entries, page.after)
+            after = page.after
 
     async def places(self, nonce: bytes) -> list[tuple[int, int]]:
         """Return (log row ID, sequence number) for each journal entry whose ID is `nonce`."""

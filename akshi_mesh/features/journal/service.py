@@ -45,10 +45,12 @@ from sync.journal.view import JournalView
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
 from sync.storage.database import MEMORY, Database
 from sync.support import Feature
+from sync.tag_index import TagIndex
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
@@ -87,6 +89,7 @@ class JournalService:
     trust: TrustedNodes | None = None  # None if the node is stopped
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
     gaps: "JournalGaps | None" = None  # None if the node is stopped
+    followers: "JournalFollowers | None" = None  # None if the node is stopped
     agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
     turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
     encoder: Encoder | None = None
@@ -181,9 +184,6 @@ class JournalService:
         """Return diagnostic details for the entries with this ID, including hidden ones."""
         places = await self.journal_search.places(nonce)
         return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
-
-    async def fetch_from_keepers(self, journal: str) -> object:
-        return await self.keepers.fetch(journal) if self.keepers else None
 
     def gaps_with(self, peer: bytes) -> list[JournalGap]:
         return self.gaps.with_peer(peer) if self.gaps else []
@@ -420,7 +420,7 @@ class JournalService:
         if not self.is_shared(journal):
             why = f"could not refetch {journal!r}: it is not shared with any peer"
             raise Denied(why, hint=f"akshi-node journal accept {journal}")
-        await self._fetch(journal)  # connects to a keeper
+        await self.fetch_from_keepers(journal)  # connects to a keeper
         entries, missing = await self.trimmer.refetch(journal)
         keep = next((config.keep for config in self.journals if config.name == journal), None)
         return RefetchedJournal(journal, entries, missing, str(keep or ""))
@@ -444,12 +444,32 @@ class JournalService:
             mesh.after_commit(mesh.journals.flush(now))
         return ids
 
-    async def read(self, journal: str, *, after: str | None, limit: int) -> EntryPage:
+    async def read(
+        self,
+        journal: str,
+        *,
+        after: str | None,
+        limit: int,
+        since_ms: int = 0,
+        tag: str = "*",
+        latest: bool = False,
+    ) -> EntryPage:
         """Return a page of entries; the last page has notes about missing ones."""
-        behind = await self._fetch(journal)
-        page = await self.ask(lambda reader: reader.read(journal, after=after, limit=limit))
+        behind = await self.fetch_from_keepers(journal)
+        if latest:
+            found = await self.journal_search.latest(
+                journal, tag=tag, after=after or "", limit=limit, now_ms=self.clock().wall_ms
+            )
+            page = await self.ask(lambda reader: reader.page(journal, found))
+            page["entries"] = [entry for entry in page["entries"] if entry["at_ms"] >= since_ms]
+        else:
+            page = await self.ask(
+                lambda reader: reader.read(
+                    journal, after=after, limit=limit, since_ms=since_ms, tag=tag
+                )
+            )
         if page["after"] is None:
-            is_empty = not (page["entries"] or after)
+            is_empty = not (page["entries"] or after or since_ms) and tag == "*"
             page["notes"] += behind or self._shared_notes(journal, is_empty=is_empty)
         return page
 
@@ -457,7 +477,7 @@ class JournalService:
         self, journal: str, *, after: str | None, author: Did | None, limit: int
     ) -> EntryPage:
         """Return a page of entries, newest first. The first page has notes on missing entries."""
-        behind = await self._fetch(journal) if after is None else []
+        behind = await self.fetch_from_keepers(journal) if after is None else []
         page = await self.ask(
             lambda reader: reader.newest(journal, after=after, author=author, limit=limit)
         )
@@ -482,7 +502,7 @@ class JournalService:
             below=WHOLE.below if below is None else below,
             depth=WHOLE.depth if depth is None else depth,
         )
-        behind = await self._fetch(journal) if below is None else []
+        behind = await self.fetch_from_keepers(journal) if below is None else []
         now_ms = self.clock().wall_ms
         # An open dashboard page polls, so cache the result. It only changes after a write, or when
         # a future-dated entry becomes visible.
@@ -495,7 +515,7 @@ class JournalService:
         page["notes"] += behind or self._shared_notes(journal, is_empty=False)
         return page
 
-    async def _fetch(self, journal: str) -> list[Note]:
+    async def fetch_from_keepers(self, journal: str) -> list[Note]:
         """Sync `journal` from a fleet member that stores it, if any. Return a note on failure."""
         error = await self.keepers.fetch(journal) if self.keepers else None
         if error is None:
@@ -592,6 +612,7 @@ def _old_peer_warnings(node: "NodeContext") -> Iterator[str]:
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     from akshi_mesh.features.journal.erasing import JournalErasure
+    from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
@@ -607,7 +628,8 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         search.configure(config.journals)
 
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
-    search = JournalSearch(node.database, SearchIndex.at(node.home.cache_path, embedder))
+    cache = node.home.cache_path
+    search = JournalSearch(node.database, SearchIndex.at(cache, embedder), TagIndex(cache))
     erasure = JournalErasure(node.erasure, search)
     node.erasure.steps.append(erasure.erase)
     trimmer = JournalTrimmer(
@@ -641,6 +663,10 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         agents=node.agents,
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
+    service.followers = JournalFollowers(
+        service.reader, service.fetch_from_keepers, node.router.wait_changed, node.flusher.wait
+    )
+    node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
     _build_device_shares(node, service)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
@@ -689,7 +715,7 @@ def build_offline(node: "StoppedNode") -> JournalService:
     index = SearchIndex.at(cache if is_there else None, HashingEmbedder(), embeds=False)
     return JournalService(
         database,
-        JournalSearch(database, index),
+        JournalSearch(database, index, TagIndex(cache if is_there else None)),
         node.config.journals,
         network=node.config.mesh.network,
         clock=now,

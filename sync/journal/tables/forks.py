@@ -4,7 +4,8 @@
 from collections import Counter
 from collections.abc import Mapping, Set
 
-from sync.journal.entry import ForkProof, LogName
+from sync.journal.entry import SIZE_MAX, ForkProof, LogName
+from sync.journal.tables.arrivals import ArrivalTable
 from sync.journal.tables.rows import Log
 from sync.journal.tables.schema import JOURNAL_ID
 from sync.sql import SqlConnection
@@ -20,6 +21,7 @@ class ForkTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self.arrivals = ArrivalTable(database)
 
     def proof(self, log: Log) -> bytes | None:
         found: bytes | None = self._db.value(
@@ -72,6 +74,7 @@ class ForkTable:
             self._show(log.name.journal, log.name.author)
         elif log.visible or not self._db.row(_OPEN_FORKS, (log.name.author, log.name.journal)):
             self._db.execute("UPDATE journal_logs SET visible = size WHERE id = ?", (log.row,))
+            self.arrivals.add(log.row, log.visible, SIZE_MAX)
         elif log.size == log.whole_from and self._precedes_fork(log.name):
             # `_show` reads all of the author's logs, so only call it if its result can change.
             self._show(log.name.journal, log.name.author)
@@ -117,6 +120,10 @@ class ForkTable:
                 shown = 0
             if shown != visible:
                 self._db.execute("UPDATE journal_logs SET visible = ? WHERE id = ?", (shown, row))
+                if shown:
+                    self.arrivals.add(row, visible, shown)
+                else:
+                    self.arrivals.withdraw(row)
 
 
 def has_forked(database: SqlConnection, author: bytes) -> bool:

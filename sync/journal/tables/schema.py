@@ -50,6 +50,19 @@ JOURNALS_SCHEMA: Final = (
         data BLOB NOT NULL, PRIMARY KEY (log, seq)
     ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS journal_entries_order ON journal_entries (journal, time)",
+    # The feed (`arrivals.py`). In each of its tables, `last` is the number of an arrival.
+    """CREATE TABLE IF NOT EXISTS journal_arrivals (
+        journal INTEGER NOT NULL, last INTEGER NOT NULL, log INTEGER NOT NULL,
+        start INTEGER NOT NULL, stop INTEGER NOT NULL, PRIMARY KEY (journal, last)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS journal_arrivals_log ON journal_arrivals (log, start)",
+    """CREATE TABLE IF NOT EXISTS journal_feed_runs (
+        journal INTEGER NOT NULL, last INTEGER NOT NULL, run BLOB NOT NULL,
+        PRIMARY KEY (journal, last)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS journal_withdrawals (
+        log INTEGER PRIMARY KEY, last INTEGER NOT NULL
+    ) STRICT""",
     """CREATE TABLE IF NOT EXISTS journal_checkpoints (
         log INTEGER NOT NULL, size INTEGER NOT NULL, total_bytes INTEGER NOT NULL,
         data BLOB NOT NULL, PRIMARY KEY (log, size)

@@ -1,0 +1,172 @@
+"""The journal methods of the two Python clients in `akshi_mesh/client.py`.
+
+Every command loads this module, so each method imports the operations only when it is called.
+"""
+
+import warnings
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, Protocol, Self
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.operations import EntryInfo, FeedBatch, FeedEntry
+
+OnRemoved = Callable[[int], object]
+
+
+class JournalMixin:
+    """The journal methods of `Client`."""
+
+    call: Any
+
+    def append(self, journal: str, text: str, *, tag: str = "") -> "EntryInfo":
+        """Write an entry to a journal, and return it. See `AsyncClient.append`."""
+        from akshi_mesh.features.journal import operations
+
+        entry: EntryInfo = self.call(operations.append, journal, text, tag=tag)
+        return entry
+
+    def read(
+        self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False
+    ) -> "Iterator[EntryInfo]":
+        """Yield a journal's entries in order. See `AsyncClient.read`."""
+        from akshi_mesh.features.journal import operations
+
+        operation = operations.latest if latest else operations.read
+        after = ""
+        while after is not None:
+            page = self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            yield from page["entries"]
+            after = page["after"]
+
+    def follow(
+        self,
+        journal: str,
+        *,
+        after: str = "",
+        tag: str = "*",
+        wait: bool = True,
+        on_removed: OnRemoved | None = None,
+    ) -> "Iterator[FeedEntry]":
+        """Yield a journal's entries as they arrive. See `AsyncClient.follow`."""
+        from akshi_mesh.features.journal import operations
+
+        batches = self.call(operations.follow, journal, after=after, tag=tag, wait=wait)
+        with closing(batches):
+            for batch in batches:
+                yield from _entries_of(batch, journal, on_removed)
+
+
+class AsyncJournalMixin:
+    """The journal methods of `AsyncClient`."""
+
+    call: Any
+    events: Any
+
+    async def append(self, journal: str, text: str, *, tag: str = "") -> "EntryInfo":
+        """Write an entry to a journal as the node, and return it. Only the node's owner may.
+
+        Raises:
+            NoNode: The node could not be reached. The entry may have been written anyway.
+        """
+        from akshi_mesh.features.journal import operations
+
+        entry: EntryInfo = await self.call(operations.append, journal, text, tag=tag)
+        return entry
+
+    async def read(
+        self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False
+    ) -> "AsyncIterator[EntryInfo]":
+        """Yield all of a journal's entries in the order of their timestamps.
+
+        Each is a dict with keys such as `id`, `at_ms`, `writer`, `tag` and `text`.
+
+        Args:
+            journal: The journal's name.
+            since_ms: Leave out the entries before this Unix time, in milliseconds.
+            tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
+            latest: Yield only the last entry of each tag, sorted by tag.
+        """
+        from akshi_mesh.features.journal import operations
+
+        operation = operations.latest if latest else operations.read
+        after = ""
+        while after is not None:
+            page = await self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            for entry in page["entries"]:
+                yield entry
+            after = page["after"]
+
+    def follow(
+        self,
+        journal: str,
+        *,
+        after: str = "",
+        tag: str = "*",
+        wait: bool = True,
+        on_removed: OnRemoved | None = None,
+    ) -> "EntryStream":
+        """Yield all of a journal's entries in the order of their arrival, and wait for more.
+
+        If the connection breaks or the node restarts, this reconnects and continues.
+
+        Args:
+            journal: The journal's name.
+            after: The `position` of the last entry that you have handled.
+            tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
+            wait: If false, end after the entries that the node has now.
+            on_removed: Called with the number of entries that the node removed before you read
+                them. The default is to issue a `RuntimeWarning`.
+
+        Raises:
+            ControlError: The node does not know the position, for example after a restore.
+            NoNode: The node was unreachable for longer than `patience_s`.
+        """
+        from akshi_mesh.features.journal import operations
+
+        batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait)
+        return EntryStream(batches, journal, on_removed)
+
+
+class _Batches(Protocol):
+    async def __anext__(self) -> "FeedBatch": ...
+
+    def close(self) -> None: ...
+
+
+class EntryStream:
+    """The async iterator that `AsyncClient.follow` returns. Cancelling a wait loses no entry."""
+
+    def __init__(self, batches: _Batches, journal: str, on_removed: OnRemoved | None) -> None:
+        self._batches = batches
+        self._journal = journal
+        self._on_removed = on_removed
+        self._entries: deque[FeedEntry] = deque()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> "FeedEntry":
+        while not self._entries:
+            batch = await anext(self._batches)
+            self._entries += _entries_of(batch, self._journal, self._on_removed)
+        return self._entries.popleft()
+
+    def close(self) -> None:
+        """Close the connection of the stream."""
+        self._batches.close()
+
+
+def _entries_of(
+    batch: "FeedBatch", journal: str, on_removed: OnRemoved | None
+) -> "list[FeedEntry]":
+    """Return the entries of `batch`, after reporting any that are missing."""
+    texts = [note["text"] for note in batch.notes]
+    if batch.removed and on_removed is not None:
+        on_removed(batch.removed)
+    elif batch.removed:
+        texts.append(f"the node has removed {batch.removed:,} of the entries up to {batch.cursor}")
+    for text in texts:
+        warnings.warn(f"journal {journal!r}: {text}", RuntimeWarning, stacklevel=3)
+    return batch.entries

@@ -1,0 +1,199 @@
+"""Find the last entry of each tag, with an index that follows a journal's feed on demand.
+
+The index lists every entry and not only each tag's last, because forks, retention and the clock
+change which entry that is. Like the search index, it is a file of derived data, and each result is
+checked against node.db.
+"""
+
+import re
+import threading
+from collections.abc import Callable
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+from typing import Final, TypeVar
+
+from identity.errors import NewerFormat
+from identity.permissions import matches
+from sync.errors import DatabaseDamaged, JournalError, UnknownPosition
+from sync.journal.entry import SIZE_MAX, Entry, due_until
+from sync.journal.feed import JournalFeed
+from sync.journal.view import JournalView, ViewedEntry, ViewedPage
+from sync.search import forget_index
+from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
+
+ResultT = TypeVar("ResultT")
+FILE_NAME: Final = "search-tags-1.db"  # `fsck --repair` deletes search-*.db
+# These bound one call to about 50 ms.
+ADDED_MAX: Final = 4_096
+ADDED_BYTES_MAX: Final = 4 << 20
+TAGS_MAX: Final = 2_048
+_CURSOR: Final = re.compile(r"tag-((?:[0-9a-f]{2}){0,512})")  # the next tag, in hex
+_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS journals (
+        id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE, position TEXT NOT NULL
+    ) STRICT""",
+    """CREATE TABLE IF NOT EXISTS tags (
+        journal INTEGER NOT NULL, tag TEXT NOT NULL, time INTEGER NOT NULL, log INTEGER NOT NULL,
+        seq INTEGER NOT NULL, PRIMARY KEY (journal, tag, time, log, seq)
+    ) STRICT, WITHOUT ROWID""",
+    # What had been removed from each log at the last `erase`.
+    """CREATE TABLE IF NOT EXISTS removed (
+        log INTEGER PRIMARY KEY, stop INTEGER NOT NULL, bytes INTEGER NOT NULL
+    ) STRICT""",
+)
+
+
+class TagIndex:
+    """The tag index in the directory `cache`, or in memory. Call its methods in a thread."""
+
+    def __init__(self, cache: Path | None = None) -> None:
+        self._path = Path(MEMORY) if cache is None else cache / FILE_NAME
+        self._lock = threading.Lock()
+        self._db: Database | None = None
+
+    def latest(
+        self, source: Database, journal: str, *, tag: str, after: str, limit: int, now_ms: int
+    ) -> ViewedPage:
+        """Return the last entry of each tag that matches the pattern `tag`, sorted by tag.
+
+        A call does a bounded amount of work, so a page can be short or empty. Continue until its
+        `after` is None.
+
+        Raises:
+            JournalError: `after` is neither empty nor a cursor from this method.
+        """
+        cursor = _CURSOR.fullmatch(after or "tag-")
+        if cursor is None:
+            why = f"invalid cursor {after[:80]!r}: use a cursor from a page of the latest entries"
+            raise JournalError(why)
+        if not source.has_table("journal_arrivals"):
+            why = "could not find the latest entries: the node has not run since its upgrade"
+            raise JournalError(why, hint="akshi-node start")
+        first = bytes.fromhex(cursor[1]).decode(errors="replace")
+
+        def query(index: Database) -> ViewedPage:
+            if not _catch_up(index, source, journal):
+                return ViewedPage([], cursor[0])
+            return _TagQuery(index, source, journal, now_ms).page(tag, first, limit)
+
+        return self._use(query)
+
+    def erase(self, source: Database) -> bool:
+        """Delete the tags of removed entries from the files. Return False to be called again."""
+        return not self._path.exists() or self._use(partial(_erase, source=source))
+
+    def _use(self, work: Callable[[Database], ResultT]) -> ResultT:
+        """Run `work` on the index, and replace one that is corrupt or from another history."""
+        with self._lock:
+            try:
+                return work(self._opened())
+            except (DatabaseDamaged, NewerFormat) as failure:
+                if Path(failure.path).name != FILE_NAME:
+                    raise
+            except UnknownPosition:
+                pass
+            if self._db is not None:
+                self._db.close()
+                self._db = None
+            forget_index(self._path)
+            return work(self._opened())
+
+    def _opened(self) -> Database:
+        if self._db is None:
+            self._db = Database.open(str(self._path), schemas=_SCHEMA, is_derived=True)
+        return self._db
+
+
+def _catch_up(index: Database, source: Database, journal: str) -> bool:
+    """Index the journal's next arrivals, and return whether those were all."""
+    feed = JournalFeed(source, journal)
+    sql = "SELECT position FROM journals WHERE name = ?"
+    position = feed.position(index.value(sql, (journal,)) or "")
+    page = feed.read(position, limit=ADDED_MAX, bytes_max=ADDED_BYTES_MAX)
+    if page.after == position:
+        return True
+    with index.transaction():
+        ((number,),) = index.rows(
+            "INSERT INTO journals (name, position) VALUES (?1, ?2)"
+            " ON CONFLICT DO UPDATE SET position = ?2 RETURNING id",
+            (journal, str(page.after)),
+        )
+        rows = []
+        for arrival in page.arrivals:
+            entry = Entry.parse(arrival.data)
+            rows.append((number, entry.tag, entry.time, arrival.log, arrival.seq))
+        if rows:
+            values = ",".join(["(?,?,?,?,?)"] * len(rows))
+            index.execute(f"INSERT OR IGNORE INTO tags VALUES {values}", [*chain(*rows)])  # noqa: S608
+    if index.log_bytes > WAL_BYTES_KEPT:
+        index.checkpoint(is_idle=True)
+    return not page.has_more
+
+
+def _erase(index: Database, source: Database) -> bool:
+    for journal, position in index.rows("SELECT name, position FROM journals"):
+        JournalFeed(source, journal).position(position)  # raises if the logs' IDs may have changed
+    removed = source.rows(
+        # The last removal from a forked log also deletes the entries after the fork.
+        "SELECT id, iif(removed = size, ?, removed), removed_bytes FROM journal_logs"
+        " WHERE removed ORDER BY id",
+        (SIZE_MAX,),
+    )
+    if removed != index.rows("SELECT * FROM removed ORDER BY log"):
+        with index.transaction():
+            index.execute("DELETE FROM removed")
+            for row in removed:
+                index.execute("INSERT INTO removed VALUES (?, ?, ?)", row)
+            sql = "DELETE FROM tags WHERE seq < (SELECT stop FROM removed WHERE log = tags.log)"
+            index.execute(sql)
+    return index.empty_log()
+
+
+class _TagQuery:
+    """Looks up tags of one journal in an index that is up to date."""
+
+    def __init__(self, index: Database, source: Database, journal: str, now_ms: int) -> None:
+        self._index = index
+        self._view = JournalView(source)
+        self._journal = index.value("SELECT id FROM journals WHERE name = ?", (journal,))
+        self._now_ms = now_ms
+        sql = "SELECT removed, visible FROM journal_logs WHERE id = ?"
+        self._shown = cache(lambda log: range(*source.rows(sql, (log,))[0]))
+
+    def page(self, pattern: str, first: str, limit: int) -> ViewedPage:
+        prefix = pattern.partition("*")[0]
+        entries: list[ViewedEntry] = []
+        tag = self._tag_from(max(first, prefix))
+        examined = 0
+        while tag is not None and tag.startswith(prefix):
+            if len(entries) >= limit or examined == TAGS_MAX:
+                return ViewedPage(entries, f"tag-{tag.encode().hex()}")
+            if matches(pattern, tag) and (last := self._last_of(tag)):
+                entries.append(last)
+            examined += 1
+            tag = self._tag_from(f"{tag}\0")
+        return ViewedPage(entries, None)
+
+    def _tag_from(self, first: str) -> str | None:
+        sql = "SELECT min(tag) FROM tags WHERE journal = ? AND tag >= ?"
+        tag: str | None = self._index.value(sql, (self._journal, first))
+        return tag
+
+    def _last_of(self, tag: str) -> ViewedEntry | None:
+        tied: dict[int, ViewedEntry] = {}  # each log's last entry with the newest time
+        newest = 0
+        for time, log, seq in self._index.execute(
+            "SELECT time, log, seq FROM tags WHERE journal = ? AND tag = ? AND time <= ?"
+            " ORDER BY time DESC, log DESC, seq DESC",
+            (self._journal, tag, due_until(self._now_ms)),
+        ):
+            if time < newest:
+                break
+            if log in tied or seq not in self._shown(log):
+                continue
+            seen = self._view.at(log, seq, now_ms=self._now_ms)
+            if seen is not None and (seen.entry.tag, seen.entry.time) == (tag, time):
+                tied[log] = seen
+                newest = time
+        return max(tied.values(), key=lambda seen: seen.place, default=None)
