@@ -225,7 +225,12 @@ class NodeServices(NodeContext):
         watch_clock(self, on_step=maintenance.renew_attestations)
         self.http = Fetcher(self.secrets)
         self.early_runs.append(self.http.run)
-        permissions = WorkPermissions(self.did, self.trust, client_of=self.tasks.sent.client_of)
+        permissions = WorkPermissions(
+            self.did,
+            self.trust,
+            client_of=self.tasks.sent.client_of,
+            is_unrestricted=lambda key: self.devices.is_unrestricted(key),
+        )
         self.permissions = permissions
         self._agent_host = AgentHost(
             self,

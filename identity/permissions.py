@@ -13,7 +13,9 @@ capabilities, each optionally restricted to a target:
     a2a:@gpu/clerk              an agent through the pool `gpu`, but not on a specific node
     inference:llama*            models by name
     mcp:files/read*             a server's tools
-    journal  database  spend    cannot be restricted
+    journal                     only the agent's own journal
+    journal:readings            journals by name, which a bare `journal` does not include
+    database  spend             cannot be restricted
 
 A scope never adds permissions: a call on behalf of another node must be allowed by both the agent's
 capabilities and the scope. See docs/spec/grants.md.
@@ -229,7 +231,9 @@ class CapRight:
         `target` is written like the part after the colon in `filesystem:notes`. Do not use this for
         URLs.
         """
-        return self.scope is None or _SCOPES[self.capability].covers(self.scope, target)
+        if self.scope is None:
+            return self.capability != Capability.JOURNAL
+        return _SCOPES[self.capability].covers(self.scope, target)
 
     def resolve_self(self, node: str) -> "CapRight":
         """Return a copy in which the prefix `self/` (meaning this node) names the DID `node`.
@@ -239,6 +243,10 @@ class CapRight:
         if self.capability == "a2a" and self.scope and self.scope.startswith(f"{SELF}/"):
             return CapRight(self.capability, node + self.scope[len(SELF) :])
         return self
+
+    @property
+    def names_journal(self) -> bool:
+        return self.capability == Capability.JOURNAL and self.scope is not None
 
     @property
     def names_pool(self) -> bool:
@@ -324,6 +332,7 @@ _SCOPES: Final[Mapping[str, _ScopeForm]] = {
     "filesystem": _ScopeForm(partial(_why_no_match, _GLOB, "the name of a directory"), matches),
     "http_fetch": _ScopeForm(_why_no_endpoint, _covers_endpoint),
     "inference": _ScopeForm(partial(_why_no_match, _MODEL, "the name of a model"), matches),
+    "journal": _ScopeForm(partial(_why_no_match, _GLOB, "the name of a journal"), matches),
     "mcp": _ScopeForm(_why_no_tools, _covers_pair),
 }
 

@@ -195,6 +195,9 @@ class AgentSpec:
     edition: Edition | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     # Those of `filesystem_allowed` in which the owner's tasks may write notes.
     filesystem_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    # The journals that the agent may read by name, and those of them that it may append to.
+    journals_allowed: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
+    journals_writable: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     # A web agent holds nothing private, and a message to it is public; see docs/spec/labels.md.
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)  # a `SearchService`
@@ -251,6 +254,7 @@ class AgentSpec:
         if self.version and not VERSION_PATTERN.fullmatch(self.version):
             raise self._malformed("version", 'expected one word, such as "1.2.0"')
         self._check_filesystem()
+        self._check_journals()
         self._check_peers()
         self._check_skills()
         self._check_builtin()
@@ -286,10 +290,28 @@ class AgentSpec:
         return profile_of(self.edition, switches, is_own_python=self.is_own_python)
 
     @property
+    def used_capabilities(self) -> frozenset[Capability]:
+        """`capabilities`, and `journal` even if the agent has only named journals."""
+        return self.capabilities.union([Capability.JOURNAL] if self.journals_allowed else [])
+
+    @property
+    def journal_caps(self) -> tuple[str, ...]:
+        """The agent's named journals, as `--cap` values."""
+        return tuple(f"{Capability.JOURNAL}:{name}" for name in self.journals_allowed)
+
+    def owns_journal(self, name: str) -> bool:
+        """Return whether the bare `journal` capability gives this agent the journal `name`."""
+        return name == self.name and Capability.JOURNAL in self.capabilities
+
+    def may_read_journal(self, name: str) -> bool:
+        return name in self.journals_allowed or self.owns_journal(name)
+
+    @property
     def reaches_private_data(self) -> bool:
-        """Whether the agent can read its owner's files, facts, tools or other agents."""
+        """Whether the agent can read its owner's files, facts, journals, tools or other agents."""
         readers = {Capability.FILESYSTEM, Capability.MCP, Capability.A2A}
-        return bool(self.workspace or self.memory or readers & set(self.capabilities))
+        has_stores = self.workspace or self.memory or self.journals_allowed
+        return bool(has_stores or readers & set(self.capabilities))
 
     @property
     def ships_with_node(self) -> bool:
@@ -452,6 +474,17 @@ class AgentSpec:
                 )
                 raise self._malformed("filesystem.writable", why)
 
+    def _check_journals(self) -> None:
+        if len(self.journals_allowed) > ALLOWED_MAX:
+            raise self._malformed("journals.allowed", f"more than {ALLOWED_MAX} journals")
+        for name in self.journals_allowed:
+            if not NAME_PATTERN.fullmatch(name):
+                why = f"expected the name of one journal, not {name[:80]!r}"
+                raise self._malformed("journals.allowed", why)
+        for name in self.journals_writable:
+            if name not in self.journals_allowed:
+                raise self._malformed("journals.writable", f"{name[:80]!r} is not in 'allowed'")
+
     def _check_skills(self) -> None:
         if len(self.skills) > SKILLS_MAX:
             raise self._malformed("skills", f"more than {SKILLS_MAX} skills")
@@ -480,7 +513,7 @@ class AgentSpec:
                 raise self._malformed("timezone", unknown.why) from unknown
         if len(self.instructions) > INSTRUCTIONS_CHARS_MAX:
             raise self._malformed("instructions", f"more than {INSTRUCTIONS_CHARS_MAX} characters")
-        if self.builtin == PYTHON and (self.capabilities or self.mcp_servers):
+        if self.builtin == PYTHON and (self.used_capabilities or self.mcp_servers):
             raise self._malformed(
                 "builtin",
                 "this agent runs model-written code, so it cannot have capabilities or MCP servers",
@@ -514,7 +547,7 @@ class AgentSpec:
             return "so it cannot be a native program, a remote server or the assistant"
         if self.pinned_skills:
             return "so it cannot have skills"
-        if more := self.capabilities - {Capability.INFERENCE, Capability.HTTP_FETCH}:
+        if more := self.used_capabilities - {Capability.INFERENCE, Capability.HTTP_FETCH}:
             return f"so it cannot have the capability {min(more)}"
         for rule in self.endpoints:
             if rule.is_web:

@@ -93,17 +93,20 @@ class MissingRight:
     Attributes:
         target: The call's target as an allowlist entry, or empty if unknown.
         section: The [agents] subsection that lacks the target. Empty if the capability is missing.
+        key: The list in that subsection.
     """
 
     agent: str
     capability: str
     target: str = ""
     section: str = ""
+    key: str = "allowed"
 
     def __str__(self) -> str:
         # This wording is stored, and parsed by other nodes and releases. Do not change it.
         if self.section:
-            return f"{self.target} is not in [agents.{self.section}] allowed of agent {self.agent}"
+            setting = f"[agents.{self.section}] {self.key}"
+            return f"{self.target} is not in {setting} of agent {self.agent}"
         wanted = self.target and f" (for {self.target})"
         return f"agent {self.agent} has no capability {self.capability}{wanted}"
 

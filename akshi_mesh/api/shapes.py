@@ -117,6 +117,7 @@ class AgentInfo(TypedDict):
         mcp_servers: The names of the agent's MCP servers.
         folders: The directories that the agent may read.
         writable: The directories in which the owner's tasks may write notes.
+        writable_journals: The named journals that the agent may append to.
         timezone: The agent's time zone setting: an IANA name, "local", or empty.
         tier: The isolation tier.
     """
@@ -157,6 +158,7 @@ class AgentInfo(TypedDict):
     mcp_servers: NotRequired[list[str]]
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]
+    writable_journals: NotRequired[list[str]]
     timezone: NotRequired[str]
 
 

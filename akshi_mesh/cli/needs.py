@@ -57,8 +57,11 @@ class Needs:
 
         Return the unmet needs, and the command-line options that would grant them.
         """
-        given = {cap.partition(":")[0] for cap in caps} | ({"spend"} if spend else set())
-        missing = [capability for capability in self.capabilities if capability not in given]
+        given = {cap if cap.startswith("journal:") else cap.partition(":")[0] for cap in caps}
+        given |= {"spend"} if spend else set()
+        missing = [
+            need for need in self.capabilities if not any(fnmatchcase(need, cap) for cap in given)
+        ]
         options = [f"--cap {capability}" for capability in missing]
         for name in self._unreadable(caps) if _FILES not in missing else ():
             missing.append(f"the repository {name}")
@@ -134,13 +137,14 @@ def needs_of(session: Session, allow: Sequence[str]) -> Needs:
     agents = [
         spec
         for spec in configured
-        if (spec.capabilities or spec.workspace)
+        if (spec.used_capabilities or spec.workspace)
         and any(fnmatchcase(spec.name, pattern) for pattern in patterns)
     ]
+    caps = {str(cap) for spec in agents for cap in (*spec.capabilities, *spec.journal_caps)}
     budgets = [spec.spend.daily for spec in agents if spec.spend]
     return Needs(
         " and ".join(spec.name for spec in agents),
-        tuple(sorted({str(capability) for spec in agents for capability in spec.capabilities})),
+        tuple(sorted(caps)),
         str(max(budgets, key=lambda money: money.micro)) if budgets else None,
         tuple(sorted({spec.repository_name for spec in agents if spec.workspace})),
     )

@@ -38,11 +38,16 @@ _NO_CAPABILITY: Final = re.compile(
 )
 _NO_BUDGET: Final = "no_budget_configured: the agent has no [agents.spend]"
 _NOT_LISTED: Final = re.compile(
-    r"((?:[A-Z]{3,7} )?[\w.:/@\[\]-]{1,300}) is not in \[agents\.(peers|endpoints|filesystem)\]"
-    r" allowed of agent ([\w.-]{1,64})",
+    r"((?:[A-Z]{3,7} )?[\w.:/@\[\]-]{1,300}) is not in \[agents\."
+    r"(peers|endpoints|filesystem|journals)\] (allowed|writable) of agent ([\w.-]{1,64})",
     re.ASCII,
 )
-_LISTS: Final = {"peers": "a2a", "endpoints": "http_fetch", "filesystem": "filesystem"}
+_LISTS: Final = {
+    "peers": "a2a",
+    "endpoints": "http_fetch",
+    "filesystem": "filesystem",
+    "journals": "journal",
+}
 _CAP_OPTION: Final = re.compile(r"--cap '?(\w{1,32}(?::[\w.:/-]{1,300})?)'?(?:\s|$)", re.ASCII)
 _FLEET_LINE: Final = re.compile(
     r" here; \S{1,16} trust add ((?:did:key:)?\w[\w.-]{0,63}"
@@ -155,8 +160,8 @@ def missing_right_in(why: str, agent: str) -> MissingRight | None:
     why = why[-_END_CHARS_MAX:]
     if (found := _NO_CAPABILITY.search(why)) and found[1] == agent:
         return MissingRight(agent, found[2], found[3] or "")
-    if " is not in [agents." in why and (found := _NOT_LISTED.search(why)) and found[3] == agent:
-        return MissingRight(agent, _LISTS[found[2]], found[1], found[2])
+    if " is not in [agents." in why and (found := _NOT_LISTED.search(why)) and found[4] == agent:
+        return MissingRight(agent, _LISTS[found[2]], found[1], found[2], found[3])
     return MissingRight(agent, "spend", section=BUDGET) if _NO_BUDGET in why else None
 
 

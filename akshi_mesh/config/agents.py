@@ -76,6 +76,8 @@ AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     "peer_descriptions": ("peers", "pinned"),
     "filesystem_allowed": ("filesystem", "allowed"),
     "filesystem_writable": ("filesystem", "writable"),
+    "journals_allowed": ("journals", "allowed"),
+    "journals_writable": ("journals", "writable"),
 }
 
 
@@ -216,6 +218,7 @@ def _read_agent(
         granted = granted | {Capability.HTTP_FETCH}
         endpoints = (server, *endpoints)
     section.table("peers").get("allowed", tuple[AgentPattern, ...])  # reports invalid patterns
+    named = {Capability.JOURNAL} if section.table("journals").peek("allowed") else set()
     spec = section.read(
         AgentSpec,
         keys=AGENT_KEYS,
@@ -232,7 +235,7 @@ def _read_agent(
             "filesystem_allowed": _read_paths(section.table("filesystem"), "allowed"),
             "filesystem_writable": _read_paths(section.table("filesystem"), "writable"),
             "endpoints": endpoints,
-            "approval": _read_approval(section, granted, voters=voters),
+            "approval": _read_approval(section, granted | named, voters=voters),
             "spend": _read_spend(section, granted),
             "mcp_servers": _read_mcp_servers(section),
             "labels": read_labels(section),

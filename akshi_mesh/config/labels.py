@@ -48,7 +48,7 @@ def folders_of(spec: AgentSpec) -> dict[str, str]:
 def why_no_effect(source: str, spec: AgentSpec) -> str:
     """Return a warning if the agent can never read `source`, or an empty string."""
     servers = (f"mcp:{server.name}" for server in spec.mcp_servers)
-    own = {*folders_of(spec), *servers, f"journal:{spec.name}"}
+    own = {*folders_of(spec), *servers, f"journal:{spec.name}", *spec.journal_caps}
     if source in own or not source.startswith(("files:", "mcp:", "journal:")):
         return ""
     return f"{source!r} has no effect; this agent's sources are {', '.join(sorted(own))}"

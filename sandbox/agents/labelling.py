@@ -227,7 +227,7 @@ class LabelTracker:
             kept = self._port.of_store(self._task.agent, flow.reads)
             # Only name an MCP server's stored state as a cause if it adds a source beyond the
             # response itself.
-            known = CLEAN if flow.reads in (JOURNAL, DATABASE) else self._label | read
+            known = CLEAN if flow.reads.startswith((JOURNAL, DATABASE)) else self._label | read
             if known | kept != known:
                 self._lasting.add(flow.reads)
             read |= kept

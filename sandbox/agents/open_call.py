@@ -201,7 +201,7 @@ class OpenHostCall:
             argument.encode()
             if isinstance(argument, str)
             else argument  # CBOR embeds strings verbatim
-            for argument in self.request.arguments
+            for argument in (*self.request.arguments, *self.request.call.decoded_texts)
             if not isinstance(argument, int)
         ]
         found = await secrets.leaks(self.task.agent, *texts, are_sent=False)

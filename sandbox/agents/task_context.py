@@ -25,7 +25,7 @@ from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.plain_text import truncate
-from sandbox.gate import Request
+from sandbox.gate import Request, holds
 from sandbox.hostcall import Call
 from sandbox.pacing import alarm
 from sandbox.ports import Grants, TaskRun
@@ -151,7 +151,7 @@ class TaskContext:
         """Collect the node state that the gate needs in order to authorize the call `request`."""
         node = self._node
         capability = request.function.capability
-        if capability is None or capability not in self.agent.capabilities:
+        if capability is None or not holds(self.agent, request.function):
             return NodeState(
                 node.me,
                 node.resolve,

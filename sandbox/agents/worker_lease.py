@@ -73,7 +73,7 @@ def slots_of(spec: AgentSpec) -> int:
     """
     if spec.workspace and not spec.keeps_slots:
         return CONVERSATIONS_AT_ONCE
-    has_data = bool(spec.capabilities & {Capability.DATABASE, Capability.JOURNAL})
+    has_data = bool(spec.used_capabilities & {Capability.DATABASE, Capability.JOURNAL})
     if spec.keeps_slots or (has_data and spec.serializes_data_access) or not spec.is_python:
         return spec.workers
     return min(WORKERS_MAX, 2 * (os.cpu_count() or 1))

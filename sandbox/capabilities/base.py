@@ -424,6 +424,7 @@ class HostCall:
         name: The function's name in akshi.wit, prefixed with its interface.
         past_tense: Describes the call to the user, such as "asked a model".
         capability: The required capability, or None if the function only affects the task.
+        has_own_grant: The agent need not hold `capability`, because `decide` checks another grant.
         effect: The kind of side effect.
         is_payment: Every call costs money.
         is_repeatable: Whether the call has no side effect other than its cost, and so can be
@@ -443,6 +444,7 @@ class HostCall:
     past_tense: ClassVar[str] = ""
     capability: ClassVar[Capability | None]
     effect: ClassVar[Effect]
+    has_own_grant: ClassVar[bool] = False
     is_payment: ClassVar[bool] = False
     is_repeatable: ClassVar[bool] = False
     is_planned: ClassVar[bool] = False
@@ -514,6 +516,11 @@ class HostCall:
     def shown_arguments(self) -> tuple[str, ...] | None:
         """The summary to show in an approval request, or None to show the raw arguments."""
         return None
+
+    @property
+    def decoded_texts(self) -> tuple[str, ...]:
+        """The texts that the arguments hold in an encoded form, to be checked if `is_kept`."""
+        return ()
 
     @property
     def has_unseen_content(self) -> bool:

@@ -5,7 +5,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Literal, Protocol, Self, cast
+from typing import TYPE_CHECKING, Final, Literal, Protocol, Self, cast
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -21,8 +21,11 @@ from sandbox.capabilities.base import (
     require_max_length,
 )
 from sandbox.capabilities.labels import JOURNAL, labels_of
-from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.rules.labels import Egress, Flow, Reach
+
+if TYPE_CHECKING:
+    from sandbox.ports import Ports, TaskRun
 
 Mode = Literal["keyword", "vector", "hybrid"]
 MODES: Final[tuple[Mode, ...]] = ("keyword", "vector", "hybrid")
@@ -65,10 +68,18 @@ ANSWER_BYTES_MAX = 1 << 20
 
 
 class JournalPort(Protocol):
-    """Access to the agents' journals. Each agent has one, named after the agent."""
+    """Access to the node's journals. An agent's own journal is named after the agent."""
 
     def stage(
-        self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
+        self,
+        *,
+        agent: str,
+        journal: str,
+        task_id: bytes,
+        number: int,
+        originator: str,
+        tag: str,
+        text: str,
     ) -> str:
         """Stage a journal entry in the open transaction, and return the host call's JSON result.
 
@@ -76,7 +87,9 @@ class JournalPort(Protocol):
         docs/spec/agent-abi.md for the JSON format.
         """
 
-    async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
+    async def read(
+        self, *, journal: str, task_id: bytes, after: str, limit: int, bytes_max: int = ...
+    ) -> str:
         """Return the journal entries after the cursor `after` as JSON.
 
         The task's own uncommitted entries come last.
@@ -85,7 +98,7 @@ class JournalPort(Protocol):
     async def search(self, *, agent: str, query: str, limit: int) -> str:
         """Run a keyword search, and return the best matches as JSON."""
 
-    async def find(self, *, agent: str, search: FindEntries) -> str:
+    async def find(self, *, journal: str, search: FindEntries) -> str:
         """Run a keyword, semantic or hybrid search, and return the best matches as JSON."""
 
 
@@ -116,7 +129,11 @@ class AppendEntry(CallWithoutTarget):
         return Flow(exit=shared, writes=JOURNAL)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+        return self.stage(context, context.task.agent)
+
+    def stage(self, context: CallContext, journal: str) -> str:
         return context.ports.journals.stage(
+            journal=journal,
             agent=context.task.agent,
             task_id=context.task.id,
             number=context.number,
@@ -133,6 +150,9 @@ class _Read(CallWithoutTarget):
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         return Flow(labels_of(context).of_entries(agent.name), reads=JOURNAL)
+
+    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+        return read_refusal(agent, agent.name, ports)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,9 +178,10 @@ class ReadEntries(_Read):
         agent = context.task.agent
         task_id = context.task.id
         journals = context.ports.journals
-        return _fitting(
-            await journals.read(agent=agent, task_id=task_id, after=self.after, limit=self.limit)
+        page = await journals.read(
+            journal=agent, task_id=task_id, after=self.after, limit=self.limit
         )
+        return checked_result(context, agent, page)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,11 +205,9 @@ class SearchEntries(_Read):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
         search = context.ports.journals.search
-        return _fitting(
-            await context.waited(
-                search(agent=context.task.agent, query=self.query, limit=self.limit)
-            )
-        )
+        agent = context.task.agent
+        found = await context.waited(search(agent=agent, query=self.query, limit=self.limit))
+        return checked_result(context, agent, found)
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,18 +227,41 @@ class SearchByMeaning(_Read):
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         context.charge(THREAD_MS)
         find = context.ports.journals.find
-        return _fitting(await context.waited(find(agent=context.task.agent, search=self.question)))
+        found = await context.waited(find(journal=context.task.agent, search=self.question))
+        return checked_result(context, context.task.agent, found)
 
 
-def _fitting(answer: str) -> str:
+def read_refusal(agent: AgentSpec, journal: str, ports: "Ports") -> Fault | None:
+    """Return a fault if reading `journal` would strip the label from another agent's data."""
+    if agent.labels is not None or ports.labels is None:
+        return None
+    try:
+        writers = ports.labels.private_writers(journal) - {agent.name}
+    except PortRefused as unreadable:
+        return unreadable.fault
+    why = (
+        f"another agent wrote private data to journal {journal}, so only an agent with labels may "
+        f"read it; to turn them on: akshi-node agents labels {agent.name} --on"
+    )
+    return Fault(FaultCode.NOT_ALLOWED, why) if writers else None
+
+
+def checked_result(context: CallContext, journal: str, answer: str) -> str:
+    """Return `answer`, which was read from `journal`. Raises ActFailed to withhold it."""
+    # Private data may have been written while the query was waiting.
+    if refusal := read_refusal(context.agent, journal, context.ports):
+        raise ActFailed(refusal.code, refusal.why)
     if len(answer.encode()) > ANSWER_BYTES_MAX:
         raise ActFailed(FaultCode.INVALID, "the result exceeds 1 MiB; use a smaller limit")
     return answer
 
 
 def covers(agent: AgentSpec) -> Sequence[str]:
-    """Describe the journal that the agent may read and write, for display."""
-    return (f"the journal {agent.name!r}",)
+    """Describe the journals that the agent may use, for display."""
+    own = [f"the journal {agent.name!r}"] if agent.owns_journal(agent.name) else []
+    writable = agent.journals_writable
+    named = (f"{name} (writable)" if name in writable else name for name in agent.journals_allowed)
+    return (*own, *named)
 
 
 DECLARATION: Final = Declaration(

@@ -119,13 +119,16 @@ class LabelPort(Protocol):
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
         """Return the data flow label of the earlier messages in the task's conversation."""
 
-    def of_entries(self, agent: str) -> Label:
-        """Return the data flow label that an agent's journal has because of who else writes to it.
+    def of_entries(self, journal: str) -> Label:
+        """Return the data flow label that a journal has because of who writes to it.
 
         A journal that is shared with other nodes is both untrusted and private. An unshared journal
-        is private if it has entries by anyone but the agent, and also untrusted if any of those
-        entries were not written by this node.
+        is private if it has entries by anyone but this node's agents, and also untrusted if any of
+        those entries were not written by this node.
         """
+
+    def private_writers(self, journal: str) -> set[str]:
+        """Return the agents with labels that wrote private data from elsewhere to `journal`."""
 
     def has_labels(self, agent: str) -> bool:
         """Return whether `agent` exists on this node and has [agents.labels]."""
@@ -138,6 +141,11 @@ class LabelPort(Protocol):
 
     def name_of(self, did: str) -> str:
         """Return a node's display name. A pool's `@tag` is returned unchanged."""
+
+
+def journal_store(agent: str, journal: str) -> str:
+    """Return the name of `journal` among the stores of `agent`."""
+    return JOURNAL if journal == agent else f"{JOURNAL}:{journal}"
 
 
 def gets_offers(agent: AgentSpec) -> bool:

@@ -43,7 +43,7 @@ _SOURCE: Final = re.compile(
 )
 _SCOPE: Final = re.compile(
     r"send [^/\s]+/[^/\s*]+(?: if documents)?|send self/[^/\s*]+ exactly sha256:[0-9a-f]{64}"
-    r"|charge .+ by \S+|append"
+    r"|charge .+ by \S+|append(?: [A-Za-z0-9_.-]+)?"
 )
 
 
@@ -178,7 +178,7 @@ def _expected_scope(line: str) -> str:
             return malformed.why
         return ""
     forms = "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], send NODE/AGENT"
-    return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append"
+    return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append [JOURNAL]"
 
 
 def _expected_origin(text: str) -> str:

@@ -82,6 +82,11 @@ class Use:
     is_any: bool = False
     is_payment: bool = False
 
+    @property
+    def names_journal(self) -> bool:
+        """Whether the call uses a named journal, which the bare capability does not allow."""
+        return self.capability is Capability.JOURNAL and bool(self.target)
+
     def __str__(self) -> str:
         """Return a narrow `--cap` value that would allow this call."""
         # Use only the origin of a URL: its path may contain anything.
@@ -141,6 +146,8 @@ def capability_syntax_error(cap: CapRight) -> str | None:
 def _allows(cap: CapRight, use: Use) -> bool:
     if cap.capability != use.capability.value:
         return False
+    if use.names_journal:
+        return cap.covers_target(use.target)
     scope = cap.scope
     if scope is None or use.is_any:
         return True
@@ -161,7 +168,7 @@ def _rule(scope: str) -> EndpointRule | None:
 
 def _may_not(permissions: Permissions, use: Use) -> str:
     name = use.capability.value
-    if any(cap.capability == name for cap in permissions.caps):
+    if use.names_journal or any(cap.capability == name for cap in permissions.caps):
         return f"may not use {name} for {str(use).partition(':')[2] or 'this'} here"
     return f"may not use {name} here"
 
@@ -172,7 +179,7 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
     if use is None:
         return f"; {permissions.hint}"
     has_some = any(cap.capability == use.capability.value for cap in permissions.caps)
-    cap = str(use) if has_some else use.capability.value
+    cap = str(use) if has_some or use.names_journal else use.capability.value
     return f"; {permissions.hint} --cap {_quoted(cap)}"
 
 
@@ -184,11 +191,15 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
     the refused call. Return "" if there is nothing to add to the hint.
     """
     held = {cap.capability for cap in permissions.caps}
-    others = sorted(agent.capabilities - held - {use.capability})
+    others: list[str] = sorted(agent.capabilities - held - {use.capability})
+    for name in agent.journals_allowed:
+        wanted = Use(Capability.JOURNAL, name)
+        if wanted != use and not any(_allows(cap, wanted) for cap in permissions.caps):
+            others.append(str(wanted))
     text = "".join(f" --cap {capability}" for capability in others)
     if agent.spend is not None and permissions.spend_per_day is None:
         text += " --spend AMOUNT/day"
-    is_wider = use.capability not in held and str(use) != use.capability
+    is_wider = not (use.capability in held or use.names_journal or str(use) == use.capability)
     return f"{text} (for this call alone: --cap {_quoted(str(use))})" if text or is_wider else ""
 
 

@@ -56,7 +56,8 @@ def allow_command(missing: MissingRight | None) -> str:
     if missing.section == BUDGET:
         return f"akshi-node agents allow {agent} --budget AMOUNT"
     target = missing.target if _PLAIN_TARGET.fullmatch(missing.target) else ""
-    return f"akshi-node agents allow {agent} {shlex.quote(_right(missing.capability, target))}"
+    command = f"akshi-node agents allow {agent} {shlex.quote(_right(missing.capability, target))}"
+    return f"{command} --write" if missing.key == "writable" else command
 
 
 def _right(capability: str, target: str) -> str:
@@ -67,7 +68,7 @@ def _right(capability: str, target: str) -> str:
     word = target.rpartition(" ")[2]
     if capability == Capability.HTTP_FETCH and target:
         return f"{capability}:{endpoint_rule(target)}"
-    if capability == Capability.A2A and word:
+    if capability in (Capability.A2A, Capability.JOURNAL) and word:
         return f"{capability}:{word}"
     if capability == Capability.FILESYSTEM and word.startswith("/"):
         # The agent knows only the last part of the directory's path.

@@ -7,7 +7,7 @@ from urllib.parse import unquote_to_bytes
 
 NATIVE_HOST: Final = "akshi.internal"  # only reserved inside a native agent's jail
 RESERVED_HOSTS: Final = frozenset(
-    f"{name}.{NATIVE_HOST}" for name in ("assistant", "blobs", "cancel", "reader")
+    f"{name}.{NATIVE_HOST}" for name in ("assistant", "blobs", "cancel", "journal", "reader")
 )
 _AUTHORITY_CHARS_MAX: Final = 1_024  # four times a host name; normalizing takes quadratic time
 _BLANK: Final = re.compile(r"[\x00-\x20]")

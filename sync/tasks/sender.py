@@ -537,14 +537,19 @@ class TaskSender:
     def _scope(self, order: NewTask) -> Scope | None:
         """Return the permission limits to send with a task, or None if it has none.
 
-        Capabilities that refer to a pool are omitted if the peer is too old to parse them.
+        Capabilities that refer to a pool are omitted if the peer is too old to parse them. Named
+        journals are omitted unless it is known to parse them, which a pool never is.
         """
-        scope = order.scope
-        if scope is None or not any(cap.names_pool for cap in scope.caps):
-            return scope
-        if not self._support.lacks(order.peer, Feature.POOLS):
-            return scope
-        return Scope(frozenset(cap for cap in scope.caps if not cap.names_pool), scope.spend)
+        if order.scope is None:
+            return None
+        caps = order.scope.caps
+        pools = {cap for cap in caps if cap.names_pool}
+        if pools and self._support.lacks(order.peer, Feature.POOLS):
+            caps -= pools
+        journals = {cap for cap in caps if cap.names_journal}
+        if journals and not self._support.supports(order.peer, Feature.NAMED_JOURNALS):
+            caps -= journals
+        return Scope(caps, order.scope.spend)
 
     def _expiry(self, order: NewTask, now: Moment) -> int:
         from_ms = self._clock.ms(now)

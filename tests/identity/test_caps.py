@@ -68,7 +68,7 @@ def test_daily_amount_parse_round_trips_or_raises_malformed(text: str) -> None:
         "",
         ":",
         "shell",
-        "journal:notes",
+        "database:notes",
         "database:x",
         "spend:2EUR",
         "filesystem:",

@@ -154,14 +154,12 @@ class FakeNode:
 
     # JournalPort
 
-    def stage(
-        self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
-    ) -> str:
+    def stage(self, *, number: int, text: str, **_: object) -> str:
         self._act()
         self.state.staged.append(text)
         return json.dumps({"id": number})
 
-    async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
+    async def read(self, *, limit: int, **_: object) -> str:
         return json.dumps({"entries": self.state.staged[:limit]})
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:

@@ -997,6 +997,7 @@ async def allow(
 
     Examples of `rights` are ``journal``, ``http_fetch:HOST`` and ``filesystem:/DIRECTORY``. With
     `write`, the owner's tasks may also write notes in those directories, and labels are turned on.
+    For ``journal:NAME``, `write` lets the agent append, and leaves labels as they are.
     """
     from akshi_mesh.features.agents.changes.rights import allow
 
@@ -1018,7 +1019,7 @@ async def deny(
     The change also applies to running tasks.
 
     A relative directory is resolved against both `cwd` and the directory of runtime.toml. With
-    `write`, the directories in `rights` only become read-only.
+    `write`, the directories or journals in `rights` only become read-only.
     """
     from akshi_mesh.features.agents.changes.rights import deny, deny_writing
 

@@ -30,7 +30,8 @@ COMPILED: Final = ".wasm"
 # Placeholders that hints use for an unknown target, and an example of a real value for each.
 _PLACEHOLDER: Final = re.compile(r"(?:HOST|TARGET|DIR|DIRECTORY|NODE/AGENT|PATH)(?=/|$)")
 _EXAMPLES: Final = {"http_fetch": "example.org", "filesystem": "~/notes", "a2a": "self/reader"}
-Allowed = Mapping[Capability, tuple[str, ...]]  # capabilities and their allowlist entries
+# Capabilities and their allowlist entries. Among named journals, "" is the agent's own.
+Allowed = Mapping[Capability, tuple[str, ...]]
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 
@@ -55,17 +56,38 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
         BadRequest: a capability is unknown, or was given a target but does not accept any.
     """
     found: dict[Capability, tuple[str, ...]] = {}
+    journals = []
     for text in texts:
         name, _, target = text.partition(":")
         if name not in list(Capability):
             raise BadRequest(f"capability {name[:40]!r}: expected one of {', '.join(Capability)}")
         capability = Capability(name)
-        if target and DECLARATIONS[capability].section is None:
+        if capability is Capability.JOURNAL:
+            journals.append(target)
+        elif target and DECLARATIONS[capability].section is None:
             raise BadRequest(
                 f"the capability {name} has no allowlist: specify {name} without a target"
             )
         found[capability] = (*found.get(capability, ()), *([target] if target else []))
+    if any(journals):
+        found[Capability.JOURNAL] = tuple(dict.fromkeys(journals))
     return found
+
+
+def split_journals(allowed: Allowed) -> tuple[Allowed, tuple[str, ...]]:
+    """Separate the named journals, which do not turn the `journal` capability on, from the rest."""
+    rest = dict(allowed)
+    if (journals := rest.get(Capability.JOURNAL, ())) and "" not in journals:
+        del rest[Capability.JOURNAL]
+    elif journals:
+        rest[Capability.JOURNAL] = ()
+    return rest, tuple(filter(None, journals))
+
+
+def summary_of(allowed: Allowed) -> str:
+    """List the capabilities and named journals in `allowed`, for a message."""
+    rest, journals = split_journals(allowed)
+    return ", ".join([*rest, *(f"journal:{name}" for name in journals)]) or "no capability"
 
 
 def from_here(session: NodeAccess, texts: Iterable[str]) -> list[str]:
@@ -109,11 +131,13 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
     if why := why_reserved(name):
         raise BadRequest(f"{why}; choose another --name")
     is_compiled = source.endswith(COMPILED)
+    allowed, journals = split_journals(allowed)
     return AgentSpec(
         name,
         source if is_compiled else "",
         source="" if is_compiled else source,
         capabilities=frozenset(allowed),
+        journals_allowed=journals,
         peers_allowed=allowed.get(Capability.A2A, ()),
         filesystem_allowed=allowed.get(Capability.FILESYSTEM, ()),
         endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
@@ -157,6 +181,9 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
     section = {"name": name, "wasm_path" if is_compiled else "source": source, **native}
     if is_compiled:  # use the default for `source`, which many compiled components also need
         section["limits"] = {"memory_mb": PYTHON_MEMORY_MB}
+    allowed, journals = split_journals(allowed)
+    if journals:
+        section["journals"] = {"allowed": list(journals)}
     if allowed:
         section["capabilities"] = {granted.value: True for granted in allowed}
     for capability, targets in allowed.items():
@@ -177,7 +204,7 @@ def with_agent(
     written = source.relative_to(folder) if source.is_relative_to(folder) else source
     edit.append(("agents",), entry(name, str(written), allowed, **native))
     made = next((spec for spec in edit.check().agents if spec.name == name), None)
-    if made is None or made.path != str(source) or made.capabilities != frozenset(allowed):
+    if made is None or made.path != str(source) or made.used_capabilities != frozenset(allowed):
         raise UsageError(f"could not add {source} to {edit.path}; add it by hand")
     return made
 
@@ -199,8 +226,15 @@ def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -
     An agent can access the journal that shares its name. That name may come from a file name, so an
     attacker could choose it to reach an existing journal.
     """
-    if Capability.JOURNAL not in allowed:
+    if Capability.JOURNAL not in split_journals(allowed)[0]:
         return
+    specs = session.last_config().agents
+    users = [spec.name for spec in specs if name in spec.journals_allowed]
+    if users and all(spec.name != name for spec in specs):
+        raise UsageError(
+            f"cannot use this agent name: {users[0]} uses journal {name}, which the agent would "
+            f"read and write; choose another --name, or ask for it with --cap journal:{name}"
+        )
     for found in session.call(journal_operations.writers, name):
         if found["writer"] != f"self/{name}":
             why = (

@@ -93,7 +93,7 @@ def allowance(spec: AgentSpec, capability: Capability) -> CapabilityAllowance | 
 
     Return None if the agent was not granted that capability.
     """
-    if capability not in spec.capabilities:
+    if capability not in spec.used_capabilities:
         return None
     rate = spec.rates.get(capability)
     return CapabilityAllowance(
@@ -310,7 +310,9 @@ class StoppedAgents:
         assert self.conversations is not None
         found = self.files.purge(name)
         self.local.records.purge(name)
-        LabelStore(self.components.database).purge(name)
+        label_store = LabelStore(self.components.database)
+        label_store.keep_for_others(name, self.local.last_config().agents)
+        label_store.purge(name)
         await erase_history(self.components.database, self.conversations, name)
         return found
 
@@ -381,14 +383,14 @@ class AgentService(StoppedAgents):
         spec = self._spec(name)
         granted = {
             str(capability): allowed
-            for capability in sorted(spec.capabilities)
+            for capability in sorted(spec.used_capabilities)
             if (allowed := allowance(spec, capability)) is not None
         }
         return AgentCaps(
             name,
             self.did_of(name),
             capabilities={key: list(allowed.covers) for key, allowed in granted.items()},
-            denied=sorted(str(c) for c in Capability if c not in spec.capabilities),
+            denied=sorted(str(c) for c in Capability if c not in spec.used_capabilities),
             approval={key: allowed.approval for key, allowed in granted.items()},
             rates={key: allowed.rate for key, allowed in granted.items() if allowed.rate},
             budget=budget(spec),
@@ -571,7 +573,8 @@ class AgentService(StoppedAgents):
             "why": agent.why,
             "hint": agent.hint,
             "wasm_cid": agent.cid,
-            "capabilities": sorted(spec.capabilities),
+            "capabilities": sorted([*spec.capabilities, *spec.journal_caps]),
+            "writable_journals": list(spec.journals_writable),
             "schedule": str(self.schedules().get(agent.name, "")),
             "restarts": agent.restarts,
             "tasks_waiting": max(agent.waiting, unfinished - agent.running),

@@ -330,7 +330,9 @@ def _of_scope(scope: str) -> ChoiceDescription:
     titles = {
         "send": f"For tasks to {place}",
         "charge": f"For payments to {place}",
-        "append": "For entries in its shared journal",
+        "append": f"For entries in journal {place}"
+        if place
+        else "For entries in its shared journal",
         "GET": f"For pages on {place}",
     }
     does = (

@@ -288,6 +288,11 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "journal.append": CallWording(("tag", "text"), "write into its journal", _append_to_journal),
     "journal.read": CallWording(("cursor", "limit"), "read its journal"),
     "journal.search": CallWording(("words", "limit"), "search its journal"),
+    "journal.append-to": CallWording(
+        ("journal", "tag", "text"), "write into a journal", wants="write into {journal}"
+    ),
+    "journal.read-from": CallWording(("journal",), "read a journal"),
+    "journal.find-in": CallWording(("journal",), "search a journal"),
     "database.query": CallWording(("statement", "values"), "read its database"),
     "database.execute": CallWording(("statement", "values"), "change its database"),
     "filesystem.read-file": CallWording(("file",), "read a file", wants="read {file}"),

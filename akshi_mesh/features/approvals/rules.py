@@ -20,7 +20,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.choices import Lines, PendingToolCall, describe_rules
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
 from akshi_mesh.process.config_change import changing
-from sandbox.capabilities import FUNCTIONS, web_question
+from sandbox.capabilities import FUNCTIONS, named_journals, web_question
 from sandbox.capabilities.a2a import SendTask
 from sandbox.capabilities.base import Parameter
 from sandbox.capabilities.mcp import UseTool
@@ -151,6 +151,9 @@ def scope_of(info: ApprovalInfo) -> str:
         raise Denied("'always' does not apply to schedules; answer this request once")
     try:
         name, *written, place = json.loads(info["request"])
+        for function in named_journals.FUNCTIONS.values():
+            if function.name == name:
+                return function.scope_of_shown(written, place["at"])
         function = FUNCTIONS[name]
         arguments = [
             json.loads(argument) if kind is Parameter.JSON else argument

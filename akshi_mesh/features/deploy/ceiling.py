@@ -32,8 +32,8 @@ class DeployCeiling(Record):
             members of the fleet `key` that have `tag`. With only `tag`, it is the peers to which
             this node's owner gave that tag.
         agents: allowed agent names, with `*` as a wildcard.
-        caps: capabilities in `agents allow` syntax. `filesystem` and `mcp` grant nothing new: they
-            only let an agent keep the directories and servers that the owner gave it.
+        caps: capabilities in `agents allow` syntax. `filesystem`, `mcp` and `journal:NAME` grant
+            nothing new: they only let an agent keep what the owner gave it.
         daily: the combined daily budget of all agents deployed under this permission.
         limits: resource limits, such as ``wall_clock_s=300``.
         may_read_errors: whether the deploying node may read the errors of those agents.
@@ -60,6 +60,8 @@ class DeployCeiling(Record):
         """Return whether a deployed agent may have `right`, a `CAPABILITY[:TARGET]` string."""
         name, _, target = right.partition(":")
         ours = [cap.partition(":")[2] for cap in self.caps if cap.partition(":")[0] == name]
+        if name == Capability.JOURNAL:
+            return target in ours
         if not target:
             return bool(ours)
         covers = _covers_endpoint if name == Capability.HTTP_FETCH else _covers_agents
@@ -117,6 +119,8 @@ def checked_caps(texts: Iterable[str]) -> Iterator[str]:
             yield f"{name}:{AgentPattern.parse(target)}"
         elif name == Capability.HTTP_FETCH and colon:
             yield f"{name}:{EndpointRule.parse(target)}"
+        elif name == Capability.JOURNAL and NAME_PATTERN.fullmatch(target):
+            yield text
         elif colon:
             raise BadRequest(
                 f"--cap {name} takes no target here; grant directories with `agents allow`"

@@ -292,7 +292,10 @@ class OrderInstaller:
                 for secret in known
                 if secret.agent in (None, agent)
             ],
-            journals=[journal.name for journal in node.config.journals],
+            journals=[
+                *(journal.name for journal in node.config.journals),
+                *(name for spec in node.config.agents for name in spec.journals_allowed),
+            ],
             callers=await self._callers(agent),
             is_held=any(
                 (info["name"], info["why"]) == (agent, agents.HELD)

@@ -1,6 +1,6 @@
 """The service for journals: it shares and writes them, and runs readers and searches."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
@@ -90,7 +90,7 @@ class JournalService:
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
     gaps: "JournalGaps | None" = None  # None if the node is stopped
     followers: "JournalFollowers | None" = None  # None if the node is stopped
-    agents: Collection[str] = ()  # a running node's agents; each has a journal of the same name
+    has_agent: Callable[[str], bool] = lambda _journal: False  # whether an agent here may write it
     turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
     encoder: Encoder | None = None
     _last_search: tuple[object, SearchResult] = field(
@@ -366,7 +366,7 @@ class JournalService:
 
     def why_private(self, journal: str) -> str:
         """Return why sharing `journal` could expose private data, or "" if it would not."""
-        if journal in self.agents:
+        if self.has_agent(journal):
             return "belongs to an agent here"
         has_entries = JournalView(self.database).counts(journal)["entries"]
         return "has entries here already" if has_entries else ""
@@ -660,7 +660,9 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         trimmer=trimmer,
         gaps=gaps,
         encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
-        agents=node.agents,
+        has_agent=lambda name: any(
+            name in (spec.name, *spec.journals_writable) for spec in node.agents.values()
+        ),
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
     service.followers = JournalFollowers(

@@ -62,11 +62,11 @@ def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[st
         ),
         Capability.FILESYSTEM: (has_files, has_files, False),
         Capability.A2A: (has_peers, has_peers, has_peers),
-        Capability.JOURNAL: (False, True, False),
+        Capability.JOURNAL: (bool(spec.journals_allowed), True, bool(spec.journals_writable)),
         Capability.DATABASE: (False, True, False),
         Capability.SPEND: (False, False, True),
     }
-    held = {str(name): flows[name] for name in flows if name in spec.capabilities}
+    held = {str(name): flows[name] for name in flows if name in spec.used_capabilities}
     if spec.workspace:
         held["workspace"] = (True, True, False)
     return tuple([name for name, flow in held.items() if flow[column]] for column in range(3))

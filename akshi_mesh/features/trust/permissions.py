@@ -15,6 +15,7 @@ if TYPE_CHECKING:  # commands on a stopped node do not need these modules
     from sandbox.ports import TaskRun
 
 CACHED_MAX = 1_024  # permission sets; the cache is cleared when it is full
+ALL_JOURNALS = Scope.of([CapRight.parse("journal:*")])
 
 
 class WorkPermissions:
@@ -33,13 +34,21 @@ class WorkPermissions:
     another of the owner's devices; then that device's limits also apply.
 
     `client_of` returns the API client that a task runs for, even after its token has expired, or an
-    empty string.
+    empty string. The devices for which `is_unrestricted` is true may use all named journals.
     """
 
-    def __init__(self, me: Did, trust: TrustManager, *, client_of: Callable[[bytes], str]) -> None:
+    def __init__(
+        self,
+        me: Did,
+        trust: TrustManager,
+        *,
+        client_of: Callable[[bytes], str],
+        is_unrestricted: Callable[[bytes], bool] = lambda _key: False,
+    ) -> None:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
+        self._is_unrestricted = is_unrestricted
         # Caches the permissions for each (DID, agent), with the inputs they were built from.
         self._cache: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
@@ -104,10 +113,15 @@ class WorkPermissions:
         first = self._first_agent(chain, agent)
         for node in dict.fromkeys((proven, *map(_node, chain))):
             if node != self._me and (node == proven or self._is_on_file(node)):
-                found = self._trust.scope(_key(node), first if node == proven else None)
+                found = self._scope(_key(node), first if node == proven else None)
                 party = (found or NOTHING).resolve_self(self._me)
                 narrowest = party if narrowest is None else narrowest.intersection(party)
         return narrowest
+
+    def _scope(self, key: bytes, agent: str | None) -> Scope | None:
+        # `journal:*` is not in a device's trust entry, which older releases could then not read.
+        scope = self._trust.scope(key, agent)
+        return _with_all_journals(scope) if scope and self._is_unrestricted(key) else scope
 
     def _first_agent(self, chain: tuple[str, ...], agent: str) -> str:
         """Return the local agent through which a delegation chain entered this node."""
@@ -120,7 +134,7 @@ class WorkPermissions:
 
     def _of(self, did: str, agent: str | None = None) -> Permissions:
         key = _key(did)
-        scope = self._trust.scope(key, agent)
+        scope = self._scope(key, agent)
         if scope is None and not self._trust.is_trusted(key):
             hint = f"akshi-node trust add {did}"
             return Permissions(did, hint=hint, gone="is not trusted here any more")
@@ -194,6 +208,11 @@ class WorkPermissions:
 @lru_cache(maxsize=1_024)  # parsing a DID takes 7 µs, and the same few recur
 def _key(did: str) -> bytes:
     return Did.parse(did).public_key
+
+
+@lru_cache(maxsize=CACHED_MAX)  # `WorkPermissions` compares scopes by identity
+def _with_all_journals(scope: Scope) -> Scope:
+    return scope.join(ALL_JOURNALS)
 
 
 def _node(hop: str) -> str:

@@ -140,6 +140,15 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
     name, _, target = rule.partition(":")
     covers = has.capabilities.get(name) if has else None
     fields = [("capability", name)]
+    if name == "journal":
+        writes = command.endswith(" --write")
+        sufficient = {f"{target} (writable)" if target else f"the journal {agent!r}"}
+        is_held = any(
+            item in sufficient or (item == target and not writes) for item in covers or ()
+        )
+        fields += [("target", target), *([("write", "on")] if writes else [])]
+        does = f"{'write to' if writes else 'use'} {capability(rule)}"
+        return Offer(command, agent, does, action, fields, is_held=is_held)
     if is_open := f":{target}" == PLACEHOLDERS.get(name):
         is_held = covers is not None
     elif is_open := name == "filesystem":

@@ -76,7 +76,7 @@ class NativeRuntime:
             a2a_port=agent.a2a_port,
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,
-            capabilities=agent.capabilities,
+            capabilities=agent.used_capabilities,
             environment=agent.environment,
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,

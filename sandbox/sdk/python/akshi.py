@@ -78,6 +78,7 @@ __all__ = [
     "Fault",
     "File",
     "GiveUp",
+    "Journal",
     "Json",
     "Message",
     "Note",
@@ -123,6 +124,7 @@ _SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more mem
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
+_JOURNALS = "http://journal.akshi.internal"
 _READER = "http://reader.akshi.internal"
 # The `_letters` of this task's model replies that name a host under akshi.internal.
 _suspect_replies: set[bytes] = set()
@@ -469,8 +471,39 @@ def _joined(pieces: Iterable[str]) -> str:
     return text
 
 
+class Journal:
+    """A journal that `journal.open` returned."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def append(self, tag: str, text: str) -> str:
+        """Append an entry, and return its ID. It is only committed if the task succeeds."""
+        return str(self._ask("append", tag=tag, text=text)["id"])
+
+    def read(self, after: str = "", limit: int = 100) -> tuple[list[Entry], str | None]:
+        """Return a page of entries, and the `after` cursor for the next page (None at the end)."""
+        answer = self._ask("read", after=after, limit=limit)
+        return [Entry.read(entry) for entry in answer["entries"]], answer["next"]
+
+    def find(self, query: str, *, mode: str = "hybrid", limit: int = 10) -> list[Entry]:
+        """Search the journal. `mode` is "keyword", "vector" (semantic) or "hybrid" (both)."""
+        answer = self._ask("find", query=query, mode=mode, limit=limit)
+        return [Entry.read(entry) for entry in answer["entries"]]
+
+    def _ask(self, path: str, **fields: object) -> Any:
+        body = json.dumps({"journal": self.name, **fields})
+        request = {"url": f"{_JOURNALS}/{path}", "method": "POST", "body": body}
+        return json.loads(json.loads(_call(_http_fetch.fetch, json.dumps(request)))["body"])
+
+
 class journal:
     """The agent's append-only journal. This needs the `journal` capability."""
+
+    @staticmethod
+    def open(name: str) -> Journal:
+        """Return the journal `name`. Using it needs `journal:NAME` instead of `journal`."""
+        return Journal(name)
 
     @staticmethod
     def append(tag: str, text: str) -> str:

@@ -8,7 +8,7 @@ from akshi_mesh.api.shapes import Done
 from akshi_mesh.config.labels import folders_of, why_no_effect
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels
-from akshi_mesh.features.agents.labels.store import LabelStore
+from akshi_mesh.features.agents.labels.store import LabelStore, other_users
 from akshi_mesh.features.agents.operations import (
     AgentLabels,
     LabelledStore,
@@ -19,9 +19,9 @@ from akshi_mesh.features.agents.operations import (
 from akshi_mesh.process.config_change import changing
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent
-from sandbox.capabilities.labels import DATABASE, JOURNAL
+from sandbox.capabilities.labels import DATABASE, JOURNAL, journal_store
 from sandbox.errors import MalformedInput
-from sandbox.rules.labels import Label, LabelRules
+from sandbox.rules.labels import CLEAN, Label, LabelRules
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import StoppedAgents
@@ -108,10 +108,14 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     for name in (JOURNAL, DATABASE) if is_on else ():
         if name not in labels and store.has_data(spec.name, name, agents.local.home):
             labels[name] = Label.unknown(f"{name} from before its labels")
+    for journal in (spec.name, *spec.journals_allowed) if is_on else ():
+        name = journal_store(spec.name, journal)
+        for written in store.of_writers(journal).values():
+            labels[name] = labels.get(name, CLEAN) | written
     stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
     closed = (f"mcp:{server.name}" for server in spec.mcp_servers if server.name not in worlds)
     lists = (rules.trusted, rules.public, rules.allow)
-    sources = (*folders_of(spec), *closed)
+    sources = (*folders_of(spec), *closed, *spec.journal_caps)
     return AgentLabels(spec.name, is_on, *lists, worlds, stores, sources, rules.ask_less)
 
 
@@ -124,13 +128,23 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
         raise BadRequest(f"labels are not enabled for {spec.name}", hint=hint)
     database = agents.components.database
-    stores = shown(agents, spec).stores
+    specs = agents.local.last_config().agents
+    journals = {spec.name, *spec.journals_allowed}
+    in_use = {journal for journal in journals if other_users(journal, spec.name, specs)}
+    kept = {journal_store(spec.name, journal) for journal in in_use}
+    stores = [store for store in shown(agents, spec).stores if store.name not in kept]
     detail = "; ".join(f"{store.name}: {store.label.in_words()}" for store in stores)
     with database.transaction(fsync=True):
         note = agents.components.audit.note
         note(AuditEvent.AGENT, subject=spec.name, code="cleared", detail=detail, agent=spec.name)
-        LabelStore(database).clear(spec.name)
-    return {"note": f"cleared the labels on the stores of {spec.name}"}
+        labels = LabelStore(database)
+        labels.clear(spec.name, kept=kept)
+        for journal in journals - in_use:
+            labels.clear(f"{JOURNAL}:{journal}", ())
+    exceptions = "".join(
+        f"; journal {name} keeps its label, because other agents use it" for name in sorted(in_use)
+    )
+    return {"note": f"cleared the labels on the stores of {spec.name}{exceptions}"}
 
 
 def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:

@@ -138,6 +138,7 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
         purged.append(f"secret {secret}")
     writers = {found["writer"] for found in node.call(journal_operations.writers, name)}
     is_named = any(journal.get("name") == name for journal in edit.get(("journals",), []))
+    is_named |= any(name in spec.journals_allowed for spec in edit.check().agents)
     if writers - {f"self/{name}"} or (writers and is_named):
         return purged, f"journal {name} was kept because others also use it"
     if writers and not node.is_running:

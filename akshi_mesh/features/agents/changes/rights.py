@@ -22,6 +22,7 @@ from akshi_mesh.features.agents.rights import (
     read_allowed,
     read_budget,
     refuse_journal_of_others,
+    split_journals,
 )
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home
@@ -51,7 +52,9 @@ def allow(
         add_rights(node, edit, name, texts)
         peers.pin(edit, name, descriptions, documents)
         _allow_documents(edit, name, documents)
-        if write:
+        if write and (journals := _journals_to_write(texts)):
+            _add_journals(edit, name, "writable", journals)
+        elif write:
             make_writable(node, edit, name, _folders_in(checked_rights(node, texts)))
         daily = None if budget is None else set_budget(edit, name, budget)
     node.reload()
@@ -70,6 +73,8 @@ def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[st
     agent = edit.agent(name)
     allowed = read_allowed(checked_rights(node, texts))
     refuse_journal_of_others(node, name, allowed)
+    allowed, journals = split_journals(allowed)
+    _add_journals(edit, name, "allowed", journals)
     for capability, targets in allowed.items():
         edit.set((*agent, "capabilities", capability.value), True)
         key_path = (*agent, str(DECLARATIONS[capability].section), "allowed")
@@ -78,10 +83,42 @@ def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[st
                 edit.append(key_path, target)
 
 
+def _add_journals(edit: ConfigEdit, name: str, key: str, journals: Sequence[str]) -> None:
+    key_path = (*edit.agent(name), "journals", key)
+    for journal in journals:
+        if journal not in edit.get(key_path, []):
+            edit.append(key_path, journal)
+
+
+def _drop_journals(edit: ConfigEdit, name: str, key: str, journals: Sequence[str]) -> None:
+    """Remove `journals` from the list `key` in [agents.journals], and from `writable`."""
+    for list_name in {key, "writable"}:
+        key_path = (*edit.agent(name), "journals", list_name)
+        for number, journal in reversed(list(enumerate(edit.get(key_path, [])))):
+            if journal in journals:
+                edit.remove((*key_path, number))
+
+
+def _deny_journals(edit: ConfigEdit, name: str, key: str, journals: Sequence[str]) -> None:
+    """Like `_drop_journals`, but raise UsageError unless that revokes each of them."""
+    if name in journals and edit.check().agent(name).owns_journal(name):
+        raise UsageError(f"{name} has this journal as its own; deny journal, without a name")
+    if unknown := {*journals}.difference(edit.get((*edit.agent(name), "journals", key), [])):
+        raise UsageError(f"journal {min(unknown)} is not {key} for {name}")
+    _drop_journals(edit, name, key, journals)
+
+
+def _journals_to_write(texts: Sequence[str]) -> Sequence[str]:
+    rest, journals = split_journals(read_allowed(texts))
+    if journals and Capability.FILESYSTEM in rest:
+        raise UsageError("--write cannot mix folders and journals; use one command for each")
+    return journals
+
+
 def _folders_in(texts: Sequence[str]) -> Sequence[str]:
     folders = read_allowed(texts).get(Capability.FILESYSTEM)
     if not folders:
-        raise UsageError("--write needs a folder: specify filesystem:DIR")
+        raise UsageError("--write needs a folder: specify filesystem:DIR, or else journal:NAME")
     return folders
 
 
@@ -113,15 +150,20 @@ def _keep_writable(edit: ConfigEdit, agent: KeyPath, kept: Collection[str]) -> N
 def deny_writing(
     node: EditedNode, name: str, texts: Sequence[str], *, budget: bool, cwd: str
 ) -> RightsTaken:
-    """Make the folders in `texts` read-only for the agent `name`. Raises UsageError."""
-    if budget or read_allowed(texts).keys() - {Capability.FILESYSTEM}:
-        raise UsageError("--write applies only to filesystem:DIR; deny the rest separately")
+    """Make the folders or journals in `texts` read-only for the agent `name`. Raises UsageError."""
+    if budget or split_journals(read_allowed(texts))[0].keys() - {Capability.FILESYSTEM}:
+        raise UsageError(
+            "--write applies only to filesystem:DIR and journal:NAME; deny the rest separately"
+        )
     with changing(node.path()) as edit:
-        writable = set(edit.check().agent(name).filesystem_writable)
-        folders = set(map(DiskFiles(Path(cwd or edit.path.parent)).place, _folders_in(texts)))
-        if unknown := folders - writable:
-            raise UsageError(f"{min(unknown)} is not writable for {name}")
-        _keep_writable(edit, edit.agent(name), writable - folders)
+        if journals := _journals_to_write(texts):
+            _deny_journals(edit, name, "writable", journals)
+        else:
+            writable = set(edit.check().agent(name).filesystem_writable)
+            folders = set(map(DiskFiles(Path(cwd or edit.path.parent)).place, _folders_in(texts)))
+            if unknown := folders - writable:
+                raise UsageError(f"{min(unknown)} is not writable for {name}")
+            _keep_writable(edit, edit.agent(name), writable - folders)
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
 
@@ -168,7 +210,9 @@ def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
     target, or if its last target is removed.
     """
     agent = edit.agent(name)
-    for capability, targets in read_allowed(texts).items():
+    allowed, journals = split_journals(read_allowed(texts))
+    _drop_journals(edit, name, "allowed", journals)
+    for capability, targets in allowed.items():
         section = (*agent, str(DECLARATIONS[capability].section))
         for number, line in reversed(list(enumerate(edit.get((*section, "allowed"), [])))):
             is_rule = capability is Capability.HTTP_FETCH
@@ -196,7 +240,9 @@ def deny(
     with changing(node.path()) as edit:
         agent = edit.agent(name)
         base = Path(cwd or edit.path.parent)
-        for capability, targets in read_allowed(texts).items():
+        allowed, journals = split_journals(read_allowed(texts))
+        _deny_journals(edit, name, "allowed", journals)
+        for capability, targets in allowed.items():
             key_path = (*agent, str(DECLARATIONS[capability].section), "allowed")
             is_whole = capability in texts
             for target in () if is_whole else targets:

@@ -41,6 +41,7 @@ from akshi_mesh.features.agents.rights import (
     from_here,
     read_allowed,
     refuse_program_folder,
+    summary_of,
     with_agent,
 )
 from akshi_mesh.presentation.escape import escape_text
@@ -300,7 +301,7 @@ def write_allowed(
             defaults=choices.defaults,
         )
     edit = ConfigEdit(config_path(session))
-    output.note(f"{name} is in {edit.path}, and may use {', '.join(allowed) or 'no capability'}")
+    output.note(f"{name} is in {edit.path}, and may use {summary_of(allowed)}")
     note_blocked_endpoints(name, rights)
     note_warnings(warnings_for(session.home, edit.check().agents, name, rights, {}))
     if Capability.INFERENCE in allowed:

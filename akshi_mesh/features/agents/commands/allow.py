@@ -28,14 +28,16 @@ def allow_more(
     placed = from_here(session, texts)
     given = session.call(operations.allow, name, placed, budget=budget, write=write)
     rights = [f"use {text}" for text in texts]
-    rights += ["write notes there"] if write else []
+    folders = read_allowed(placed).get(Capability.FILESYSTEM, ())
+    if write:
+        rights.append("write notes there" if folders else "append entries there")
     rights += [f"spend {given.daily} a day"] if given.daily else []
     session.answer(replace(given, allow=tuple(texts)), text=f"{name} may {', '.join(rights)}")
-    for folder in read_allowed(placed).get(Capability.FILESYSTEM, ()):
+    for folder in folders:
         if not os.access(Path(folder).expanduser(), os.F_OK):  # it may be mounted later
             output.note(f"{folder} does not exist, so {name} will find nothing there")
     grant_notes.note_grant(session, given)
-    if write:
+    if write and folders:
         grant_notes.note_writable(given)
     if Capability.INFERENCE in texts:
         note_missing_model(session, ConfigEdit(Path(given.file)), name)
@@ -52,6 +54,9 @@ def deny(
     verb = "write to" if write else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
+    if Capability.JOURNAL in texts:
+        for cap in ConfigEdit(Path(taken.file)).check().agent(name).journal_caps:
+            output.note(f"{name} may still use {cap}, which must be denied by name")
 
 
 def asked_budget(session: Session, *, is_dialog: bool) -> str | None:

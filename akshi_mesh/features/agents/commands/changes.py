@@ -504,7 +504,11 @@ def allow_more(
     *,
     budget: BudgetOption = None,
     write: Annotated[
-        bool, Option(help="Let your tasks write notes in each filesystem:DIR. Turns labels on.")
+        bool,
+        Option(
+            help="Let it append to each journal:NAME, or let your tasks write notes in each "
+            "filesystem:DIR, which turns labels on."
+        ),
     ] = False,
 ) -> None:
     """Grant an agent more capabilities or a budget.
@@ -528,7 +532,9 @@ def deny(
     budget: Annotated[
         bool, Option("--budget", alias="--spend", help="Remove the agent's budget.")
     ] = False,
-    write: Annotated[bool, Option(help="Only make each filesystem:DIR read-only.")] = False,
+    write: Annotated[
+        bool, Option(help="Only make each filesystem:DIR or journal:NAME read-only.")
+    ] = False,
 ) -> None:
     """Revoke an agent's capabilities or budget immediately.
 

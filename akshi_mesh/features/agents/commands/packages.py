@@ -25,7 +25,7 @@ from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, P
 from akshi_mesh.features.agents.packages.format import (
     PACKAGE_BYTES_MAX,
 )
-from akshi_mesh.features.agents.rights import read_allowed
+from akshi_mesh.features.agents.rights import read_allowed, summary_of
 from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
@@ -198,7 +198,7 @@ def add(session: Session, upload: str, choices: Choices, *, file: str) -> Instal
         )
     given = read_allowed(allow)
     path = config_path(session)
-    output.note(f"{done.name} is in {path}, and may use {', '.join(given) or 'no capability'}")
+    output.note(f"{done.name} is in {path}, and may use {summary_of(given)}")
     if Capability.INFERENCE in given:
         note_missing_model(session, ConfigEdit(path), done.name)
     note_missing(done)

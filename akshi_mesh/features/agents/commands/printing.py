@@ -29,6 +29,8 @@ def print_usage(agent: AgentInfo) -> None:
             ("module", agent["wasm_cid"] or "-"),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
             *((("reading", agent["reading"]),) if agent.get("reading") else ()),
+            *(("reads", cap) for cap in agent["capabilities"] if cap.startswith("journal:")),
+            *(("writable", f"journal:{name}") for name in agent.get("writable_journals", ())),
             *(("writable", folder) for folder in agent.get("writable", ())),
             ("tasks", f"{agent['tasks_completed']} completed, {agent['tasks_failed']} failed"),
             (

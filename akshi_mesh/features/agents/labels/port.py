@@ -5,9 +5,11 @@ label. Between two local agents, the subtask's row also provides the source name
 """
 
 import json
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import reduce
+from operator import or_
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
@@ -86,6 +88,24 @@ class LabelAdapter:
 
     @refuse_without_storage()
     def of_store(self, agent: str, store: str) -> Label:
+        kind, _, journal = store.partition(":")
+        if kind != JOURNAL:
+            return self._of_own_store(agent, store)
+        label = self._of_untracked_owner(journal) if journal else self._of_own_store(agent, store)
+        return reduce(or_, self._store.of_writers(journal or agent).values(), label)
+
+    def _of_untracked_owner(self, journal: str) -> Label:
+        """Return the label of what the agent named `journal` wrote there while it had no labels."""
+        is_tracked = self.has_labels(journal) and self._store.of_store(journal, JOURNAL)
+        if is_tracked or self._keys_of([journal]).isdisjoint(self._journals.authors(journal)):
+            return CLEAN
+        return Label.unknown(f"{JOURNAL}:{journal}")
+
+    def _keys_of(self, agents: Iterable[str]) -> set[bytes]:
+        keys = self.node.agent_keys
+        return {keys[agent].public_key for agent in agents if agent in keys}
+
+    def _of_own_store(self, agent: str, store: str) -> Label:
         label = self._store.of_store(agent, store)
         if label is None:
             if store == JOURNAL:  # entries by other authors count as a separate source
@@ -98,14 +118,23 @@ class LabelAdapter:
 
     @refuse_without_storage()
     def mark(self, agent: str, store: str, label: Label) -> None:
-        self._store.mark(agent, store, self.of_store(agent, store) | label)
+        if store.startswith(f"{JOURNAL}:"):  # the row belongs to the journal
+            self._store.mark(store, agent, label)
+        else:
+            self._store.mark(agent, store, self._of_own_store(agent, store) | label)
 
     @refuse_without_storage()
-    def of_entries(self, agent: str) -> Label:
-        source = f"journal:{agent}"
-        if agent in self.shared_journals():
+    def private_writers(self, journal: str) -> set[str]:
+        labels = self._store.of_writers(journal)
+        return {agent for agent in labels if labels[agent].private - {f"{JOURNAL}:{journal}"}}
+
+    @refuse_without_storage()
+    def of_entries(self, journal: str) -> Label:
+        source = f"{JOURNAL}:{journal}"
+        if journal in self.shared_journals():
             return Label.unknown(source)
-        others = self._journals.authors(agent) - {self.node.agent_keys[agent].public_key}
+        agents = self._keys_of([journal, *self._store.of_writers(journal)])
+        others = self._journals.authors(journal) - agents
         return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
 
     def use_config(self, config: Config) -> None:
@@ -114,8 +143,11 @@ class LabelAdapter:
         This affects the labels on their journals and databases, which would become stale because
         writes are no longer tracked.
         """
+        untracked = {spec.name for spec in config.agents if spec.labels is None}
         with suppress(StorageUnavailable):  # retried at the next reload or start
-            self._store.forget({spec.name for spec in config.agents if spec.labels is None})
+            for agent in untracked:
+                self._store.keep_for_others(agent, config.agents)
+            self._store.forget(untracked)
 
     # --- messages ---------------------------------------------------------------------------------
 

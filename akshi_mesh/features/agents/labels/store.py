@@ -3,6 +3,9 @@
     task_labels    a task's label and provenance; deleted with the last reference to the task
     store_labels   the label of an agent's journal, database or MCP server
 
+A journal's label is the union of what each agent wrote to it. The agent with the journal's name has
+the row (NAME, `journal`). Any other writer has (`journal:NAME`, AGENT), which outlives that agent.
+
 A conversation has no row. Its label is the union of the labels of the tasks in its history.
 """
 
@@ -12,6 +15,7 @@ from dataclasses import astuple
 from typing import Final
 
 from akshi_mesh.process.home import Home
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelStep, TaskLabel
 from sandbox.rules.labels import CLEAN, Label
 from sync.journal.view import JournalView
@@ -139,14 +143,28 @@ class LabelStore:
         if (new := (old or CLEAN) | label) != old:
             self._put(agent, store, new)
 
-    def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
+    def of_writers(self, journal: str) -> dict[str, Label]:
+        """Return the label of what each agent wrote to `journal`."""
+        labels = self.of_stores(f"{JOURNAL}:{journal}")
+        if (own := self.of_store(journal, JOURNAL)) is not None:
+            labels[journal] = labels.get(journal, CLEAN) | own
+        return labels
+
+    def keep_for_others(self, agent: str, specs: Iterable[AgentSpec]) -> None:
+        """Make the label of an agent's own journal outlive the agent's, if others use it."""
+        if (label := self.of_store(agent, JOURNAL)) and other_users(agent, agent, specs):
+            self.mark(f"{JOURNAL}:{agent}", agent, label)
+
+    def clear(
+        self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE), *, kept: Iterable[str] = ()
+    ) -> None:
         """Reset an agent's data-flow labels, so that its stored data counts as trusted and public.
 
         This resets the label of each store named in `stores`, such as `journal`, and all other
-        labels that the agent's stores have.
+        labels that the agent's stores have. Those in `kept` stay.
         """
         with self._db.transaction():
-            for store in {*stores, *self.of_stores(agent)}:
+            for store in {*stores, *self.of_stores(agent)}.difference(kept):
                 self._put(agent, store, CLEAN)
 
     def purge(self, agent: str) -> None:
@@ -181,6 +199,11 @@ class LabelStore:
         with self._db.joined(fsync=store != JOURNAL and label != CLEAN):
             row = (agent, store, _written(label))
             self._db.execute("REPLACE INTO store_labels VALUES (?, ?, ?)", row)
+
+
+def other_users(journal: str, agent: str, specs: Iterable[AgentSpec]) -> list[str]:
+    """Return the agents besides `agent` that may read `journal`."""
+    return [spec.name for spec in specs if spec.name != agent and spec.may_read_journal(journal)]
 
 
 def copy_store_labels(database: Database, copy: Database) -> None:

@@ -41,6 +41,7 @@ _LOCAL_SCHEDULE_KEYS: Final = frozenset(
 _NOT_PACKED: Final = {
     "schedules": "its named schedules",
     "filesystem": "its directories",
+    "journals": "its named journals",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
     "defaults": "its release defaults (agents add --defaults)",
     "approval": "its approval rules",

@@ -15,7 +15,7 @@ BUDGET: Final = "--budget"  # represents the budget in a set of permissions
 def spelled(rights: Iterable[str]) -> set[str]:
     """Normalize permission strings to the form that agent packages use.
 
-    `filesystem` permissions are omitted, because a deployment never grants them.
+    `filesystem` permissions and named journals are omitted, because a deployment never grants them.
     """
     found = set()
     for name, _, target in (right.partition(":") for right in rights):
@@ -23,7 +23,7 @@ def spelled(rights: Iterable[str]) -> set[str]:
             found.add(f"{name}:{EndpointRule.parse(target)}")
         elif name == Capability.A2A and target:
             found.add(f"{name}:{AgentPattern.parse(target)}")
-        elif name != Capability.FILESYSTEM:
+        elif name != Capability.FILESYSTEM and not (name == Capability.JOURNAL and target):
             found.add(name)
     return found
 

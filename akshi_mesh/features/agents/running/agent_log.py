@@ -123,4 +123,4 @@ def remedy(missing: MissingRight | None) -> str:
         target = endpoint_rule(target)
     elif missing.section == "filesystem":
         target = unquote(target.removeprefix("/"))
-    return f"[agents.{missing.section}] allowed = [{json.dumps(target)}]"
+    return f"[agents.{missing.section}] {missing.key} = [{json.dumps(target)}]"

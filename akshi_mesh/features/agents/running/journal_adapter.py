@@ -1,4 +1,4 @@
-"""Serve an agent's host calls that append to, read and search its journal.
+"""Serve an agent's host calls that append to, read and search journals.
 
 New entries are *staged*: only their own task sees them until that task succeeds. The JSON results
 are specified in docs/spec/agent-abi.md.
@@ -49,7 +49,7 @@ class EntrySearch(Protocol):
 
 @dataclass(eq=False, repr=False)
 class JournalAdapter:
-    """Lets each agent read and write the journal named after it. Implements `JournalPort`.
+    """Lets agents read and write journals. Implements `JournalPort`.
 
     `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
     """
@@ -62,12 +62,20 @@ class JournalAdapter:
 
     @refuse_without_storage()
     def stage(
-        self, *, agent: str, task_id: bytes, number: int, originator: str, tag: str, text: str
+        self,
+        *,
+        agent: str,
+        journal: str,
+        task_id: bytes,
+        number: int,
+        originator: str,
+        tag: str,
+        text: str,
     ) -> str:
         """Stage an entry, and return its ID as JSON. Raises PortRefused if it is not accepted."""
         try:
             entry_id = self.mesh.journals.stage(
-                agent,
+                journal,
                 self.keys[agent].public_key,
                 task_id=task_id,
                 number=number,
@@ -80,28 +88,38 @@ class JournalAdapter:
             raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
         return json.dumps({"id": entry_id})
 
-    async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
-        """Return a page of the agent's journal entries as JSON, starting after the cursor `after`.
+    async def read(
+        self,
+        *,
+        journal: str,
+        task_id: bytes,
+        after: str,
+        limit: int,
+        bytes_max: int = PAGE_BYTES_MAX,
+    ) -> str:
+        """Return a page of a journal's entries as JSON, starting after the cursor `after`.
 
         The query runs in a thread, because it may have to skip many hidden entries.
         """
         if self.fetch is not None and not after:
-            await self.fetch(agent)
+            await self.fetch(journal)
         now_ms = self.clock().wall_ms
 
         def query(database: Database) -> str:
             view = JournalView(database)
-            return read_page(view, agent, task_id, after=after, limit=limit, now_ms=now_ms)
+            return read_page(
+                view, journal, task_id, after=after, limit=limit, now_ms=now_ms, bytes_max=bytes_max
+            )
 
         return await _await_query(self.journal_search.ask(query))
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
-        return await self.find(agent=agent, search=FindEntries(query, "keyword", limit))
+        return await self.find(journal=agent, search=FindEntries(query, "keyword", limit))
 
-    async def find(self, *, agent: str, search: FindEntries) -> str:
+    async def find(self, *, journal: str, search: FindEntries) -> str:
         if self.fetch is not None:
-            await self.fetch(agent)
-        query = self.journal_search.find(agent, search, now_ms=self.clock().wall_ms)
+            await self.fetch(journal)
+        query = self.journal_search.find(journal, search, now_ms=self.clock().wall_ms)
         found = await _await_query(query)
         entries = [{**_fields_of(hit.seen), "score": round(hit.score, 6)} for hit in found.hits]
         return json.dumps({"entries": entries})
@@ -119,7 +137,14 @@ async def _await_query(query: Awaitable[ResultT]) -> ResultT:
 
 
 def read_page(
-    view: JournalView, agent: str, task_id: bytes, *, after: str, limit: int, now_ms: int
+    view: JournalView,
+    journal: str,
+    task_id: bytes,
+    *,
+    after: str,
+    limit: int,
+    now_ms: int,
+    bytes_max: int = PAGE_BYTES_MAX,
 ) -> str:
     """Return a JSON page of up to `limit` journal entries that follow the cursor `after`.
 
@@ -127,10 +152,10 @@ def read_page(
     written but not yet committed come last.
     """
     entries: list[str] = []
-    left_bytes = PAGE_BYTES_MAX
+    left_bytes = bytes_max
     next_cursor: str | None = None
     batch_size = min(limit, ENTRIES_PER_BATCH)
-    found = _entries(view, agent, task_id, after, batch_size=batch_size, now_ms=now_ms)
+    found = _entries(view, journal, task_id, after, batch_size=batch_size, now_ms=now_ms)
     for entry, cursor in islice(found, limit):
         left_bytes -= len(entry) + len(", ")
         if left_bytes < 0 and entries:
@@ -141,7 +166,7 @@ def read_page(
 
 
 def _entries(
-    view: JournalView, agent: str, task_id: bytes, after: str, *, batch_size: int, now_ms: int
+    view: JournalView, journal: str, task_id: bytes, after: str, *, batch_size: int, now_ms: int
 ) -> Iterator[tuple[str, str | None]]:
     """Yield each journal entry after the cursor `after` as JSON, with the cursor to resume from.
 
@@ -154,15 +179,15 @@ def _entries(
         total = int(match["total"])
     else:
         while True:
-            committed = view.read(agent, after=after, limit=batch_size, now_ms=now_ms)
+            committed = view.read(journal, after=after, limit=batch_size, now_ms=now_ms)
             for entry in committed:
                 after = str(entry.cursor)
                 yield json.dumps(_fields_of(entry)), after
             if len(committed) < batch_size:
                 break
         done = 0
-        total = view.staged_count(agent, task_id)
-    while done < total and (batch := view.staged(agent, task_id, skip=done, limit=batch_size)):
+        total = view.staged_count(journal, task_id)
+    while done < total and (batch := view.staged(journal, task_id, skip=done, limit=batch_size)):
         for staged in batch[: total - done]:
             done += 1
             cursor = f"staged-{done}-{total}" if done < total else None

@@ -161,6 +161,11 @@ def _grants(name: str, covers: list[str], info: AgentInfo) -> list[tuple[str, st
     `covers` lists the targets of the capability `name`, such as URLs or directories. Each entry is
     a label to display and the permission string to revoke.
     """
+    if name == "journal":
+        return [
+            (label, name if label.startswith("the journal ") else f"{name}:{label.split()[0]}")
+            for label in covers
+        ]
     if name in BLANKS and len(covers) > 1:
         # The label of a writable folder is more than its path.
         targets = info.get("folders", covers) if name == "filesystem" else covers
@@ -245,7 +250,10 @@ async def allow(view: View) -> Response:
         label, example = BLANKS[wanted]
         raise BadRequest(f"enter the {label.lower()} that the agent may use, such as {example}")
     rights = [f"{wanted}:{target}" if target else wanted] if wanted else []
-    given = await view.call(operations.allow, name, rights, budget=view.typed("budget") or None)
+    write = wanted == "journal" and bool(view.typed("write"))
+    given = await view.call(
+        operations.allow, name, rights, budget=view.typed("budget") or None, write=write
+    )
     does = f"use {capability(rights[0])}" if rights else f"spend {given.daily} a day"
     flash = assistant.with_warnings(f"{name} may {does}.", given)
     return view.go(view.back(f"/agents/{name}"), flash=flash)

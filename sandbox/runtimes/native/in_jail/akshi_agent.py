@@ -36,6 +36,7 @@ from typing import Any, Callable  # noqa: UP035 - for Python 3.8
 
 HOST = "akshi.internal"
 NODE = f"http://{HOST}"
+_JOURNALS = f"journal.{HOST}"
 _HEADER = "akshi-task"
 _STACK_BYTES = 1 << 20  # per thread; the jail would count the default 8 MiB in full
 _THREADS_MAX = 320  # for `asyncio.to_thread`; a process runs at most 256 tasks
@@ -43,7 +44,7 @@ _SPARE_CONNECTIONS_MAX = 4
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _current: contextvars.ContextVar[str] = contextvars.ContextVar("akshi_task")
 _cancelled: set[str] = set()
-_spare: list[http.client.HTTPConnection] = []
+_spare: dict[str, list[http.client.HTTPConnection]] = {}  # by host
 _shared_loops: list[asyncio.AbstractEventLoop] = []
 os.register_at_fork(after_in_child=_spare.clear)
 
@@ -127,6 +128,53 @@ class Task:
     def progress(self, text: str) -> None:
         """Send a progress message to the sender."""
         _request("/task/progress", self.id, {"text": text})
+
+
+@dataclass
+class Entry:
+    """A journal entry. `author` and `at_ms` are None until it is committed."""
+
+    id: str
+    tag: str
+    text: str
+    originator: str
+    author: str | None = None
+    at_ms: int | None = None
+    score: float | None = None  # the relevance of a search result
+
+
+@dataclass
+class Journal:
+    """A journal that `journal.open` returned. Methods can raise `RefusedByNode`."""
+
+    name: str
+
+    def append(self, tag: str, text: str) -> str:
+        """Append an entry, and return its ID. It is only committed if the task succeeds."""
+        return str(self._ask("/append", tag=tag, text=text)["id"])
+
+    def read(self, after: str = "", limit: int = 100) -> tuple[list[Entry], str | None]:
+        """Return a page of entries, and the `after` cursor for the next page (None at the end)."""
+        page = self._ask("/read", after=after, limit=limit)
+        return _entries_of(page), page["next"]
+
+    def find(self, query: str, *, mode: str = "hybrid", limit: int = 10) -> list[Entry]:
+        """Search the journal. `mode` is "keyword", "vector" (semantic) or "hybrid" (both)."""
+        return _entries_of(self._ask("/find", query=query, mode=mode, limit=limit))
+
+    def _ask(self, path: str, **body: object) -> Any:
+        task = _header_value(_current_task_id())
+        return _request(path, task, {"journal": self.name, **body}, host=_JOURNALS)
+
+
+class journal:
+    """The journals that the agent was granted with `journal:NAME`."""
+
+    open = Journal
+
+
+def _entries_of(page: dict[str, Any]) -> list[Entry]:
+    return [Entry(*(entry.get(key.name) for key in fields(Entry))) for entry in page["entries"]]
 
 
 def current_task() -> Task:
@@ -274,19 +322,20 @@ def _parts(result: Any) -> list[Any]:
     return [{"data": result}] if isinstance(result, dict) else [{"text": str(result)}]
 
 
-def _request(path: str, name: str, body: object = None) -> Any:
+def _request(path: str, name: str, body: object = None, host: str = HOST) -> Any:
     """Send a request to the node for the task with id `name`, and return the JSON response."""
     data = None if body is None else json.dumps(body).encode()
+    spare = _spare.setdefault(host, [])
     try:
-        connection = _spare.pop()
+        connection = spare.pop()
     except IndexError:
-        connection = http.client.HTTPConnection(HOST, timeout=None)
+        connection = http.client.HTTPConnection(host, timeout=None)
     headers = {"content-type": "application/json", _HEADER: name}
     connection.request("GET" if data is None else "POST", path, data, headers)
     response = connection.getresponse()
     text = response.read().decode()
-    if response.status == 200 and len(_spare) < _SPARE_CONNECTIONS_MAX:
-        _spare.append(connection)
+    if response.status == 200 and len(spare) < _SPARE_CONNECTIONS_MAX:
+        spare.append(connection)
     else:
         connection.close()
     if response.status == 200:

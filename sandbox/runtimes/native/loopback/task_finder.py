@@ -8,7 +8,9 @@ docs/adr/0035-many-tasks-per-native-process.md.
 
 from typing import Final
 
+from sandbox.capabilities import named_journals
 from sandbox.capabilities.body_store import BodyStore
+from sandbox.capabilities.reserved_urls import url_starts_with
 from sandbox.errors import ActFailed, FaultCode, PortRefused
 from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
@@ -105,7 +107,10 @@ class _UnnamedCalls(HostCalls):
             return await tasks[0].calls.start(
                 function, *arguments, streams=streams, original=original
             )
-        if function.startswith(_TASK_SPECIFIC):
+        is_journal = any(
+            url_starts_with(first, (named_journals.ORIGIN,)) for first in arguments[:1]
+        )
+        if is_journal or function.startswith(_TASK_SPECIFIC):
             why = (
                 f"{function} needs the header {TASK_HEADER} while tasks overlap; add it, or set "
                 "workers = 1"

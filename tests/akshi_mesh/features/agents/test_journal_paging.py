@@ -190,7 +190,7 @@ async def test_journal_read_runs_off_event_loop(monkeypatch: pytest.MonkeyPatch)
     mesh: Any = None
     clock: Any = lambda: SimpleNamespace(wall_ms=0)  # noqa: E731
     journals = JournalAdapter(mesh, search, {}, clock)
-    page = await journals.read(agent="a", task_id=b"", after="", limit=10)
+    page = await journals.read(journal="a", task_id=b"", after="", limit=10)
     assert json.loads(page) == {"entries": [], "next": None}
     assert threads
     assert threading.get_ident() not in threads

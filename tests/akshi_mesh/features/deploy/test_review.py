@@ -116,3 +116,11 @@ def test_directories_and_mcp_servers_are_never_granted():
     around = replace(AROUND, ceilings=[(ceiling, [])])
     found = review(seen(AgentWishes(("filesystem", "mcp"), servers=("files",))), around)
     assert (found.needs_approval, found.given) == (False, [])
+
+
+def test_update_keeps_a_named_journal_only_if_the_ceiling_names_it():
+    granted = update(NOTHING, NOTHING, has=AgentWishes(("journal:readings",)))
+    assert review(granted, AROUND).needs_approval
+    named = replace(AROUND, ceilings=[(replace(CEILING, caps=frozenset({"journal:readings"})), [])])
+    assert not review(granted, named).needs_approval
+    assert review(seen(AgentWishes(("journal",))), named).needs_approval
