@@ -14,7 +14,8 @@ from pathlib import Path
 
 import trio
 
-from tests import coding
+from testnet.processes import COMMAND
+from tests import coding, forks
 from tests.howto.page import Page
 from tests.promises import world
 from tests.promises.world import ROOT
@@ -206,8 +207,13 @@ class Machine:
 
     def type(self, line, stdin=""):
         argv = shlex.split(line.replace("~/shop", str(self.shop)))
-        options = {"cwd": self.shop, "env": self.env, "capture_output": True, "text": True}
-        done = subprocess.run(argv, input=stdin, check=False, **options)
+        options = {"cwd": self.shop, "env": self.env}
+        # A node is a new process, because the agent looks for its variables in /proc/PID/environ.
+        if argv[0] == "akshi-node" and argv[1] != "run":
+            done = forks.run([*COMMAND, *argv[1:]], input=stdin.encode(), timeout=3_600, **options)
+        else:
+            options |= {"capture_output": True, "text": True}
+            done = subprocess.run(argv, input=stdin, check=False, **options)
         assert done.returncode == 0 or line == "akshi-node stop", (line, done.stdout, done.stderr)
         return done.stdout + done.stderr
 

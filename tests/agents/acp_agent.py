@@ -14,6 +14,7 @@ REMEMBERS in its environment is the way to go on with a session: resume, load or
 """
 
 import asyncio
+import gc
 import json
 import os
 import re
@@ -21,8 +22,17 @@ import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
-import acp
-from acp import schema
+import pydantic
+
+# Tests start this agent dozens of times, and it needs only a few of the SDK's many models.
+pydantic.BaseModel.model_config["defer_build"] = True
+gc.disable()
+
+import acp  # noqa: E402
+from acp import schema  # noqa: E402
+
+gc.freeze()
+gc.enable()
 
 assert Path.cwd() == Path("/akshi/project"), "it runs only in the jail of a node"
 
