@@ -1,7 +1,6 @@
 """Agents and projects that were written for the Python SDK of release 0.6 or 0.7 still work."""
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -9,6 +8,7 @@ import sys
 import pytest
 
 from sandbox.runtimes.python.source import sdk_source
+from tests import cached_compilers
 from tests.releases.nodes import ROOT, Node, installed, python_of
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -98,29 +98,20 @@ def importer():
     return "\n".join([*lines, ANSWER])
 
 
-def command(node, *words):
-    return node.command(*map(str, words), env={"PATH": f"{TOOLS}:{os.environ['PATH']}"})
-
-
 def new_project(folder, python=sys.executable):
-    command(
-        Node(folder.with_name("home"), python),
-        "agents",
-        "new",
-        "old",
-        "--lang",
-        "python",
-        "--dir",
-        folder,
-    )
+    node = Node(folder.with_name("home"), python)
+    node.command("agents", "new", "old", "--lang", "python", "--dir", folder)
     return folder
 
 
 def answer_of_component(project):
     """Build a project, and return its answer on a node."""
     node = Node(project.with_name("home"))
-    command(node, "agents", "build", project)
+    path = cached_compilers.search_path(project.parent)
+    node.command("agents", "build", project, env={"PATH": path})
     node.command("init")
+    # test_project_templates.py checks that a node can compile such a component.
+    cached_compilers.precompile(project / "old.wasm", node.home)
     agent = f'[[agents]]\nname = "old"\nwasm_path = "{project}/old.wasm"\nlimits.memory_mb = 64\n'
     (node.home / "runtime.toml").write_text(f'[mesh]\nlisten = "off"\n{agent}')
     with node.running():
@@ -131,7 +122,7 @@ def answer_of_component(project):
 def test_agent_imports_every_name_under_its_old_module(importer, options, tmp_path):
     (tmp_path / "agent.py").write_text(importer)
     (tmp_path / "test_agent.py").write_text(TEST)
-    assert "1 passed" in command(Node(tmp_path / "home"), "agents", "test", tmp_path, *options)
+    assert "1 passed" in Node(tmp_path / "home").command("agents", "test", tmp_path, *options)
 
 
 @needs_compiler
@@ -150,7 +141,7 @@ def test_project_of_the_release_passes_its_tests(importer, is_refreshed, tmp_pat
     with (project / "test_agent.py").open("a") as tests:
         tests.write("import importer\n")
     subprocess.run([sys.executable, "-m", "unittest"], cwd=project, check=True)
-    assert "3 passed" in command(Node(tmp_path / "home"), "agents", "test", project)
+    assert "3 passed" in Node(tmp_path / "home").command("agents", "test", project)
 
 
 @needs_compiler

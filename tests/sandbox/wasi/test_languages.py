@@ -14,13 +14,13 @@ import pytest
 from akshi_mesh.features.agents.authoring import build
 from akshi_mesh.features.agents.authoring.build import ToolMissing
 from sandbox.worker.guest import WasmEngine
+from tests import cached_compilers
 from tests.sandbox.worker.in_process import Node, answer
 
 pytestmark = pytest.mark.slow("processes")
 
 ROOT = Path(__file__).parents[3]
 HOWTO = ROOT / "docs" / "howto" / "other-languages.md"
-TOOLS = (ROOT / ".venv-agents" / "bin", ROOT / ".venv-agents" / "js" / "node_modules" / ".bin")
 
 JAVASCRIPT = """
 import { agent } from "./sdk/akshi.js";
@@ -32,9 +32,8 @@ export const run = agent((task) => {
 
 
 @pytest.fixture(autouse=True)
-def _tools(monkeypatch: pytest.MonkeyPatch) -> None:
-    path = os.pathsep.join((*map(str, TOOLS), os.environ.get("PATH", "")))
-    monkeypatch.setenv("PATH", path)
+def _tools(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PATH", cached_compilers.search_path(tmp_path))
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +94,7 @@ def test_javascript_console_clock_and_random_use_host_calls(
     project = build.begin("clerk", "js", tmp_path / "clerk")
     (project.directory / "agent.js").write_text(JAVASCRIPT)
     try:
-        code = engine.compile(build.build(project))
+        code = cached_compilers.machine_code(build.build(project))
     except ToolMissing as missing:
         skip_or_fail(missing)
     said = set()

@@ -20,15 +20,14 @@ import pytest
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.authoring import build
 from akshi_mesh.features.agents.authoring.build import LANGUAGES, ToolMissing
+from tests import cached_compilers, forks
 from tests.promises import world
 from tests.testnet.pair import wait_until
 
 pytestmark = pytest.mark.slow(first=True)
 
 ROOT = Path(__file__).parents[4]
-AGENTS = ROOT / ".venv-agents"
-TOOLS = (AGENTS / "bin", AGENTS / "js" / "node_modules" / ".bin")
-AKSHI = (sys.executable, "-m", "akshi_mesh")
+AKSHI = (sys.executable, "-I", "-m", "akshi_mesh")
 NAME = "counter"
 WAIT_S = 600.0  # compiling takes 10 s, but has the lowest priority
 NEEDS: dict[str, tuple[build.Tool, ...]] = {
@@ -60,22 +59,14 @@ class Built:
         return self.directory / f"{NAME}.wasm"
 
 
-def environment() -> dict[str, str]:
-    path = os.pathsep.join((*map(str, TOOLS), os.environ.get("PATH", "")))
-    return {**os.environ, "PATH": path}
-
-
 def akshi(*typed: object) -> str:
     command = (*AKSHI, *map(str, typed))
-    done = subprocess.run(
-        command, env=environment(), capture_output=True, text=True, check=False, timeout=WAIT_S
-    )
+    done = forks.run(command, timeout=WAIT_S)
     assert done.returncode == 0, f"{typed}\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
-def require(language: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", environment()["PATH"])
+def require(language: str) -> None:
     try:
         for tool in NEEDS[language]:
             tool.find(ROOT)
@@ -93,7 +84,8 @@ def built(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Built]:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        require(request.param, monkeypatch)
+        monkeypatch.setenv("PATH", cached_compilers.search_path(tmp_path_factory.mktemp("bin")))
+        require(request.param)
         directory = tmp_path_factory.mktemp(request.param) / "project"
         akshi("agents", "new", NAME, "--lang", request.param, "--dir", directory)
         said = json.loads(akshi("agents", "build", directory, "--json"))
@@ -109,7 +101,7 @@ def own_test(language: str, directory: Path) -> subprocess.CompletedProcess[str]
     return subprocess.run(
         TESTS[language],
         cwd=directory,
-        env=environment() | more,
+        env=os.environ | more,
         capture_output=True,
         text=True,
         check=False,
@@ -173,6 +165,8 @@ def test_built_template_answers_task_on_real_node(built: Built) -> None:
     mute = begun.replace(f'name = "{NAME}"', 'name = "mute"').replace("= true", "= false")
     with world.directory() as directory:
         node = world.node(directory, "host", begun + mute)
+        if built.language == "js":  # the test of `inspect` compiles it in the same jail
+            cached_compilers.precompile(built.component, node.home)
         with world.running(node):
             wait_until(lambda: are_ready(node), WAIT_S, "agents that are ready")
             said = node.must("task", "send", f"self/{NAME}", 'to be or "not" ü').out
