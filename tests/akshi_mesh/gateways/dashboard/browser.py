@@ -18,11 +18,6 @@ SET_COMPOSER_POSITION = """position => {
 }"""
 # Both use the same engine, but the first draws no window.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-# These pages are too short-lived to repay optimizing compilers and frequent garbage collection.
-FLAGS = [
-    "--disable-gpu",
-    "--js-flags=--no-opt --no-maglev --single-threaded-gc --min-semi-space-size=32",
-]
 DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 # The other rules do not depend on colors or sizes, so they only need one pass.
 LOOKS = {"runOnly": ["color-contrast", "target-size"]}
@@ -46,7 +41,7 @@ def chromium() -> Iterator[Browser]:
         pytest.skip("no chromium: make browser")
     expect.set_options(timeout=world.WAIT_S * 1_000)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--disable-gpu"])
         yield browser
         browser.close()
 
