@@ -53,6 +53,12 @@ class OpenPolicy:
     def may_sync(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - fixed signature
         return True
 
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - fixed signature
+        return False
+
+    def is_barred(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature
+        return False
+
     def author_admitted(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature
         return True
 

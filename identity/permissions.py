@@ -32,8 +32,13 @@ from identity.cbor import Length, Record
 from identity.errors import Malformed
 from identity.keys import Did
 
-ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader")
+ACTS: Final = ("a2a", "journal", "keeper", "inference", "reader", "writers")
 JOURNAL_ACTS: Final = ("journal", "reader")  # each lets a node sync a journal
+# Permissions that only the trust file can hold, and the commands that give them.
+_LOCAL_ACTS: Final = {
+    "reader": "journal share --read-only",
+    "writers": "journal accept --all-writers",
+}
 TARGET_LENGTH_MAX: Final = 255
 SCOPE_CHARS_MAX: Final = 255
 CAPS_MAX: Final = 64  # per scope; every host call for a peer's task scans them
@@ -62,8 +67,9 @@ class Right:
     """Permission to use the agents, journals or models whose names match a glob.
 
     `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
-    for a fleet's members), "reader" (only read a journal) or "inference" (call models). Matching is
-    case-sensitive, and the only wildcard is `*`, for zero or more characters.
+    for a fleet's members), "reader" (only read a journal), "writers" (also relay anyone's entries)
+    or "inference" (call models). Matching is case-sensitive, and the only wildcard is `*`, for
+    zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True
@@ -97,8 +103,8 @@ class Right:
     def parse_portable(cls, text: str) -> Self:
         """Parse a permission for a grant or an invitation, which older releases must read too."""
         right = cls.parse(text)
-        if right.act == "reader":
-            why = "a grant or invitation cannot include it; use `journal share --read-only`"
+        if command := _LOCAL_ACTS.get(right.act):
+            why = f"a grant or invitation cannot include it; use `{command}`"
             raise Malformed("right", why, text=text)
         return right
 

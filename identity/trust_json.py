@@ -25,7 +25,7 @@ _FIRST_VERSIONS: Final = {
     "rate": 4,
     "aliases": 5,
 }
-_RIGHT_VERSIONS: Final = {"inference": 4, "reader": 6}  # the others need version 1
+_RIGHT_VERSIONS: Final = {"inference": 4, "reader": 6, "writers": 7}  # the others need version 1
 _DEVICE_JOURNALS_VERSION: Final = 6
 _NAMED_JOURNALS_VERSION: Final = 7
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2

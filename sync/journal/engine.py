@@ -78,7 +78,7 @@ class JournalEngine(JournalWriter):
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
         self.retention = JournalRetention(store, quotas)
-        self.peers = JournalPeers(store, self._sharing)
+        self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
         self.device_journals = self._sharing.device_journals
         # Called when a peer changes its own announcement. It must not use the engine.
@@ -232,8 +232,10 @@ class JournalEngine(JournalWriter):
             self._wants.widen(link.peer)
         announced = self._sharing.names_for_devices(link)
         link.reads_devices = supports.devices
+        link.reads_all_writers = supports.all_writers
         # The first `Names` was sent before the peer's features were known.
         is_outdated = announced != self._sharing.names_for_devices(link)
+        is_outdated |= link.takes_all != self._sharing.names_for_all_writers(link)
         return [self._sharing.send_names(link)] if is_outdated else []
 
     def _policy_changed(self) -> list[Effect]:
@@ -259,10 +261,13 @@ class JournalEngine(JournalWriter):
         except JournalError as failure:
             return [Misbehaved(peer, str(failure))]
         match message:
-            case messages.Names(names, only_own, for_devices):
+            case messages.Names(names, only_own, for_devices, all_writers):
                 if link.for_devices != frozenset(for_devices):
                     link.for_devices = frozenset(for_devices)
                     self.on_device_offer()
+                if link.sends_all != frozenset(all_writers):
+                    link.sends_all = frozenset(all_writers)
+                    link.budget.names_answered = False  # a reply withdraws our refusals
                 link.only_theirs = frozenset(only_own)
                 return self._reconciler.on_names(link, names)
             case messages.Digest():

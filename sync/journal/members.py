@@ -24,6 +24,7 @@ class EntrySource(NamedTuple):
 
     peer: bytes = b""
     chain: bytes | None = None
+    all_writers: frozenset[str] = frozenset()  # journals in which it may relay anyone's entries
 
 
 class MemberPolicy(Protocol):
@@ -43,6 +44,9 @@ class MemberPolicy(Protocol):
 
     def is_reader(self, membership: Membership, journal: str) -> bool:
         """Return whether `journal` is shared with the member, but only for reading."""
+
+    def is_revoked(self, membership: Membership) -> bool:
+        """Return whether the member, its invitation or its registrar has been revoked."""
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
         """Return whether `peer` may supply any current or former fleet member's entries."""
@@ -67,6 +71,9 @@ class NoFleets:
         return False
 
     def is_reader(self, membership: Membership, journal: str) -> bool:  # noqa: ARG002 - interface
+        return False
+
+    def is_revoked(self, membership: Membership) -> bool:  # noqa: ARG002 - interface
         return False
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - interface

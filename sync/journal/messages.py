@@ -84,18 +84,20 @@ class Names(Record):
     """A message that lists the journals that the sender shares.
 
     For journals in `only_own`, the sender wants to receive only the logs that its own node wrote.
-    It shares those in `for_devices` with all of its owner's devices.
+    It shares those in `for_devices` with all of its owner's devices. For those in `all_writers`,
+    it stores what the receiver sends, whoever wrote it.
     """
 
     names: Annotated[tuple[str, ...], 1, Length(0, NAMES_MAX)]
     only_own: Annotated[tuple[str, ...], 2, OPTIONAL, Length(0, NAMES_MAX)] = ()
     for_devices: Annotated[tuple[str, ...], 3, OPTIONAL, Length(0, NAMES_MAX)] = ()
+    all_writers: Annotated[tuple[str, ...], 4, OPTIONAL, Length(0, NAMES_MAX)] = ()
 
     def check(self) -> None:
         for name in self.names:
             check_name(name)
-        for key, subset in (("only_own", self.only_own), ("for_devices", self.for_devices)):
-            if not set(subset) <= set(self.names):
+        for key in ("only_own", "for_devices", "all_writers"):
+            if not set(getattr(self, key)) <= set(self.names):
                 raise JournalError(
                     f"the field {key!r} lists a journal that is not in the field 'names'"
                 )
@@ -339,6 +341,7 @@ class PeerSupports:
     devices: bool = False
     mutual: bool = True  # reads attestations that the agent has countersigned
     ranges: bool = False
+    all_writers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -417,6 +420,12 @@ class Policy(Protocol):
         """Return whether to store entries written by `node` and by the agents that it attests
         to.
         """
+
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:
+        """Return whether to store the entries that `peer` itself sends, whoever wrote them."""
+
+    def is_barred(self, journal: str, node: bytes) -> bool:
+        """Return whether to refuse `node`'s entries even from a peer that relays all writers."""
 
     def sponsor_of(self, peer: bytes) -> bytes:
         """Return the node whose storage quota `peer`'s journal entries count against.

@@ -4,6 +4,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import JournalLink, Sharing
 from sync.journal.store import JournalStore
@@ -23,8 +24,9 @@ WARNED_SHARE: Final = 0.8  # a month's notice for a node that restarts every hou
 class JournalPeers:
     """Answers questions about the connected peers, and about those whose links have closed."""
 
-    def __init__(self, store: JournalStore, sharing: Sharing) -> None:
+    def __init__(self, store: JournalStore, sharing: Sharing, policy: Policy) -> None:
         self._store = store
+        self._policy = policy
         self._sharing = sharing
         self.former: dict[bytes, JournalLink] = {}  # closed links; the oldest comes first
 
@@ -50,6 +52,14 @@ class JournalPeers:
             for name, author in link.refusals_sent
             if name == journal and not admission.passes_on(journal, author)
         }
+        relays = [link for link in self._sharing.links.values() if journal in link.takes_all]
+        for link in relays:
+            authors -= {
+                author
+                for author in authors
+                if self._store.has_log(journal, author)
+                and admission.takes(journal, author, link.source())
+            }
         return {author: admission.claims.get(author, author) for author in authors}
 
     def is_level(self, peer: bytes, journal: str) -> bool:
@@ -105,6 +115,11 @@ class JournalPeers:
     def may_write(self, node: bytes, journal: str) -> bool:
         """Return whether a permission lets `node` write to `journal`."""
         return self._sharing.admission.admits_node(journal, node)
+
+    def may_relay(self, peer: bytes, journal: str, node: bytes) -> bool:
+        """Return whether the policy lets `peer` supply `node`'s entries as those of any writer."""
+        policy = self._policy
+        return policy.takes_all_writers(peer, journal) and not policy.is_barred(journal, node)
 
     def refusing(self, journal: str) -> list[bytes]:
         """Return the connected peers that refuse `journal` entries of this node or its agents."""

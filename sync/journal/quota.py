@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from identity.keys import Did
+from sync.journal.entry import KEY_BYTES, LogName
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 
@@ -19,6 +20,7 @@ LOG_OVERHEAD_BYTES: Final = 1_024  # a log's row and last checkpoint, which outl
 # hide its forks by filling its quota.
 PROOFS_RESERVE_BYTES: Final = 16 << 20
 OWNERS_CACHED_MAX: Final = 1_024  # the cache is cleared at this size
+_RELAYED: Final = b"relayed"  # follows a peer's key to name the quota of the entries that it relays
 RAISE_QUOTA: Final = "raise journal_mb in [quota] of runtime.toml, and restart the node"
 
 
@@ -62,7 +64,8 @@ class NodeQuotas:
 
     Anyone could evade a per-key quota by creating more keys, so related authors share a quota. An
     agent uses its node's quota, a node with a delegated grant uses that of the grant's original
-    holder, and the members of a fleet share a fixed number of quotas.
+    holder, and the members of a fleet share a fixed number of quotas. All authors that are only
+    accepted because a peer relays them share one quota, which is separate from that peer's own.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, *, me: bytes, quota_mb: int) -> None:
@@ -72,38 +75,65 @@ class NodeQuotas:
         self._quota_mb = quota_mb
 
     def claim(
-        self, author: bytes, entries: Sequence[bytes], *, is_new_log: bool = False
+        self,
+        log: LogName,
+        relay: bytes | None,
+        entries: Sequence[bytes],
+        *,
+        is_new_log: bool = False,
     ) -> Full | None:
-        """Charge the entries that the caller is about to store.
+        """Charge the entries that the caller is about to store to `relay`, or else their author.
 
         Return `Full` if they exceed a quota.
         """
         size = sum(map(counted_bytes, entries))
-        return self._charge(author, size + LOG_OVERHEAD_BYTES if is_new_log else size)
+        return self._charge(log, relay, size + LOG_OVERHEAD_BYTES if is_new_log else size)
 
-    def claim_for_proof(self, author: bytes) -> Full | None:
+    def claim_for_proof(self, log: LogName, relay: bytes | None) -> Full | None:
         """Charge a log that the caller is about to create in order to store its fork proof."""
-        return self._charge(author, LOG_OVERHEAD_BYTES, reserve_bytes=PROOFS_RESERVE_BYTES)
+        return self._charge(log, relay, LOG_OVERHEAD_BYTES, reserve_bytes=PROOFS_RESERVE_BYTES)
 
-    def _charge(self, author: bytes, size: int, *, reserve_bytes: int = 0) -> Full | None:
-        node = self._store.authors.node_of(author)
+    def _charge(
+        self, log: LogName, relay: bytes | None, size: int, *, reserve_bytes: int = 0
+    ) -> Full | None:
+        node = self._store.authors.node_of(log.author)
         # This node gets its own entries back after a restore, and must not lose any of them.
         if node == self._me or not size:
             return None
-        sponsor = self._policy.sponsor_of(node)
-        if self._store.received_bytes(sponsor) + size > (self._quota_mb << 20) + reserve_bytes:
+        relayed = self._policy.sponsor_of(relay) + _RELAYED if relay else None
+        sponsor = relayed or self._policy.sponsor_of(node)
+        # A log uses one quota at a time, so it takes its stored bytes along to another one.
+        is_moved = relayed != self._store.relayed_quota(log.id)
+        moved = 0
+        if is_moved and self._store.log(log.id):
+            moved = self._store.log_bytes(log.id, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+            moved += LOG_OVERHEAD_BYTES
+        limit = (self._quota_mb << 20) + reserve_bytes
+        if self._store.received_bytes(sponsor) + moved + size > limit:
             return Full(
-                f"the journal entries of {Did(sponsor)} reached their quota of "
+                f"{describe_quota(sponsor, Did)} reached their quota of "
                 f"{self._quota_mb} MiB on this node; {RAISE_QUOTA}"
             )
-        self._store.count_received_bytes(sponsor, size)
+        if moved:
+            self.release(log, moved)
+        if is_moved:
+            self._store.set_relayed_quota(log.id, relayed)
+        self._store.count_received_bytes(sponsor, moved + size)
         return None
 
-    def release(self, author: bytes, size: int) -> None:
-        """Refund `size` bytes of quota after removing entries by `author`."""
-        node = self._store.authors.node_of(author)
+    def release(self, log: LogName, size: int) -> None:
+        """Refund `size` bytes to the quota that `log` uses."""
+        node = self._store.authors.node_of(log.author)
         if node != self._me:
-            self._store.count_received_bytes(self._policy.sponsor_of(node), -size)
+            sponsor = self._store.relayed_quota(log.id) or self._policy.sponsor_of(node)
+            self._store.count_received_bytes(sponsor, -size)
+
+
+def describe_quota(sponsor: bytes, name_of: Callable[[bytes], object]) -> str:
+    """Return a phrase for the entries that count toward the quota `sponsor`."""
+    if sponsor[KEY_BYTES:] == _RELAYED:
+        return f"the journal entries relayed by {name_of(sponsor[:KEY_BYTES])}"
+    return f"the journal entries of {name_of(sponsor)}"
 
 
 def counted_bytes(entry: bytes) -> int:

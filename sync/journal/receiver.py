@@ -81,7 +81,8 @@ class Admission:
     """Decides whose journal entries this node stores.
 
     It accepts entries from this node, from nodes that the policy allows, and from fleet members
-    with a membership certificate. An agent is treated like the node that runs it.
+    with a membership certificate. An agent is treated like the node that runs it. Anyone else's
+    entries are *relayed*, and are accepted only from a peer that may send those of all writers.
     """
 
     def __init__(
@@ -115,8 +116,30 @@ class Admission:
 
         `source` is the sending peer, and the fleet membership certificate sent with the entries.
         """
-        return self.admits(journal, author) or self._takes_member(
-            journal, self._store.authors.node_of(author), source
+        node = self._store.authors.node_of(author)
+        return self._takes_node(journal, node, source) or self._may_relay(
+            journal, author, node, source
+        )
+
+    def relay_of(self, log: LogName, source: EntrySource) -> bytes | None:
+        """Return the peer that relayed accepted entries, or None if their author may write."""
+        if log.journal not in source.all_writers:
+            return None
+        node = self._store.authors.node_of(log.author)
+        return None if self._takes_node(log.journal, node, source) else source.peer
+
+    def _takes_node(self, journal: str, node: bytes, source: EntrySource) -> bool:
+        return self.admits_node(journal, node) or self._takes_member(journal, node, source)
+
+    def _may_relay(self, journal: str, author: bytes, node: bytes, source: EntrySource) -> bool:
+        if journal not in source.all_writers:
+            return False
+        # The author's key counts too, because a barred node could pose as a new node's agent.
+        if any(self._policy.is_barred(journal, key) for key in {author, node}):
+            return False
+        membership = self._latest(node, source.chain, self._store.authors.membership(node))
+        return membership is None or not (
+            self._members.is_reader(membership, journal) or self._members.is_revoked(membership)
         )
 
     def _takes_member(self, journal: str, node: bytes, source: EntrySource) -> bool:
@@ -154,7 +177,7 @@ class Admission:
             log.journal, log.author
         ):
             return  # it accompanies each of the agent's logs, and was verified with the first
-        attested = self._open_attestation(attestation, log, now, source.peer)
+        attested = self._open_attestation(attestation, log, now, source)
         if attested is None or attested.agent != log.author:
             return
         if not attested.is_mutual:  # without the agent's signature, a node could claim any agent
@@ -168,8 +191,9 @@ class Admission:
             or not self._store.authors.is_mutual(log.author)
             or not self.passes_on(log.journal, log.author)
         )
-        is_of_use = self.admits_node(log.journal, attested.node) or self._takes_member(
-            log.journal, attested.node, source
+        is_of_use = self._takes_node(log.journal, attested.node, source) or (
+            before in (None, attested.node)
+            and self._may_relay(log.journal, log.author, attested.node, source)
         )
         if not is_of_use and len(self.claims) < CLAIMS_MAX:
             self.claims[log.author] = attested.node
@@ -181,12 +205,13 @@ class Admission:
                 self._new_author = log.author
 
     def _open_attestation(
-        self, attestation: bytes, log: LogName, now: Moment, peer: bytes
+        self, attestation: bytes, log: LogName, now: Moment, source: EntrySource
     ) -> Attestation | None:
-        """Verify an attestation that `peer` sent. Return None outside its validity period.
+        """Verify an attestation that `source` sent. Return None outside its validity period.
 
         Nobody renews the attestation of a removed agent. An expired one therefore still introduces
-        an unknown agent if it comes from the agent's node or a keeper, or if this node signed it.
+        an unknown agent if it comes from the agent's node, a keeper or a peer that relays all
+        writers, or if this node signed it.
         """
         try:
             return open_attestation(attestation, network=self._network, now_ms=now.wall_ms)
@@ -200,7 +225,11 @@ class Admission:
             expired = open_attestation(attestation, network=self._network, now_ms=issued_ms)
         except Expired:
             return None
-        is_vouched = expired.node in (peer, self._me) or self._members.is_keeper(peer, log.journal)
+        is_vouched = (
+            expired.node in (source.peer, self._me)
+            or log.journal in source.all_writers
+            or self._members.is_keeper(source.peer, log.journal)
+        )
         return expired if is_vouched else None
 
     def forget_unused(self) -> None:
@@ -225,20 +254,22 @@ class EntryReceiver:
         self._quotas = quotas
         self._network = network
 
-    def take(self, message: Entries, *, peer: bytes, shared: frozenset[str], now: Moment) -> Intake:
+    def take(
+        self, message: Entries, source: EntrySource, *, shared: frozenset[str], now: Moment
+    ) -> Intake:
         """Verify and store a peer's entries.
 
         `shared` is the set of journals shared with that peer.
         """
-        source = EntrySource(peer, message.membership)
         intake = self._take(message, source, shared=shared, now=now)
-        if isinstance(intake, Stored):
-            self._admission.keep_membership(intake.log.name.author, source)
-        else:
+        if not isinstance(intake, Stored):
             self._admission.forget_unused()  # agent keys are free, so they could fill the disk
+        elif not self._admission.relay_of(intake.log.name, source):
+            # A stored membership makes this node offer the log on every link.
+            self._admission.keep_membership(intake.log.name.author, source)
         return intake
 
-    def fill(self, message: Entries, log: Log) -> Stored | Full | None:
+    def fill(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
         """Verify and store any entries in `message` that fall within a gap in `log`."""
         holes = self._store.holes.of(log)
         start = max(message.start, log.removed)
@@ -264,7 +295,9 @@ class EntryReceiver:
             batch.frontier == hole.after and self._store.entries.matches(log, hole.end, rest)
         ):
             return None  # these entries are from a different history than our later ones
-        full = self._quotas.claim(log.name.author, batch.entries)
+        full = self._quotas.claim(
+            log.name, self._admission.relay_of(log.name, source), batch.entries
+        )
         return full or Stored(self._store.fill(log, hole, edge, batch, over), tuple(batch.times))
 
     def _take(
@@ -283,13 +316,13 @@ class EntryReceiver:
                         "the checkpoint does not cover the entries sent with it"
                     )
                 refused = self._refused(checkpoint.log, message, source, shared, now)
-                return refused or self._with_checkpoint(checkpoint, message, log)
+                return refused or self._with_checkpoint(checkpoint, message, log, source)
             assert message.proof is not None, "entries have a checkpoint or a proof"
             proof = ForkProof.parse(message.proof, network=self._network)
             if proof.log.id != message.log:
                 return ProtocolViolation("the fork proof is for another log")
             refused = self._refused(proof.log, message, source, shared, now)
-            return refused or self._with_proof(proof, message, log)
+            return refused or self._with_proof(proof, message, log, source)
         except (JournalError, IdentityError) as failure:
             return ProtocolViolation(str(failure))
 
@@ -305,11 +338,16 @@ class EntryReceiver:
             return NotAdmitted(name)
         if message.attestation is not None:
             self._admission.take_attestation(message.attestation, name, now, source)
+            is_unattested = self._store.authors.vouched_by(name.author) is None
+            if is_unattested and self._admission.relay_of(name, source):
+                return NotAdmitted(name)  # the agent of a barred node must not pass for a node
         if self._admission.takes(name.journal, name.author, source):
             return None
         return NotAdmitted(name)
 
-    def _with_checkpoint(self, checkpoint: Checkpoint, message: Entries, log: Log | None) -> Intake:
+    def _with_checkpoint(
+        self, checkpoint: Checkpoint, message: Entries, log: Log | None, source: EntrySource
+    ) -> Intake:
         if log is not None and (proof := self._two_heads(log, checkpoint)) is not None:
             return Stored(self._store.freeze(log, proof), (), proof)
         size = 0 if log is None else log.size
@@ -321,7 +359,8 @@ class EntryReceiver:
             if log is None or not size or base is not None:
                 return ProtocolViolation("the entries do not match the signed root")
             return Diverges(log)
-        full = self._quotas.claim(checkpoint.log.author, batch.entries, is_new_log=log is None)
+        relay = self._admission.relay_of(checkpoint.log, source)
+        full = self._quotas.claim(checkpoint.log, relay, batch.entries, is_new_log=log is None)
         if full is not None:
             return full
         if log is None:
@@ -346,10 +385,13 @@ class EntryReceiver:
         proof = ForkProof.parse(raw, network=self._network)
         return log if proof.frontier == log.frontier else self._store.freeze(log, proof)
 
-    def _with_proof(self, proof: ForkProof, message: Entries, log: Log | None) -> Intake:
+    def _with_proof(
+        self, proof: ForkProof, message: Entries, log: Log | None, source: EntrySource
+    ) -> Intake:
+        relay = self._admission.relay_of(proof.log, source)
         fresh: ForkProof | None = None
         if log is None:
-            if (full := self._quotas.claim_for_proof(proof.log.author)) is not None:
+            if (full := self._quotas.claim_for_proof(proof.log, relay)) is not None:
                 return full
             log = self._store.create(proof.log, proof.previous, None)
         proof = self._two_heads(log, proof.head) or proof
@@ -361,7 +403,7 @@ class EntryReceiver:
         if wanted and message.start <= log.size < message.end:
             batch = _batch(message, log.frontier)
             if proof.frontier is not None and batch.frontier == proof.frontier:
-                if (full := self._quotas.claim(proof.log.author, batch.entries)) is not None:
+                if (full := self._quotas.claim(proof.log, relay, batch.entries)) is not None:
                     return full if fresh is None else Stored(log, (), fresh)
                 log = self._checked_at_fork(self._store.extend(log, batch, None))
                 times = tuple(batch.times)

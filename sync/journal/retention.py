@@ -144,7 +144,7 @@ class JournalRetention:
         total = 0
         for log, end in islice(ends, LOGS_MAX):
             count, length = self._store.remove(log, min(end, log.size), REMOVED_MAX - total)
-            self._quotas.release(log.name.author, length + count * ENTRY_OVERHEAD_BYTES)
+            self._quotas.release(log.name, length + count * ENTRY_OVERHEAD_BYTES)
             lost = self.unsynced.note_removal(log)
             if lost and on_loss:
                 on_loss(lost)

@@ -13,7 +13,7 @@ from typing import Final
 from sync.hook import Hook
 from sync.journal import messages
 from sync.journal.entry import LOG_ID_BYTES, SIZE_MAX, LogName
-from sync.journal.members import MemberPolicy
+from sync.journal.members import EntrySource, MemberPolicy
 from sync.journal.messages import (
     NAMES_MAX,
     ROWS_MAX,
@@ -87,7 +87,10 @@ class Sharing:
         link.former_writers = dict.fromkeys(link.former_writers, True)
         only_own = tuple(name for name in link.mine if self._members.is_write_only(link.peer, name))
         link.only_mine = frozenset(only_own)
-        return link.send_effect(messages.Names(link.mine, only_own, self.names_for_devices(link)))
+        link.takes_all = self.names_for_all_writers(link)
+        for_devices = self.names_for_devices(link)
+        all_writers = tuple(sorted(link.takes_all))
+        return link.send_effect(messages.Names(link.mine, only_own, for_devices, all_writers))
 
     def withdraw_refusals(self, name: LogName) -> list[Effect]:
         """Make peers offer a refused author again, if another peer has introduced it since."""
@@ -102,6 +105,23 @@ class Sharing:
         """Return the journals to announce on `link` as shared with all own devices."""
         shared = self.device_journals(link.peer) if link.reads_devices else ()
         return tuple(name for name in link.mine if name in shared)
+
+    def names_for_all_writers(self, link: "JournalLink") -> frozenset[str]:
+        """Return the journals in which the peer on `link` may relay anyone's entries."""
+        names = link.mine if link.reads_all_writers else ()
+        return frozenset(name for name in names if self._policy.takes_all_writers(link.peer, name))
+
+    def offers(self, link: "JournalLink", journal: str, author: bytes) -> bool:
+        """Return whether this node's policy lets it send `author`'s logs over `link`."""
+        return self.admission.passes_on(journal, author) or self._relays(
+            link, journal, self._store.authors.node_of(author)
+        )
+
+    def _relays(self, link: "JournalLink", journal: str, node: bytes) -> bool:
+        """Return whether `link` carries `node`'s logs because one side takes all writers."""
+        if journal in link.sends_all:
+            return True
+        return journal in link.takes_all and not self._policy.is_barred(journal, node)
 
     def rows(self, link: "JournalLink") -> Summary:
         """Return a summary row for each log shared over this link, sorted by log ID."""
@@ -149,7 +169,11 @@ class Sharing:
             if writer in link.refusals_sent:  # a member's logs may be accepted from other peers
                 is_compared = admitted[journal, node] and node not in members
             else:
-                is_compared = admitted[journal, node] or link.former_writers.get(writer, False)
+                is_compared = (
+                    admitted[journal, node]
+                    or link.former_writers.get(writer, False)
+                    or self._relays(link, journal, node)
+                )
             if is_compared:
                 compared.add(source)
         rows = self.logs.summary(compared, first, last)
@@ -192,7 +216,7 @@ class Sharing:
         """
         effects = []
         for writer, name in {(name.journal, name.author): name for name in names}.items():
-            if self.admission.passes_on(*writer):
+            if self.offers(link, *writer):
                 continue
             if not link.former_writers.setdefault(writer, True) or writer in link.refusals_sent:
                 effects.append(self.refusal(link, name))  # the first one may have been lost
@@ -208,7 +232,7 @@ class Sharing:
         if name.journal not in link.shared or not was_listed:
             return []
         effects: list[Effect] = [link.send_effect(Have((), (name.id, name.id)))]
-        if link.former_writers.get(writer) and not self.admission.passes_on(*writer):
+        if link.former_writers.get(writer) and not self.offers(link, *writer):
             link.former_writers[writer] = False
             effects.append(self.refusal(link, name))
         return effects
@@ -225,7 +249,7 @@ class Sharing:
         return (
             name.journal in link.shared
             and key not in link.refused
-            and self.admission.passes_on(*key)
+            and self.offers(link, *key)
             and self._carries(link, name.journal, self._store.authors.node_of(name.author))
         )
 
@@ -255,7 +279,9 @@ class Sharing:
         once per connection, unless `again` is true.
         """
         attestation = membership = None
-        if again or author not in link.attested:
+        # A peer that takes all writers would mistake an agent without an attestation for a node.
+        may_begin_log = link.reads_all_writers and (not message.start or message.proof is not None)
+        if again or may_begin_log or author not in link.attested:
             # Older peers cannot parse it.
             if link.reads_mutual or not self._store.authors.is_mutual(author):
                 attestation = self._store.authors.attestation(author)
@@ -296,13 +322,14 @@ class Sharing:
         (`is_complete` is false), nothing is pushed and only the one notification is sent.
         """
         writer = journal, author = (log.name.journal, log.name.author)
-        if not self.admission.passes_on(journal, author):
-            return []
+        is_for_everyone = self.admission.passes_on(journal, author)
         node = self._store.authors.node_of(author)
         sharing = [
             link
             for link in self.links.values()
-            if journal in link.shared and self._carries(link, journal, node)
+            if journal in link.shared
+            and self._carries(link, journal, node)
+            and (is_for_everyone or self._relays(link, journal, node))
         ]
         eager = self.tree.eager(writer, [link.peer for link in sharing]) if is_complete else []
         effects: list[Effect] = []
@@ -405,6 +432,9 @@ class JournalLink:
     only_theirs: frozenset[str] = frozenset()
     for_devices: frozenset[str] = frozenset()  # which of `theirs` it shares with all own devices
     reads_devices: bool = False  # supports that field of `Names`
+    takes_all: frozenset[str] = frozenset()  # journals for which we asked it for all writers
+    sends_all: frozenset[str] = frozenset()  # journals for which it asked us for all writers
+    reads_all_writers: bool = False  # supports that field of `Names`
     is_level: bool = False  # a matching digest arrived since `LevelAsked`
     progress: PeerProgress = field(default_factory=PeerProgress)  # outlives the link
 
@@ -440,6 +470,10 @@ class JournalLink:
     def shared(self) -> frozenset[str]:
         """The journals that this node and the peer have both offered to share."""
         return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
+
+    def source(self, chain: bytes | None = None) -> EntrySource:
+        """Describe this peer as the sender of entries that came with the membership `chain`."""
+        return EntrySource(self.peer, chain, self.takes_all)
 
     def send_effect(self, message: Message) -> SendSync:
         """Return an instruction to send `message` to this peer. Nothing is sent yet."""

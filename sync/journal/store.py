@@ -129,6 +129,21 @@ class JournalStore:
     def forget_received_bytes(self) -> None:
         self._db.execute("DELETE FROM journal_received")
 
+    def relayed_quota(self, log_id: bytes) -> bytes | None:
+        """Return the quota that a relayed log uses, or None if the log uses its author's."""
+        sql = "SELECT sponsor FROM journal_relayed WHERE key = ?"
+        found: bytes | None = self._db.value(sql, (log_id,))
+        return found
+
+    def set_relayed_quota(self, log_id: bytes, sponsor: bytes | None) -> None:
+        self._db.execute("DELETE FROM journal_relayed WHERE key = ?", (log_id,))
+        if sponsor is not None:
+            self._db.execute("INSERT INTO journal_relayed VALUES (?, ?)", (log_id, sponsor))
+
+    def log_bytes(self, log_id: bytes, *, overhead_bytes: int) -> int:
+        """Return the total size of a log's stored entries, plus `overhead_bytes` per entry."""
+        return int(self._db.value(f"{_HELD_BYTES} key = ?", (overhead_bytes, log_id)))
+
     def written_bytes(self, author: bytes, *, overhead_bytes: int) -> int:
         """Return the total size of `author`'s signed entries, plus `overhead_bytes` per entry."""
         return int(self._db.value(f"{_HELD_BYTES} author = ?", (overhead_bytes, author)))

@@ -7,7 +7,6 @@ from sync.clock import Moment
 from sync.journal import messages
 from sync.journal.entry import SIZE_MAX, HybridClock, LogName
 from sync.journal.fork_search import ForkSearch
-from sync.journal.members import EntrySource
 from sync.journal.messages import Effect, EntriesAppended, EntryNotKept, Misbehaved
 from sync.journal.quota import Full
 from sync.journal.ranges import RangeSearch
@@ -76,7 +75,8 @@ class EntryTransfer:
             message = message.beyond(known.size)
         link.note_size(message.log, message.end)
         is_new = known is None or not self.store.forks.is_open(known)
-        outcome = self.receiver.take(message, peer=link.peer, shared=link.shared, now=now)
+        source = link.source(message.membership)
+        outcome = self.receiver.take(message, source, shared=link.shared, now=now)
         match outcome:
             case Stored(log, times, _):
                 # Any later message may confirm these entries, and their writer may then trim them.
@@ -153,14 +153,13 @@ class EntryTransfer:
         )
 
     def is_closed_to(self, link: JournalLink, log: Log) -> bool:
-        """Return whether the peer on `link` is barred from extending a former fleet member's log.
+        """Return whether the peer on `link` is offered `log`, but may not add to it.
 
-        Return False if `log` was not written by a former fleet member or one of its agents.
+        This applies to the logs of former writers and of former fleet members.
         """
-        admission = self.sharing.admission
-        name = log.name
-        is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
-        return not is_taken and admission.passes_on(name.journal, name.author)
+        writer = (log.name.journal, log.name.author)
+        is_taken = self.sharing.admission.takes(*writer, link.source())
+        return not is_taken and self.sharing.offers(link, *writer)
 
     # --- holes --------------------------------------------------------------------------------
 
@@ -200,7 +199,7 @@ class EntryTransfer:
             return []
         if self.is_closed_to(link, log):
             return []
-        match self.receiver.fill(message, log):
+        match self.receiver.fill(message, log, link.source()):
             case Stored(filled):
                 effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:

@@ -192,8 +192,14 @@ class Site:
     def may_sync(self, peer: bytes, journal: str) -> bool:
         return journal in self.journals and peer in self.trusted
 
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - `Policy`
+        return False
+
+    def is_barred(self, journal: str, node: bytes) -> bool:
+        return journal == NEWS and node == self.reader
+
     def author_admitted(self, journal: str, node: bytes) -> bool:
-        if journal == NEWS and node == self.reader:
+        if self.is_barred(journal, node):
             return False
         return node == self.me or self.may_sync(node, journal)
 

@@ -45,6 +45,9 @@ class Everything:
     def may_sync(self, peer: bytes, journal: str) -> bool:
         return True
 
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:
+        return False
+
     def author_admitted(self, journal: str, node: bytes) -> bool:
         return True
 

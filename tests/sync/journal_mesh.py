@@ -38,6 +38,9 @@ class OpenPolicy:
     def author_admitted(self, journal: str, node: bytes) -> bool:
         return node not in self.strangers
 
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:
+        return False
+
     def sponsor_of(self, peer: bytes) -> bytes:
         return self.sponsors.get(peer, peer)
 

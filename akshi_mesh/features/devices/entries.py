@@ -147,6 +147,14 @@ class GroupEntries:
         candidates = self.state.held.union(self.state.members()) - {self.me}
         return {key for key in candidates if not self.trust.has_entry(key)}
 
+    def is_barred(self, key: bytes) -> bool:
+        """Return whether the device `key` is blocked, or was removed or dropped but not retired."""
+        state = self.state
+        if self.trust.has_entry(key) or (state.group and state.group.is_retired(key)):
+            return False
+        is_dropped = key in state.known and state.known[key].is_dropped
+        return is_dropped or key in state.removed or key in state.held or key in state.members()
+
     def inherit(self, blocks: Collection[bytes]) -> dict[bytes, str]:
         """Block the keys that this node's sponsor blocks. Call this before joining its group.
 

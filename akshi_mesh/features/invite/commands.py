@@ -203,6 +203,10 @@ def join(
     ] = False,
     lan: Lan = False,
     reachable: Reachable = False,
+    all_writers: Annotated[
+        bool,
+        Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them."),
+    ] = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 
@@ -219,10 +223,14 @@ def join(
     if command_hooks().fleet.try_join(session, line, name, accept=accept, starts=start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
+        if all_writers:
+            output.note("--all-writers has no effect, since a fleet's keepers relay its journals")
         if lan:
             command_hooks().discovery.offer_lan(session, is_agreed=lan)
         return
     consent.check_flags(anywhere=anywhere, direct=direct)
+    if all_writers and Invitation.parse(line).group:
+        raise UsageError("--all-writers needs an invitation from `invite --allow journal:NAME`")
     if not start and consent.confirm_group_join(line, yes=accept):
         asks = reachability.may_ask(session, is_scripted=accept)
         if asks and not init.has_node(session.home):
@@ -242,7 +250,9 @@ def join(
         raise UsageError(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
-    _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan)
+    _join_node(
+        session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, all_writers=all_writers
+    )
 
 
 def _offer_node(session: Session) -> None:
@@ -268,12 +278,20 @@ def _read_invitation(typed: list[str] | None) -> str:
 
 
 def _join_node(
-    session: Session, line: str, *, name: str | None, direct: bool, anywhere: bool, lan: bool
+    session: Session,
+    line: str,
+    *,
+    name: str | None,
+    direct: bool,
+    anywhere: bool,
+    lan: bool,
+    all_writers: bool,
 ) -> None:
+    # A node that still runs an older release rejects these arguments, even if they are false.
+    newer = {"all_writers": True} if all_writers else {}
     if not direct and consent.confirm_invitation_relays(session, line, yes=anywhere):
-        joined = session.call(operations.join, line, name=name, anywhere=True)
-    else:  # a node that still runs an older release rejects `anywhere`
-        joined = session.call(operations.join, line, name=name, direct=direct)
+        newer["anywhere"] = True
+    joined = session.call(operations.join, line, name=name, direct=direct, **newer)
     who = f"{joined.did} ({joined.name})" if joined.name else joined.did
     text = [
         f"joined: {who}",

@@ -127,13 +127,22 @@ async def join(
     direct: bool = False,
     anywhere: bool = False,
     as_device: bool = False,
+    all_writers: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
     `anywhere` means that the owner consents to the invitation's iroh relays. `as_device` is the
-    consent to join a device group, whose members get full access to this node.
+    consent to join a device group, whose members get full access to this node. With `all_writers`,
+    this node stores the entries that the inviter sends in its journals, whoever wrote them.
     """
-    return await invite.join(line, name=name, direct=direct, anywhere=anywhere, as_device=as_device)
+    return await invite.join(
+        line,
+        name=name,
+        direct=direct,
+        anywhere=anywhere,
+        as_device=as_device,
+        all_writers=all_writers,
+    )
 
 
 @operations.reads()

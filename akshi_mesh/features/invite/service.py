@@ -346,6 +346,7 @@ class InviteService:
         direct: bool = False,
         anywhere: bool = False,
         as_device: bool = False,
+        all_writers: bool = False,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
@@ -368,6 +369,11 @@ class InviteService:
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
+        if all_writers and not exact:
+            why = "could not accept all writers: the invitation does not name a journal"
+            raise BadRequest(why, hint="akshi-node join")
+        if all_writers:  # for a private journal, this has no effect until the owner shares it
+            journals += [Right("writers", right.glob) for right in exact]
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         if known and store.lookup(peer, self.trust.now_ms()) is None:

@@ -154,6 +154,8 @@ def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:
     text = f"{shared.journal} ({entries}) is shared with {shared.peer}"
     if shared.state != "shared":
         text = f"{shared.journal} ({entries}) is offered to {shared.peer}"
+    if shared.all_writers:
+        text += ", which may relay all writers"
     session.answer(shared, text=f"{text}, read-only" if shared.read_only else text)
     if shared.state == "shared" and not shared.entries:
         notes = session.call(operations.newest, shared.journal, limit=1)["notes"]

@@ -85,10 +85,10 @@ class KeeperPolicy:
         membership = self._open(chain, node) if fleets else None
         return membership if membership and membership.fleet in fleets else None
 
-    def may_write(self, membership: Membership, journal: str) -> bool:
+    def is_revoked(self, membership: Membership) -> bool:
         trust = self._trust
         revoked = trust.members.revocations(membership.fleet)
-        is_out = any(map(trust.store.is_revoked, (membership.key, membership.registrar))) or (
+        return any(map(trust.store.is_revoked, (membership.key, membership.registrar))) or (
             revoked is not None
             and revoked.revokes(
                 membership.key,
@@ -97,6 +97,10 @@ class KeeperPolicy:
                 membership.appointment.issued_ms,
             )
         )
+
+    def may_write(self, membership: Membership, journal: str) -> bool:
+        trust = self._trust
+        is_out = self.is_revoked(membership)
         latest = trust.members.last_of(membership.key)
         if latest is not None and latest.issued_ms > membership.issued_ms:
             return False  # an older membership must not restore a lost tag

@@ -96,6 +96,7 @@ def shared_notes(
     offering: Mapping[bytes, bool],
     me: str,
     name_of: Callable[[bytes], str],
+    relay: str = "",
 ) -> list[Note]:
     """Return notes for the user on journal entries that are missing because of sharing or trust.
 
@@ -108,6 +109,7 @@ def shared_notes(
         offering: maps each connected peer to whether it shares the journal with this node.
         me: the arguments that identify this node in `trust add` on a peer.
         name_of: returns the name of a node.
+        relay: the name of a peer from which this node could accept all writers, if any.
     """
     sharing = [name_of(peer) for peer, shares in offering.items() if shares]
     if not is_mesh:
@@ -125,6 +127,9 @@ def shared_notes(
     if len(nodes) > SHOWN_MAX:
         text = f"{len(nodes) - SHOWN_MAX} more authors are not trusted here"
         notes.append({"text": text, "hint": "akshi-node trust list"})
+    if nodes and relay:
+        command = f"akshi-node journal accept {journal} --from {relay} --all-writers"
+        notes.append({"text": f"you can let {relay} decide who writes", "hint": command})
     if is_empty and not sharing:
         if offering:
             text = f"no linked peer shares {journal!r} with this node"

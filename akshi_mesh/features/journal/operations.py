@@ -121,6 +121,7 @@ class SharedJournal:
         keepers: the names of the nodes that currently have that tag; `self` is this node.
         read_only: whether this node refuses the peer's entries.
         devices: the names of the present own devices, if `peer` is ``own devices``.
+        all_writers: whether this call let the peer relay the entries of any writer.
     """
 
     journal: str
@@ -130,6 +131,7 @@ class SharedJournal:
     keepers: tuple[str, ...] = ()
     read_only: bool = False
     devices: tuple[str, ...] = ()
+    all_writers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,12 +225,17 @@ async def accept(
         bool,
         Option("--index/--no-index", help="Without an index, the journal cannot be searched here."),
     ] = True,
+    all_writers: Annotated[
+        bool, Option("--all-writers", help="Store the entries that it sends, whoever wrote them.")
+    ] = False,
 ) -> SharedJournal:
     """Accept a journal that a peer offers, and share it in return.
 
+    Repeat the command with --all-writers to add that to a journal that is already shared.
+
     Example: akshi-node journal accept diary --from bob
     """
-    return await journals.accept(journal, peer, index=index)
+    return await journals.accept(journal, peer, index=index, all_writers=all_writers)
 
 
 @operations.changes(urgent=True)

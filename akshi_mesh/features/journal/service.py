@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, Literal
@@ -14,6 +14,7 @@ from akshi_mesh.api.shapes import JournalGap, JournalInfo, JournalShare
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
+from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.index_setting import turn_index_off
@@ -39,7 +40,7 @@ from identity.trust import Fleet, Right, TrustStore, check_tags
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
 from sync.journal.entry import check_name
-from sync.journal.quota import RAISE_QUOTA
+from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
@@ -243,13 +244,10 @@ class JournalService:
         if trust.lookup(peer) is None:
             raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
         self._check_not_local(journal)
-        # Sharing must not let a fleet member outlast its revocation, or change the kind of an
-        # existing trust entry.
-        as_member = bool(trust.members.get(peer) or trust.store.get(peer))
         before = trust.store
         given = Right("reader" if read_only else "journal", journal)
         replaced = Right("journal" if read_only else "reader", journal)
-        trust.add(str(Did(peer)), allow=[str(given)], as_member=as_member)
+        give_right(trust, peer, given)
         if (entry := trust.store.get(peer)) and replaced in entry.rights:
             trust.replace(trust.store.without_right(peer, replaced))
         if read_only and mesh.journals.peers.may_write(peer, journal):
@@ -259,12 +257,16 @@ class JournalService:
                 "or through a wildcard, tag or grant",
                 hint="akshi-node journal list",
             )
-        announced = mesh.journals.peers.announced().get(peer)
+        return replace(self._shared(journal, peer), read_only=read_only)
+
+    def _shared(self, journal: str, peer: bytes) -> SharedJournal:
+        assert self.mesh is not None, "the node runs"
+        announced = self.mesh.journals.peers.announced().get(peer)
         state: Literal["shared", "offered", "away"] = "away"
         if announced is not None:
             state = "shared" if journal in announced[1] else "offered"
         entries = JournalView(self.database).counts(journal)["entries"]
-        return SharedJournal(journal, self._peer_name(peer), entries, state, read_only=read_only)
+        return SharedJournal(journal, self._peer_name(peer), entries, state)
 
     async def share_with_keepers(self, journal: str, tag: str) -> SharedJournal:
         """Make the fleet members with `tag` keepers, which store and forward `journal`.
@@ -314,55 +316,50 @@ class JournalService:
             )
             raise Denied(why, hint="akshi-node reload")
 
-    async def accept(self, journal: str, who: str | None, *, index: bool = True) -> SharedJournal:
+    async def accept(
+        self, journal: str, who: str | None, *, index: bool = True, all_writers: bool = False
+    ) -> SharedJournal:
         """Accept the offer from the peer `who` to share `journal` in both directions.
 
         If `index` is false, the journal's search index is turned off before any entry arrives.
+        `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
 
         Raises:
             NotFound: no matching offer from a connected peer exists.
             BadRequest: several peers offer the journal, and `who` is None.
             Denied: the peer is not trusted, or the journal is configured as local, belongs to an
                 agent, or already has entries here.
+            PeerTooOld: `all_writers` is set, and the peer does not support it.
         """
         assert self.trust is not None, "the node runs"
         assert self.mesh is not None, "the node runs"
         wanted = None if who is None else self.trust.find(who)
         engine = self.mesh.journals
-        peers = [
-            peer
-            for peer in engine.peers.announced()
-            if journal in engine.peers.offers_of(peer) and wanted in (None, peer)
-        ]
-        if not peers:
-            raise NotFound(
-                f"no offer found for journal {journal[:64]!r}", hint="akshi-node journal list"
-            )
-        names = [self._peer_name(peer) for peer in peers]
-        if len(peers) > 1:
-            hint = f"akshi-node journal accept {journal} --from {names[0]}"
-            raise BadRequest(
-                f"{' and '.join(names)} offer {journal!r}; choose one of these peers with --from",
-                hint=hint,
-            )
-        if why := self.why_private(journal):
+        peer = choose_peer(self.trust, self.mesh, journal, wanted, all_writers=all_writers)
+        name = self._peer_name(peer)
+        is_offer = journal in engine.peers.offers_of(peer)
+        if is_offer and (why := self.why_private(journal)):
             is_for_devices = (
-                self.trust.is_own_device(peers[0])
-                and journal in engine.peers.offered_to_devices()[peers[0]]
+                self.trust.is_own_device(peer)
+                and journal in engine.peers.offered_to_devices()[peer]
             )
             raise Denied(
-                f"cannot accept the offer: the journal {journal!r} {why}, and {names[0]} "
-                "would read it",
+                f"cannot accept the offer: the journal {journal!r} {why}, and {name} would read it",
                 hint=f"akshi-node journal share {journal} --devices"
                 if is_for_devices
-                else f"akshi-node journal share {journal} --with {names[0]}",
+                else f"akshi-node journal share {journal} --with {name}",
             )
         if not index:
             assert self.turn_index_off is not None, "the node runs"
             self._check_not_local(journal)
             await self.turn_index_off(journal)
-            return await self.accept(journal, str(Did(peers[0])))  # check again after the wait
-        return self.share(journal, str(Did(peers[0])))
+            # Check again after the wait.
+            return await self.accept(journal, str(Did(peer)), all_writers=all_writers)
+        if is_offer:
+            self.share(journal, str(Did(peer)))
+        if all_writers:
+            give_right(self.trust, peer, Right("writers", journal))
+        return replace(self._shared(journal, peer), all_writers=all_writers)
 
     def why_private(self, journal: str) -> str:
         """Return why sharing `journal` could expose private data, or "" if it would not."""
@@ -381,7 +378,8 @@ class JournalService:
         assert self.trust is not None, "the node runs"
         peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
         entry = self.trust.store.get(peer) if peer else None
-        held = [act for act in JOURNAL_ACTS if entry and Right(act, journal) in entry.rights]
+        acts = ("writers", *JOURNAL_ACTS)
+        held = [act for act in acts if entry and Right(act, journal) in entry.rights]
         is_device = (
             entry is not None
             and entry.approves
@@ -400,7 +398,10 @@ class JournalService:
             return (
                 f"{who} still has access through a broader permission: akshi-node trust show {who}"
             )
-        return f"{who} gets no more entries of {journal!r}, and keeps those that it has"
+        note = f"{who} gets no more entries of {journal!r}, and keeps those that it has"
+        if peer and self.mesh:
+            note += still_relayed(self.trust, self.mesh, journal, peer)
+        return note
 
     async def drop(self, journal: str) -> DroppedJournal:
         """Remove all entries of `journal` from this node. Raises NotFound if it is unknown."""
@@ -535,12 +536,19 @@ class JournalService:
             for node in (*filter(offering.get, offering), *refused.values())
             if support.lacks(node, Feature.AGENT_ENTRIES)
         }
+        trust = self.trust
+        sharing = [peer for peer in offering if offering[peer]]
+        relays = [peer for peer in sharing if trust and trust.covers(peer, "writers", journal)]
         errors = [
             support.too_old(node, Feature.AGENT_ENTRIES, name=self.name_of(node))
             for node in sorted(older)[:SHOWN_MAX]
         ]
+        errors += [
+            support.too_old(peer, Feature.ALL_WRITERS, name=self.name_of(peer))
+            for peer in relays
+            if support.lacks(peer, Feature.ALL_WRITERS)
+        ]
         upgrades: list[Note] = [{"text": str(error), "hint": error.hint} for error in errors]
-        trust = self.trust
         readers = {
             node for node in refused.values() if trust and trust.covers(node, "reader", journal)
         }
@@ -567,6 +575,7 @@ class JournalService:
                     if node not in readers and (node not in older or node == author)
                 },
                 offering=offering,
+                relay=self._peer_name(sharing[0]) if len(sharing) == 1 and not relays else "",
                 me=self._as_grantee(Did(self.mesh.me), offering),
                 name_of=self._peer_name,
             )
@@ -591,7 +600,7 @@ def quota_warnings(
         (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX),
     ):
         yield (
-            f"the journal entries of {name_of(node)} take {count / (quota_mb << 20):.0%} of its"
+            f"{describe_quota(node, name_of)} take {count / (quota_mb << 20):.0%} of its"
             f" {quota_mb} MiB here; set keep in [[journals]], or {RAISE_QUOTA}"
         )
 

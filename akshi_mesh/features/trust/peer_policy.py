@@ -91,6 +91,20 @@ class PeerPolicy:
         """Return whether to store the entries that `node` and its agents wrote to `journal`."""
         return node == self._me or self._may_write(node, journal)
 
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:
+        return self._has_permission(peer, "writers", journal) and self._may_write(peer, journal)
+
+    def is_barred(self, journal: str, node: bytes) -> bool:
+        trust = self._trust
+        entry = trust.store.get(node)  # a reader must not become a writer when its trust expires
+        return (
+            trust.store.is_revoked(node)
+            or (bool(trust.store.fleets) and trust.members.is_revoked(node))
+            or trust.is_barred_device(node)
+            or (entry is not None and Right("reader", journal) in entry.rights)
+            or self._has_permission(node, "reader", journal)
+        )
+
     def _may_write(self, node: bytes, journal: str) -> bool:
         is_for_devices = self._trust.store.device_journals.get(journal, False)
         if is_for_devices and journal not in self._local and self._trust.is_own_device(node):
@@ -98,7 +112,7 @@ class PeerPolicy:
         return self._has_permission(node, "journal", journal)
 
     def _has_permission(self, peer: bytes, act: str, journal: str) -> bool:
-        """Return whether `peer` has the permission `act`: "reader", or "journal" to also write.
+        """Return whether `peer` has the permission `act`, such as "reader", for `journal`.
 
         A pattern such as ``journal:*`` only covers journals that the configuration shares.
         Otherwise it would expose every journal that is created later.

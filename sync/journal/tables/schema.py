@@ -91,6 +91,10 @@ JOURNALS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journal_received (
         sponsor BLOB PRIMARY KEY, bytes INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID""",
+    # The logs that use the quota of a relaying peer instead of their author's.
+    """CREATE TABLE IF NOT EXISTS journal_relayed (
+        key BLOB PRIMARY KEY, sponsor BLOB NOT NULL
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS journal_unsealed (
         id INTEGER PRIMARY KEY, journal TEXT NOT NULL, author BLOB NOT NULL, time INTEGER NOT NULL,
         data BLOB NOT NULL

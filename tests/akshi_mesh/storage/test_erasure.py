@@ -37,7 +37,7 @@ WITHOUT_TEXT = """
     fleet_lines fleet_papers fleet_revoked_logins fleet_roll fleet_sites fleet_uses
     followed_models forget_requests grants grants_withdrawn invitations journal_attestations
     journal_checkpoints journal_committed journal_forks journal_handed_over journal_holes
-    journal_logs journal_members journal_names journal_received journal_removals
+    journal_logs journal_members journal_names journal_received journal_relayed journal_removals
     journal_subtrees kept_defaults mcp_logins mcp_pins mcp_reads member_tags members
     notified_runs paired_browsers peer_support pending_peers pool_drained post_outbox posts
     python_runtimes revocations schedule_clock schedule_entries schedule_outcomes schedules

@@ -54,12 +54,13 @@ def test_logs_of_a_local_agent_use_its_quota() -> None:
 
 def test_logs_with_only_a_fork_proof_are_bounded() -> None:
     node, forker = Mesh(2).nodes
+    log = LogName("notes", forker.id, bytes(16))
     quotas = NodeQuotas(node.store, node.policy, me=node.id, quota_mb=1)
     with node.database.transaction():
         node.store.count_received_bytes(forker.id, (1 << 20) + PROOFS_RESERVE_BYTES - 1024)
-        assert quotas.claim(forker.id, [], is_new_log=True) is not None
-        assert quotas.claim_for_proof(forker.id) is None
-        assert quotas.claim_for_proof(forker.id) is not None
+        assert quotas.claim(log, None, [], is_new_log=True) is not None
+        assert quotas.claim_for_proof(log, None) is None
+        assert quotas.claim_for_proof(log, None) is not None
 
 
 def test_migration_charges_stored_logs_to_their_nodes_and_sponsors() -> None:

@@ -275,3 +275,14 @@ def test_unsafe_addresses_in_a_contact_are_filtered_out():
     unsafe = ("127.0.0.1:1", "[::ffff:7f00:1]:1", "[fe80::1]:1", "0.0.0.0:1", "a.example:1", "?")
     contact = DeviceContact(key("laptop"), 1, bytes(16), (*unsafe, "192.0.2.1:4820"), ())
     assert list(map(str, dialable(contact, hostnames=False, loopback=False))) == ["192.0.2.1:4820"]
+
+
+@pytest.mark.parametrize("way", ["blocked", "lost", "left"])
+def test_entries_of_a_blocked_or_lost_device_may_not_be_relayed(server, way):
+    if way == "blocked":
+        server.trust.remove("laptop")
+    else:
+        server.receive(removal if way == "lost" else departure, "laptop")
+    server.restart()
+    assert server.entries.is_barred(key("laptop")) == (way != "left")
+    assert not any(server.entries.is_barred(key(name)) for name in ("desktop", "stranger"))

@@ -278,3 +278,11 @@ def test_invitation_omits_loopback_broker(ada: InvitingNode) -> None:
     ada.invite.ways = SimpleNamespace(brokers=lambda: urls, relay_errors=lambda _urls: ())
     made = ada.invite.make(name=None, allow=(), caps=(), addresses=(), until_ms=NOW_MS + HOUR_MS)
     assert made.through == ("nats://192.0.2.8:4222",)
+
+
+async def test_all_writers_without_a_named_journal_is_refused_before_the_invitation_is_used(
+    ada: InvitingNode, bob: InvitingNode
+) -> None:
+    with pytest.raises(BadRequest, match="does not name a journal"):
+        await bob.invite.join(ada.line("journal:*"), name=None, all_writers=True)
+    assert [invitation.state for invitation in ada.invite.listed()] == ["open"]

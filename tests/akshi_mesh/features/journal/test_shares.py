@@ -5,51 +5,12 @@ from itertools import permutations
 import pytest
 
 from akshi_mesh.config.model import JournalConfig
-from akshi_mesh.features.journal.device_shares import JOINED_MAX, DeviceShares
+from akshi_mesh.features.journal.device_shares import JOINED_MAX
 from akshi_mesh.features.journal.shares import shares_by_journal
-from akshi_mesh.features.trust.manager import TrustManager
-from akshi_mesh.features.trust.peer_policy import PeerPolicy
-from akshi_mesh.process.home import Home
-from identity.trust import Right
 from sync.errors import JournalError
 from sync.journal import messages
-from sync.journal.messages import Names, PeerSupports, PolicyChanged, Received
-from tests.sync.journal_mesh import Mesh
-
-
-class Trio(Mesh):
-    """Three nodes that trust each other, and share nothing."""
-
-    def __init__(self, directory):
-        super().__init__(3)
-        self.trust, self.shares = {}, {}
-        for number, node in enumerate(self.nodes):
-            home = Home(directory / str(number))
-            home.create()
-            trust = self.trust[node] = TrustManager(home.path, now_ms=lambda: self.now.wall_ms)
-            node.policy = PeerPolicy({}, journals=(), me=node.id, trust=trust)
-            node.start(self.now)
-            self.shares[node] = DeviceShares(trust, node.engine, lambda name: name != "used")
-            node.engine.device_journals.fill(self.shares[node].announced_to)
-        for node, other in permutations(self.nodes, 2):
-            self.give(node, other)
-
-    def change(self, node, store):
-        self.trust[node].replace(store)
-        self.perform(node, node.handle(PolicyChanged(), self.now))
-
-    def give(self, node, other, *rights, approves=False):
-        store = self.trust[node].store
-        self.change(node, store.add(other.id, rights=map(Right.parse, rights), approves=approves))
-
-    def share_with_devices(self, node, name, *, is_shared=True):
-        self.change(node, self.trust[node].store.with_device_journal(name, is_shared=is_shared))
-
-    def announce(self, sender, receiver, *names):
-        """Deliver an announcement, and return the journals that the receiver then shares."""
-        receiver.handle(Received(sender.id, messages.encode(Names(names, (), names))), self.now)
-        self.shares[receiver].join()
-        return self.trust[receiver].store.shared_with_devices()
+from sync.journal.messages import Names, PeerSupports
+from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
 
 @pytest.fixture

@@ -1,0 +1,70 @@
+"""Choose the peer whose journal to accept, and report whose entries it relays."""
+
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from identity.keys import Did
+from identity.trust import Right
+from sync.support import Feature
+
+if TYPE_CHECKING:
+    from sync.engine import SyncEngine
+
+
+def choose_peer(
+    trust: TrustedNodes,
+    mesh: "SyncEngine",
+    journal: str,
+    wanted: bytes | None,
+    *,
+    all_writers: bool,
+) -> bytes:
+    """Return the one peer that offers `journal` or, with `all_writers`, already writes to it."""
+    peers = mesh.journals.peers
+    found = [peer for peer in peers.announced() if journal in peers.offers_of(peer)]
+    if all_writers:
+        found += [peer for peer in _known(trust, mesh) if peers.may_write(peer, journal)]
+    found = [peer for peer in dict.fromkeys(found) if wanted in (None, peer)]
+    if not found and all_writers and wanted and trust.covers(wanted, "reader", journal):
+        name = trust.name_of(wanted)
+        why = f"could not accept all writers from {name}: it may only read {journal!r}"
+        raise Denied(why, hint=f"akshi-node journal share {journal} --with {name}")
+    if not found:
+        why = f"no offer found for journal {journal[:64]!r}"
+        raise NotFound(why, hint="akshi-node journal list")
+    names = [trust.name_of(peer) for peer in found]
+    if len(found) > 1:
+        hint = f"akshi-node journal accept {journal} --from {names[0]}"
+        raise BadRequest(
+            f"{' and '.join(names)} offer {journal!r}; choose one of these peers with --from",
+            hint=f"{hint} --all-writers" if all_writers else hint,
+        )
+    if all_writers:
+        mesh.support.require(found[0], Feature.ALL_WRITERS, name=names[0])
+    return found[0]
+
+
+def give_right(trust: TrustedNodes, peer: bytes, right: Right) -> None:
+    # Sharing must not let a fleet member outlast its revocation, or change the kind of an existing
+    # trust entry.
+    as_member = bool(trust.members.get(peer) or trust.store.get(peer))
+    trust.add(str(Did(peer)), allow=[str(right)], as_member=as_member)
+
+
+def still_relayed(trust: TrustedNodes, mesh: "SyncEngine", journal: str, writer: bytes) -> str:
+    """Return a clause that names the peers through which `writer`'s entries arrive, or ""."""
+    may_relay = mesh.journals.peers.may_relay
+    names = [
+        trust.name_of(peer) for peer in _known(trust, mesh) if may_relay(peer, journal, writer)
+    ]
+    if not names:
+        return ""
+    return (
+        f"; its entries still arrive through {' and '.join(names)} (all writers); to end that: "
+        f"akshi-node trust remove {names[0]} --right writers:{journal}"
+    )
+
+
+def _known(trust: TrustedNodes, mesh: "SyncEngine") -> list[bytes]:
+    return sorted({*mesh.journals.peers.announced(), *(entry.public_key for entry in trust.store)})
