@@ -34,8 +34,11 @@ from sync.storage.database import Database
 
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
-# Release 0.1.0 did not have these tables, and journals can be verified without them.
-_OPTIONAL_TABLES = ("journal_handed_over", "journal_members", "journal_removals")
+# Earlier releases did not have these tables, and journals can be verified without them.
+_OPTIONAL_TABLES = (
+    *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
+    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
+)
 
 
 def check_store(path: Path, *, network: str) -> CheckReport:
