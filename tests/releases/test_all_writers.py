@@ -45,4 +45,5 @@ def test_stations_that_trust_only_the_base_see_each_other(tmp_path):
         said = north.command("journal", "unshare", "readings", "--with", "south")
         assert "still arrive through base" in said
         north.command("journal", "unshare", "readings", "--with", "base")
-        assert "writers:" not in north.command("trust", "list")
+        south.command("trust", "remove", "base", "--right", "writers:readings")
+        assert "writers:" not in north.command("trust", "list") + south.command("trust", "list")

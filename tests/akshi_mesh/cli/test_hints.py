@@ -455,6 +455,8 @@ ELSEWHERE = {  # other tests run these as printed
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
+    "journal accept X --from X --all-writers": "tests/releases/test_all_writers.py",
+    "trust remove X --right writers:X": "tests/releases/test_all_writers.py",
     "journal share X --with X": "tests/promises/test_shared_journals.py",
     "journal share X --devices": "tests/promises/test_shared_journals.py",
     "journal unshare X --devices": "tests/promises/test_shared_journals.py",
