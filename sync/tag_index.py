@@ -28,6 +28,7 @@ FILE_NAME: Final = "search-tags-1.db"  # `fsck --repair` deletes search-*.db
 ADDED_MAX: Final = 4_096
 ADDED_BYTES_MAX: Final = 4 << 20
 TAGS_MAX: Final = 2_048
+_ROWS_A_STATEMENT: Final = 64
 _CURSOR: Final = re.compile(r"tag-((?:[0-9a-f]{2}){0,512})")  # the next tag, in hex
 _SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journals (
@@ -69,7 +70,7 @@ class TagIndex:
             raise JournalError(why)
         if not source.has_table("journal_arrivals"):
             why = "could not find the latest entries: the node has not run since its upgrade"
-            raise JournalError(why, hint="akshi-node start")
+            raise JournalError(why, hint="akshi-node run --detach")
         first = bytes.fromhex(cursor[1]).decode(errors="replace")
 
         def query(index: Database) -> ViewedPage:
@@ -119,13 +120,14 @@ def _catch_up(index: Database, source: Database, journal: str) -> bool:
             " ON CONFLICT DO UPDATE SET position = ?2 RETURNING id",
             (journal, str(page.after)),
         )
-        rows = []
-        for arrival in page.arrivals:
-            entry = Entry.parse(arrival.data)
-            rows.append((number, entry.tag, entry.time, arrival.log, arrival.seq))
-        if rows:
-            values = ",".join(["(?,?,?,?,?)"] * len(rows))
-            index.execute(f"INSERT OR IGNORE INTO tags VALUES {values}", [*chain(*rows)])  # noqa: S608
+        rows = [
+            (number, Entry.tag_of(data), time, log, seq)
+            for _, log, seq, time, data in page.arrivals
+        ]
+        for first in range(0, len(rows), _ROWS_A_STATEMENT):
+            part = rows[first : first + _ROWS_A_STATEMENT]
+            values = ",".join(["(?,?,?,?,?)"] * len(part))
+            index.execute(f"INSERT OR IGNORE INTO tags VALUES {values}", [*chain(*part)])  # noqa: S608
     if index.log_bytes > WAL_BYTES_KEPT:
         index.checkpoint(is_idle=True)
     return not page.has_more

@@ -155,6 +155,18 @@ class Entry:
             time = None
         return cls.parse(data).time if time is None else time
 
+    @classmethod
+    def tag_of(cls, data: bytes) -> str:
+        """Return the tag of an entry that is known to be valid, much faster than `parse`."""
+        if data[2] != 0x1B:  # not the layout of `_fast_parse_time`
+            return cls.parse(data).tag
+        start = end = 29
+        for _field in ("originator", "tag"):
+            size = data[end + 1] - 0x60  # 24 and 25 mean 1 or 2 more length bytes
+            start = end + 2 + max(0, size - 23)
+            end = start + (size if size < 24 else int.from_bytes(data[end + 2 : start]))
+        return data[start:end].decode()
+
     def encode(self) -> bytes:
         """Return the bytes of the entry, which are hashed into the log's tree.
 

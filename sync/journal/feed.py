@@ -18,7 +18,7 @@ _RANGES: Final = (
     f" WHERE a.journal = {JOURNAL_ID} AND a.last > ? ORDER BY a.last LIMIT ?"
 )
 _ENTRIES: Final = (
-    "SELECT seq, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ? ORDER BY seq"
+    "SELECT seq, time, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ? ORDER BY 1"
 )
 
 
@@ -46,6 +46,7 @@ class ArrivedEntry(NamedTuple):
     position: Position
     log: int
     seq: int
+    time: int
     data: bytes
 
 
@@ -106,9 +107,9 @@ class JournalFeed:
             if after.number:  # a reader that starts at the beginning has missed nothing
                 removed += max(0, start - wanted)
             span = (log, max(start, wanted), min(stop, visible))
-            for seq, data in self._db.execute(_ENTRIES, span):
+            for seq, time, data in self._db.execute(_ENTRIES, span):
                 after = Position(run, seq + offset)
-                arrivals.append(ArrivedEntry(after, log, seq, data))
+                arrivals.append(ArrivedEntry(after, log, seq, time, data))
                 bytes_max -= len(data)
                 if len(arrivals) == limit or bytes_max <= 0:
                     return FeedPage(arrivals, after, removed, after.number < head.number)

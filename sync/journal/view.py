@@ -14,9 +14,10 @@ from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
 READ_MAX: Final = 1_000  # entries per read; continue from the last cursor for more
-SCANNED_MAX: Final = 20_000  # entries that `matching` examines per page: about 0.3 s
+SCANNED_MAX: Final = 20_000  # entries that `matching` examines per page: about 0.2 s
 AHEAD_MAX: Final = 10_000  # future-dated entries that `not_due` examines; takes a few ms
 _COLUMNS: Final = "e.time, l.key, l.author, l.epoch, e.seq, e.data"
+_Row = tuple[Any, ...]  # with `_COLUMNS`
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,10 @@ class JournalView:
         Raises:
             JournalError: `after` is neither empty nor the text of a cursor.
         """
-        due = due_until(now_ms)
+        return [_seen(row) for row in self._merged(journal, after, limit, due_until(now_ms))]
+
+    def _merged(self, journal: str, after: str, limit: int, due: int) -> list[_Row]:
+        """Return the entries of `read` without decoding them."""
         limit = max(0, min(limit, READ_MAX))
         start: Sequence[Any] = (0, b"", b"", -1)
         if after:
@@ -86,7 +90,7 @@ class JournalView:
             )
             # A repair may have deleted the log: then continue from the time of the cursor.
             start = (cursor.time, *(where or (b"", b"")), cursor.seq if where else -1)
-        found: list[ViewedEntry] = []
+        found: list[_Row] = []
         while len(found) < limit:
             # SQLite must sort all entries with the same timestamp, and an author can create any
             # number of those. Look ahead to bound each sort.
@@ -122,13 +126,13 @@ class JournalView:
         count = limit if tag == "*" else READ_MAX
         found: list[ViewedEntry] = []
         for _ in range(0, SCANNED_MAX, count):
-            batch = self.read(journal, after=after, limit=count, now_ms=now_ms)
-            found += (seen for seen in batch if matches(tag, seen.entry.tag))
+            batch = self._merged(journal, after, count, due_until(now_ms))
+            found += (_seen(row) for row in batch if matches(tag, Entry.tag_of(row[-1])))
             if len(found) >= limit:
                 return ViewedPage(found[:limit], str(found[limit - 1].cursor))
             if len(batch) < count:
                 return ViewedPage(found, None)
-            after = str(batch[-1].cursor)
+            after = str(_seen(batch[-1]).cursor)
         return ViewedPage(found, after)
 
     def newest(
@@ -178,11 +182,9 @@ class JournalView:
             (journal, limit),
         )
 
-    def _sorted(
-        self, journal: str, start: Sequence[Any], until: int, limit: int
-    ) -> list[ViewedEntry]:
+    def _sorted(self, journal: str, start: Sequence[Any], until: int, limit: int) -> list[_Row]:
         """Return the entries after the position `start`, up to the time `until`."""
-        rows = self._db.rows(
+        return self._db.rows(
             f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
             " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?1)"
             " AND e.time >= ?2 AND e.time <= ?6 AND e.seq < l.visible"
@@ -190,9 +192,8 @@ class JournalView:
             " ORDER BY e.time, l.author, l.epoch, e.seq LIMIT ?7",
             (journal, *start, until, limit),
         )
-        return [_seen(row) for row in rows]
 
-    def _of_one_time(self, journal: str, start: Sequence[Any], limit: int) -> list[ViewedEntry]:
+    def _of_one_time(self, journal: str, start: Sequence[Any], limit: int) -> list[_Row]:
         """Return up to `limit` entries that follow the position `start` and share its timestamp.
 
         `start` is (time, author, epoch, sequence number). The logs are read one by one in journal
@@ -205,7 +206,7 @@ class JournalView:
             " AND (author, epoch) >= (?2, ?3) ORDER BY author, epoch",
             (journal, author, epoch),
         )
-        found: list[ViewedEntry] = []
+        found: list[_Row] = []
         for log, is_first in logs:
             rows = self._db.rows(
                 f"SELECT {_COLUMNS} FROM journal_entries e INDEXED BY journal_entries_order"  # noqa: S608
@@ -214,7 +215,7 @@ class JournalView:
                 " AND e.seq > ?4 AND e.seq < l.visible ORDER BY e.seq LIMIT ?5",
                 (journal, time, log, seq if is_first else -1, limit - len(found)),
             )
-            found += map(_seen, rows)
+            found += rows
             if len(found) >= limit:
                 break
         return found
@@ -395,6 +396,6 @@ class JournalView:
         return facts
 
 
-def _seen(row: tuple[Any, ...]) -> ViewedEntry:
+def _seen(row: _Row) -> ViewedEntry:
     time, key, author, epoch, seq, data = row
     return ViewedEntry(Cursor(time, key, seq), author, epoch, Entry.parse(data))

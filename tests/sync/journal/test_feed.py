@@ -281,3 +281,12 @@ def test_any_other_text_is_refused_as_position_or_cursor():
             world.feed.position(text)
         with pytest.raises(JournalError, match="invalid cursor"):
             index.latest(world.database, "notes", tag="*", after=f"tag-{text}", limit=1, now_ms=0)
+
+
+def test_tag_of_agrees_with_full_parse():
+    choose = random.Random(0).choice
+    for _ in range(500):
+        originator, tag = (choose("aü€") * choose([0, 1, 12, 23, 24, 85, 86, 128]) for _ in "ot")
+        time = choose([0, 27, (1 << 32) - 1, 1 << 32, 1 << 60])
+        entry = Entry(time, bytes(16), originator, tag, "x", choose([None, bytes(32)]))
+        assert Entry.tag_of(entry.encode()) == tag
