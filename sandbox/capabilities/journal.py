@@ -95,6 +95,9 @@ class JournalPort(Protocol):
         The task's own uncommitted entries come last.
         """
 
+    async def latest(self, *, journal: str, tag: str, after: str, bytes_max: int) -> str:
+        """Return a JSON page with the last committed entry of each tag that matches `tag`."""
+
     async def search(self, *, agent: str, query: str, limit: int) -> str:
         """Run a keyword search, and return the best matches as JSON."""
 
@@ -251,6 +254,10 @@ def checked_result(context: CallContext, journal: str, answer: str) -> str:
     # Private data may have been written while the query was waiting.
     if refusal := read_refusal(context.agent, journal, context.ports):
         raise ActFailed(refusal.code, refusal.why)
+    return _fitting(answer)
+
+
+def _fitting(answer: str) -> str:
     if len(answer.encode()) > ANSWER_BYTES_MAX:
         raise ActFailed(FaultCode.INVALID, "the result exceeds 1 MiB; use a smaller limit")
     return answer

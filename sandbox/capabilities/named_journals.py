@@ -14,6 +14,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import journal as own
 from sandbox.capabilities.base import (
+    CURSOR_CHARS_MAX,
     THREAD_MS,
     Allow,
     CallContext,
@@ -21,6 +22,7 @@ from sandbox.capabilities.base import (
     Effect,
     HostCall,
     NodeState,
+    require_max_length,
 )
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.capabilities.labels import journal_store, labels_of
@@ -165,6 +167,26 @@ class ReadPage(JournalRead):
 
 
 @dataclass(frozen=True, slots=True)
+class ReadLatest(JournalRead):
+    """Return a page with the last entry of each tag that matches the pattern `tag`."""
+
+    tag: str
+    after: str
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        journal, fields = read_body(request, tag="*", after="")
+        tag = require_max_length("tag", fields["tag"], own.TAG_CHARS_MAX)
+        return cls(journal, tag, require_max_length("after", fields["after"], CURSOR_CHARS_MAX))
+
+    async def entries(self, context: CallContext) -> str:
+        latest = context.ports.journals.latest
+        return await context.waited(
+            latest(journal=self.journal, tag=self.tag, after=self.after, bytes_max=PAGE_BYTES_MAX)
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class FindIn(JournalRead):
     """Return the entries that best match a query."""
 
@@ -208,5 +230,6 @@ def _response(body: str) -> str:
 FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     ORIGIN + b"append": AppendTo,
     ORIGIN + b"read": ReadPage,
+    ORIGIN + b"latest": ReadLatest,
     ORIGIN + b"find": FindIn,
 }

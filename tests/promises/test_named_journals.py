@@ -6,6 +6,7 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import NotCompleted, connect
+from akshi_mesh.features.agents.commands.add import uses_of
 from akshi_mesh.features.journal import operations as journals
 from tests.promises import world
 from tests.releases import record
@@ -97,6 +98,24 @@ def test_named_journal_neither_needs_nor_gives_the_agents_own(base):
     assert READING in ask(base, "self/monitor")
     assert "no capability journal" in ask(base, "self/monitor", "journal.read()")
     assert "[agents.journals]" in ask(base, "self/monitor", "journal.open('monitor').read()")
+
+
+def test_read_and_latest_page_through_large_entries(base):
+    add(base, "pager")
+    base.must("agents", "allow", "pager", "journal:large", "--write")
+    large = "journal.open('large')"
+    ask(base, "self/pager", f"[{large}.append(f't{{n}}', chr(34) * 9_000) for n in range(70)]")
+    base.must("journal", "append", "large", "newer", "--tag", "t7")
+    assert ask(base, "self/pager", f"len({large}.latest())") == "70\n"
+    assert (
+        ask(base, "self/pager", f"[e.text for e in {large}.latest('t7*').values()]")
+        == "['newer']\n"
+    )
+    assert ask(base, "self/pager", f"{large}.read({large}.read()[1])[0][0].tag") == "'t25'\n"
+
+
+def test_agent_that_opens_a_journal_is_not_offered_its_own():
+    assert uses_of(["import akshi; akshi.journal.open('readings').read()"]) == {}
 
 
 def test_peer_needs_the_capability_also_for_a_subtask(base, peer):
@@ -230,6 +249,7 @@ def test_native_agent_uses_only_its_journals_and_stores_no_secret(base):
     assert_refused(ask(base, "self/native"), "[agents.journals]")
     base.must("agents", "allow", "native", "journal:readings", "journal:out", "--write")
     assert READING in ask(base, "self/native")
+    assert READING in ask(base, "self/native", "journal.open('readings').latest()['north']")
     assert READING in ask(base, "self/native", "journal.open('readings').find('level')")
     ask(base, "self/native", "journal.open('out').append('', 'written')")
     assert "written" in base.must("journal", "read", "out").out

@@ -491,6 +491,16 @@ class Journal:
         answer = self._ask("find", query=query, mode=mode, limit=limit)
         return [Entry.read(entry) for entry in answer["entries"]]
 
+    def latest(self, tag: str = "*") -> dict[str, Entry]:
+        """Return the last committed entry of each tag that matches `tag`, where `*` is any text."""
+        found: dict[str, Entry] = {}
+        after: str | None = ""
+        while after is not None:
+            page = self._ask("latest", tag=tag, after=after)
+            found.update((entry.tag, entry) for entry in map(Entry.read, page["entries"]))
+            after = page["next"]
+        return found
+
     def _ask(self, path: str, **fields: object) -> Any:
         body = json.dumps({"journal": self.name, **fields})
         request = {"url": f"{_JOURNALS}/{path}", "method": "POST", "body": body}

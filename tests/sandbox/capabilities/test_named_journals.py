@@ -26,7 +26,7 @@ from tests.sandbox.fakes import asked, task
 READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
 WRITER = replace(READER, journals_writable=("log",))
 BARE = AgentSpec("clerk", "clerk.wasm", frozenset({Capability.JOURNAL}))
-READS = ("read", "find")
+READS = ("read", "find", "latest")
 PATHS = ("append", *READS)
 OUTSIDE = Label.from_outside("https://a.example")
 PRIVATE = Label(private=frozenset({"memory"}))
@@ -148,6 +148,7 @@ async def test_read_brings_the_label_of_the_journal(path):
     assert json.loads(await call.perform(node, "log"))["body"] == "{}"
     assert getattr(node.ports.journals, path).call_args.kwargs["journal"] == "log"
     assert call.shown_arguments == (call.target,) == ("log",)
+    assert call.decoded_texts == ()
 
 
 @pytest.mark.parametrize(
@@ -161,6 +162,12 @@ async def test_agent_without_labels_cannot_read_private_data_of_another(call):
         await call.perform(node, "log")
     node.ports.labels.private_writers.side_effect = PortRefused(FaultCode.UNAVAILABLE, "disk")
     assert call.problem(task(), READER, node.ports).code is FaultCode.UNAVAILABLE
+
+
+async def test_bare_append_goes_to_the_agents_own_journal():
+    node = context(BARE)
+    await journal.AppendEntry("a", "b").perform(node, "")
+    assert node.ports.journals.stage.call_args.kwargs["journal"] == node.task.agent
 
 
 async def test_base_class_reads_nothing():

@@ -371,7 +371,7 @@ def note_unallowed(spec: AgentSpec) -> None:
     """Warn about capabilities that a Python agent's source uses but has not been granted."""
     source = Path(spec.path)
     for capability in _uses(source, read_source(source)):
-        if capability not in spec.capabilities:
+        if capability not in spec.used_capabilities:
             output.note(
                 f"{source.name} uses {capability}, which was not granted, so the package "
                 "will not request it"
@@ -440,10 +440,13 @@ def _capabilities(tree: ast.Module) -> Iterator[Capability]:
             case ast.ImportFrom(module=str(module), names=imported):
                 if _is_web(module) or any(_is_web(f"{module}.{alias.name}") for alias in imported):
                     yield Capability.HTTP_FETCH
+    by_name = set()  # `journal.open` does not use the agent's own journal
     for node in ast.walk(tree):
         match node:
+            case ast.Attribute(value=ast.Attribute(attr="journal") as journal, attr="open"):
+                by_name.add(journal)
             case ast.Attribute(value=ast.Name(id=name), attr=attribute) if name in names:
-                if attribute in _SDK:
+                if attribute in _SDK and node not in by_name:
                     yield _SDK[attribute]
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), keywords=keywords):
                 memories = (

@@ -8,6 +8,7 @@ import json
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Protocol, TypeVar
 
@@ -20,7 +21,7 @@ from sync.engine import SyncEngine
 from sync.errors import JournalError, StoreStopped
 from sync.journal.entry import wall_of
 from sync.journal.tables.pending import Staged
-from sync.journal.view import JournalView, ViewedEntry
+from sync.journal.view import JournalView, ViewedEntry, ViewedPage
 from sync.search import SearchHit
 from sync.storage.database import Database
 
@@ -45,6 +46,10 @@ class EntrySearch(Protocol):
         """Run `ask` in a thread that has its own database connection."""
 
     async def find(self, journal: str, wanted: FindEntries, *, now_ms: int) -> FoundEntries: ...
+
+    async def latest(
+        self, journal: str, *, tag: str, after: str, limit: int, now_ms: int
+    ) -> ViewedPage: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -112,6 +117,18 @@ class JournalAdapter:
             )
 
         return await _await_query(self.journal_search.ask(query))
+
+    async def latest(self, *, journal: str, tag: str, after: str, bytes_max: int) -> str:
+        if self.fetch is not None and not after:
+            await self.fetch(journal)
+        query = partial(self.journal_search.latest, journal, tag=tag, after=after)
+        limit = ENTRIES_PER_BATCH
+        while True:
+            found = await _await_query(query(limit=limit, now_ms=self.clock().wall_ms))
+            page = _page([json.dumps(_fields_of(seen)) for seen in found.entries], found.after)
+            if len(page) <= bytes_max or limit == 1:
+                return page
+            limit //= 2
 
     async def search(self, *, agent: str, query: str, limit: int) -> str:
         return await self.find(journal=agent, search=FindEntries(query, "keyword", limit))

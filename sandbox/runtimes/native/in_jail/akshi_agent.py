@@ -162,6 +162,16 @@ class Journal:
         """Search the journal. `mode` is "keyword", "vector" (semantic) or "hybrid" (both)."""
         return _entries_of(self._ask("/find", query=query, mode=mode, limit=limit))
 
+    def latest(self, tag: str = "*") -> dict[str, Entry]:
+        """Return the last committed entry of each tag that matches `tag`, where `*` is any text."""
+        found: dict[str, Entry] = {}
+        after: str | None = ""
+        while after is not None:
+            page = self._ask("/latest", tag=tag, after=after)
+            found.update((entry.tag, entry) for entry in _entries_of(page))
+            after = page["next"]
+        return found
+
     def _ask(self, path: str, **body: object) -> Any:
         task = _header_value(_current_task_id())
         return _request(path, task, {"journal": self.name, **body}, host=_JOURNALS)

@@ -90,7 +90,7 @@ def test_add_wasm_program_to_running_node(node: Node) -> None:
         ("def answer(task", ()),
         (f"x = {'-' * 100_000}1", ()),
         ("", ("--allow", "everything")),
-        ("", ("--allow", "journal:notes")),
+        ("", ("--allow", "database:notes")),
         ("", ("--allow", "http_fetch:user:word@host")),
         ("", ("--name", "../x")),
     ],

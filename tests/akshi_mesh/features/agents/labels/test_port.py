@@ -10,6 +10,7 @@ from akshi_mesh.features.agents.labels.port import attach
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.storage.tables import TABLES
 from identity.keys import SigningKey
+from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.history import LoadConversation
 from sandbox.capabilities.labels import DATABASE, JOURNAL, TaskLabel
 from sandbox.rules.labels import CLEAN, CONVERSATIONS, HISTORY, Carrier, Label, LabelRules
@@ -141,6 +142,25 @@ def test_store_that_was_empty_at_first_use_stays_clean(node, tmp_path):
     node.port.of_store("a", DATABASE)
     (tmp_path / "a.db").touch()
     assert node.port.of_store("a", DATABASE) == CLEAN
+
+
+def test_journal_has_the_labels_of_all_its_writers(node):
+    unlabeled = Label.unknown("journal:a")
+    node.port.mark("a", JOURNAL, WEB)
+    node.port.mark("b", "journal:a", unlabeled)
+    assert node.port.private_writers("a") == set()
+    node.port.mark("c", "journal:a", NOTES)
+    node.store.purge("c")
+    assert node.port.private_writers("a") == {"c"}
+    assert node.port.of_store("a", JOURNAL) == WEB | NOTES | unlabeled
+    assert node.port.of_store("d", "journal:a") == WEB | NOTES | unlabeled
+
+
+def test_turning_labels_off_leaves_the_label_of_a_journal_that_others_use(node):
+    node.port.mark("a", JOURNAL, NOTES)
+    specs = [AgentSpec("a", "a.wasm"), AgentSpec("b", "b.wasm", journals_allowed=("a",))]
+    node.port.use_config(SimpleNamespace(agents=specs))
+    assert node.port.of_store("b", "journal:a") == NOTES
 
 
 def test_journal_label_depends_on_its_writers_and_on_sharing(node):
