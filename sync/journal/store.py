@@ -218,7 +218,7 @@ class JournalStore:
             " last_time = max(last_time, ?) WHERE id = ?",
             (size, bytes(batch.frontier), batch.frontier.root, total, last, log.row),
         )
-        self.forks.show_appended(log)
+        self.forks.show_appended(log, size)
         return self._written(log.id)
 
     def _thin(self, log: Log, size: int, total: int) -> None:
@@ -330,7 +330,8 @@ class JournalStore:
         )
         left = [Hole(hole.before, edge), Hole(batch.frontier, hole.after)]
         filled = self._replace_holes(log, [hole], left)
-        self.arrivals.add(log.row, edge.size, batch.frontier.size)
+        shown = min(batch.frontier.size, filled.visible)
+        self.arrivals.add(log.name.journal, [(log.row, edge.size, shown)])
         return filled
 
     def remove(self, log: Log, end: int, count_max: int) -> tuple[int, int]:

@@ -45,6 +45,7 @@ def test_follower_gets_late_entry_and_continues_after_restart(nodes):
     refused = station.type(*resume)
     assert (refused.code, refused.out) == (2, "")
     assert "akshi-node journal follow readings" in refused.err
+    assert "offline" in station.must("journal", "follow", "readings", "--no-wait").out
 
 
 def test_follower_is_told_how_many_entries_were_removed(nodes):

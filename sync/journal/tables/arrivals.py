@@ -5,12 +5,16 @@ and is deleted with them, so a gap in the numbers counts the entries that were r
 """
 
 import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sync.hook import Hook
 from sync.sql import SqlConnection
 
 RUN_BYTES: Final = 8  # of the run's ID in a position
+Span = tuple[int, int, int]  # a log's row ID, and the start and stop of a range of its entries
 
 
 class ArrivalTable:
@@ -26,56 +30,71 @@ class ArrivalTable:
         self.run = b""
         self.on_arrival: Hook[[str], None] = Hook(lambda _journal: None)
 
-    def add(self, log: int, start: int, stop: int) -> None:
-        """Record the arrival of the stored entries from `start` to `stop`, except hidden ones."""
-        ((journal, name, visible, whole_from),) = self._db.rows(
-            "SELECT n.id, n.name, l.visible, l.whole_from FROM journal_logs l"
-            " JOIN journal_names n ON n.id = l.journal WHERE l.id = ?",
-            (log,),
-        )
-        stop = min(stop, visible)
-        sql = "SELECT start, stop FROM journal_holes WHERE log = ? AND start < ? ORDER BY start"
-        holes = self._db.rows(sql, (log, stop)) if start < whole_from else []
-        for hole_start, hole_stop in (*holes, (stop, stop)):
-            if start < hole_start:
-                self._add_range(journal, self._run_in(name), log, start, hole_start)
-                self.on_arrival(name)
-            start = max(start, hole_stop)
-
-    def _run_in(self, journal: str) -> bytes:
-        """Return an ID of this run that is valid in no other journal's positions."""
-        self.run = self.run or self._db.value("SELECT randomblob(16)")
-        return hashlib.sha256(self.run + journal.encode()).digest()[:RUN_BYTES]
-
-    def _add_range(self, journal: int, run: bytes, log: int, start: int, stop: int) -> None:
-        sql = "SELECT last, run FROM journal_feed_runs WHERE journal = ? ORDER BY last DESC LIMIT 1"
-        head, last_run = self._db.row(sql, (journal,)) or (0, None)
-        last = head + stop - start
-        if run == last_run:
+    def add(self, name: str, spans: Sequence[Span]) -> None:
+        """Record that the stored entries in `spans` have become visible in the journal `name`."""
+        spans = list(self._without_holes(spans))
+        if not spans:
+            return
+        journal, head, last_run = self._head(name)
+        rows = []
+        last = head
+        for log, start, stop in spans:
+            last += stop - start
+            rows.append((last, log, start, stop))
+        if (run := self._run_in(name)) == last_run:
             sql = "UPDATE journal_feed_runs SET last = ? WHERE journal = ? AND last = ?"
             self._db.execute(sql, (last, journal, head))
             self._db.execute(
-                "UPDATE journal_arrivals SET last = ?, stop = ?"
-                " WHERE journal = ? AND last = ? AND log = ? AND stop = ?",
-                (last, stop, journal, head, log, start),
+                "UPDATE journal_arrivals SET last = ?1, stop = ?4"
+                " WHERE journal = ?5 AND last = ?6 AND log = ?2 AND stop = ?3",
+                (*rows[0], journal, head),
             )
-            if self._db.changes():
-                return  # the range continues the newest row
+            if self._db.changes():  # the first range continues the newest row
+                del rows[0]
         else:
             self._db.execute("INSERT INTO journal_feed_runs VALUES (?, ?, ?)", (journal, last, run))
-        sql = "INSERT INTO journal_arrivals VALUES (?, ?, ?, ?, ?)"
-        self._db.execute(sql, (journal, last, log, start, stop))
+        if rows:  # one statement, because accepting a fork can show thousands of logs
+            self._db.execute(
+                "INSERT INTO journal_arrivals"
+                " SELECT ?, value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?)",
+                (journal, json.dumps(rows)),
+            )
+        self.on_arrival(name)
 
-    def withdraw(self, log: int) -> None:
-        """Void the arrivals of a log that a fork now hides. If it is shown again, it arrives anew.
+    def _without_holes(self, spans: Sequence[Span]) -> Iterator[Span]:
+        holes: dict[int, list[tuple[int, int]]] = defaultdict(list)
+        for log, start, stop in self._db.rows(
+            "SELECT log, start, stop FROM json_each(?) CROSS JOIN journal_holes ON log = value",
+            (json.dumps([log for log, _, _ in spans]),),
+        ):
+            holes[log].append((start, stop))
+        for log, first, stop in spans:
+            start = first
+            for hole_start, hole_stop in sorted([*holes.get(log, ()), (stop, stop)]):
+                if start < hole_start <= stop:
+                    yield log, start, hole_start
+                start = max(start, hole_stop)
+
+    def _head(self, name: str) -> tuple[int, int, bytes]:
+        """Return a journal's row ID, and the number and run of its newest arrival."""
+        journal = self._db.value("SELECT id FROM journal_names WHERE name = ?", (name,))
+        sql = "SELECT last, run FROM journal_feed_runs WHERE journal = ? ORDER BY last DESC LIMIT 1"
+        head, run = self._db.row(sql, (journal,)) or (0, b"")
+        return journal, head, run
+
+    def _run_in(self, name: str) -> bytes:
+        """Return an ID of this run that is valid in no other journal's positions."""
+        self.run = self.run or self._db.value("SELECT randomblob(16)")
+        return hashlib.sha256(self.run + name.encode()).digest()[:RUN_BYTES]
+
+    def withdraw(self, name: str, logs: Sequence[int]) -> None:
+        """Void the arrivals of logs that a fork now hides. One that is shown again arrives anew.
 
         The rows stay, because an author could make them too many to delete at once.
         """
-        self._db.execute(
-            "INSERT OR REPLACE INTO journal_withdrawals SELECT l.id, r.last FROM journal_logs l"
-            " JOIN journal_feed_runs r USING (journal) WHERE l.id = ? ORDER BY r.last DESC LIMIT 1",
-            (log,),
-        )
+        _, head, _ = self._head(name)
+        sql = "INSERT OR REPLACE INTO journal_withdrawals SELECT value, ? FROM json_each(?)"
+        self._db.execute(sql, (head, json.dumps(logs)))
 
     def remove_before(self, log: int, seq: int) -> None:
         """Forget the arrivals of the entries before `seq`, which were removed."""

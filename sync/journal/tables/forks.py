@@ -4,7 +4,7 @@
 from collections import Counter
 from collections.abc import Mapping, Set
 
-from sync.journal.entry import SIZE_MAX, ForkProof, LogName
+from sync.journal.entry import ForkProof, LogName
 from sync.journal.tables.arrivals import ArrivalTable
 from sync.journal.tables.rows import Log
 from sync.journal.tables.schema import JOURNAL_ID
@@ -68,13 +68,13 @@ class ForkTable:
         ):
             self._show(journal, author)
 
-    def show_appended(self, log: Log) -> None:
-        """Show the entries that were appended since `log` was read, unless a fork hides them."""
+    def show_appended(self, log: Log, size: int) -> None:
+        """Show the entries that have grown `log` to `size`, unless a fork hides them."""
         if log.frozen_at is not None:
             self._show(log.name.journal, log.name.author)
         elif log.visible or not self._db.row(_OPEN_FORKS, (log.name.author, log.name.journal)):
             self._db.execute("UPDATE journal_logs SET visible = size WHERE id = ?", (log.row,))
-            self.arrivals.add(log.row, log.visible, SIZE_MAX)
+            self.arrivals.add(log.name.journal, [(log.row, log.visible, size)])
         elif log.size == log.whole_from and self._precedes_fork(log.name):
             # `_show` reads all of the author's logs, so only call it if its result can change.
             self._show(log.name.journal, log.name.author)
@@ -113,6 +113,7 @@ class ForkTable:
         named = _count_forked_descendants(
             previous, {epoch for epoch, has_root in open_forks.items() if has_root}
         )
+        changed = []
         for row, epoch, _, fork_index, _, _, disputed, size, visible in logs:
             is_certain = named[epoch] == len(open_forks) - (epoch in open_forks)
             shown = size if fork_index is None else min(size, fork_index)
@@ -120,10 +121,9 @@ class ForkTable:
                 shown = 0
             if shown != visible:
                 self._db.execute("UPDATE journal_logs SET visible = ? WHERE id = ?", (shown, row))
-                if shown:
-                    self.arrivals.add(row, visible, shown)
-                else:
-                    self.arrivals.withdraw(row)
+                changed.append((row, visible, shown))
+        self.arrivals.withdraw(journal, [row for row, _, shown in changed if not shown])
+        self.arrivals.add(journal, [(row, old, new) for row, old, new in changed if old < new])
 
 
 def has_forked(database: SqlConnection, author: bytes) -> bool:

@@ -452,6 +452,7 @@ ELSEWHERE = {  # other tests run these as printed
     "journal remove JOURNAL": "tests/promises/test_retention.py",
     "journal remove X --yes": "tests/promises/test_retention.py",
     "journal unshare X --with X": "tests/promises/test_shared_journals.py",
+    "journal follow X": "tests/promises/test_journal_feed.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
