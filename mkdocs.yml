@@ -182,6 +182,7 @@ nav:
           - docs/spec/registrar.md
           - docs/spec/pools.md
           - docs/spec/schedules.md
+          - docs/spec/consumers.md
           - docs/spec/package.md
           - docs/spec/deploy.md
           - docs/spec/a2a-binding.md

@@ -125,6 +125,12 @@ def dumps(value: Value) -> bytes:
     return encoded
 
 
+def loads_checked(items: list[bytes]) -> list[Value]:
+    """Decode many values quickly. Each one must already have been validated as `loads` does."""
+    values: list[Value] = cbor2.loads(b"".join((b"\x9f", *items, b"\xff")))
+    return values
+
+
 def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX) -> Value:
     """Decode exactly one value: a dict, list, int, bytes, str, bool or None.
 

@@ -24,6 +24,7 @@ from sandbox.capabilities.blobs import BlobPort
 from sandbox.capabilities.confirmations import ConfirmationPort
 from sandbox.capabilities.conversation import ConversationPort
 from sandbox.capabilities.database import DatabasePort
+from sandbox.capabilities.entries import ConsumerPort
 from sandbox.capabilities.http_fetch import HttpPort
 from sandbox.capabilities.inference.ask_model import ModelPort
 from sandbox.capabilities.journal import JournalPort
@@ -447,6 +448,7 @@ class Ports:
     delegations: DelegationPort | None = field(default=None, kw_only=True)
     devices: DevicePort | None = field(default=None, kw_only=True)
     run_terms: Callable[[bytes], RunTerms | None] | None = field(default=None, kw_only=True)
+    consumers: ConsumerPort | None = field(default=None, kw_only=True)
     routes: Routes = field(default=CORE_ROUTES, kw_only=True)
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

@@ -69,6 +69,7 @@ from sandbox.gate import (
     holds,
     host_call,
     is_hashed,
+    read_kept,
     read_request,
 )
 from sandbox.hostcall import Answer as AnswerFrame
@@ -457,6 +458,8 @@ class Attempt:
                 return self._record(event, request, fault, facts)
             case Remember(request, answer):
                 self._answers.remember(request, answer)
+                if _may_change_outside(request, answer):
+                    self._note_effect(changes=1)
             case Begin(durable):
                 self._answers.begin(durable=durable)
                 self.context.note_turn()
@@ -466,6 +469,8 @@ class Attempt:
                 self._answers.roll_back()
             case Conclude(request, answer):
                 self._answers.conclude(request, answer)
+                if request.call.is_irreversible and _had_no_effect(answer):
+                    self._note_effect(changes=-1)
                 if answer == AGAIN:  # the retry may go to a free model
                     self._priced.discard(request.number)
             case Consume():
@@ -481,6 +486,10 @@ class Attempt:
             case _:
                 raise AssertionError(f"unknown gate step: {step}")
         return None
+
+    def _note_effect(self, *, changes: int = 0, has_spent: bool = False) -> None:
+        if self._ports.consumers is not None:
+            self._ports.consumers.note_effect(self.task.id, changes=changes, has_spent=has_spent)
 
     def _consume(self, step: Consume) -> None:
         assert self._ports.approvals is not None, "the task requested an approval"
@@ -567,9 +576,11 @@ class Attempt:
         spent = self.context.calls[number].spent
         if step.fault is None or spent is not None:  # a failed call may know its cost, too
             spend.commit(task_id=task_id, number=number, actual=spent)
+            self._note_effect(has_spent=True)
         elif step.fault.code is FaultCode.UNKNOWN:
             # The payment may have gone through, so the reservation must not be released.
             spend.lose(task_id=task_id, number=number)
+            self._note_effect(has_spent=True)
         else:
             spend.release(task_id=task_id, number=number)
 
@@ -619,6 +630,19 @@ def _uses_data(request: Request) -> bool:
     function = request.function
     is_journal = function.capability is Capability.JOURNAL and function.effect is Effect.READ
     return is_journal or function.capability is Capability.DATABASE
+
+
+def _may_change_outside(request: Request, stored: bytes) -> bool:
+    """Return whether a call that stores `stored` may have an effect that outlasts a failed task."""
+    function = request.function
+    if function.effect is Effect.LOCAL:  # such as a subtask, which may do anything
+        return function.capability not in (None, Capability.JOURNAL) and not _had_no_effect(stored)
+    return stored == BEGUN and request.call.is_irreversible
+
+
+def _had_no_effect(stored: bytes) -> bool:
+    answer = read_kept(stored)
+    return isinstance(answer, Fault) and answer.code is not FaultCode.UNKNOWN
 
 
 async def _wait_for_disk(failures: int) -> bool:

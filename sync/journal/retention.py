@@ -10,12 +10,14 @@ from typing import Final
 from sync.journal.entry import due_until, time_at
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore
+from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.rows import Log
 from sync.journal.unsynced import UnsyncedEntries
 from sync.keep import Keep
 
 REMOVED_MAX: Final = 256  # entries per call: 2 ms, or 20 ms at the maximum entry size
 LOGS_MAX: Final = 16  # per call
+SPARED_LOGS_MAX: Final = 64  # examined per call; any others wait until a consumer has caught up
 
 
 class JournalRetention:
@@ -25,6 +27,8 @@ class JournalRetention:
         self._store = store
         self._quotas = quotas
         self.unsynced = UnsyncedEntries(store.database)
+        self._handled = HandledTable(store.database)
+        self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
 
     def trim(
         self,
@@ -38,8 +42,9 @@ class JournalRetention:
         """Remove one batch of entries that exceed the limit `keep`, and return the count.
 
         Entries that no peer has confirmed stay if `spare_unsynced` is set. Otherwise, `on_loss` is
-        called with their number.
+        called with their number. Entries that a consumer has yet to handle always stay.
         """
+        self.spared.discard(journal)
         ends = self._over(journal, keep, now_ms, spare_unsynced=spare_unsynced)
         if not spare_unsynced:
             return self._remove(ends, on_loss)
@@ -50,7 +55,8 @@ class JournalRetention:
         spared_bytes = self.unsynced.log_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES)
         if not spared_bytes:
             return 0
-        return self._remove(self._too_many(journal, keep.size_bytes + spared_bytes, if_synced=True))
+        ends = self._too_many(journal, keep.size_bytes + spared_bytes, if_synced=True)
+        return self._remove(self._handled_part(ends))
 
     def is_over(self, journal: str, keep: Keep, *, now_ms: int) -> bool:
         """Return whether any entry exceeds the limit `keep`."""
@@ -60,8 +66,24 @@ class JournalRetention:
         self, journal: str, keep: Keep, now_ms: int, *, spare_unsynced: bool
     ) -> Iterator[tuple[Log, int]]:
         if keep.age_ms:
-            return self._too_old(journal, now_ms - keep.age_ms, now_ms, if_synced=spare_unsynced)
-        return self._too_many(journal, keep.size_bytes)
+            ends = self._too_old(journal, now_ms - keep.age_ms, now_ms, if_synced=spare_unsynced)
+            return self._handled_part(ends)
+        return self._handled_part(self._too_many(journal, keep.size_bytes))
+
+    def _handled_part(self, ends: Iterator[tuple[Log, int]]) -> Iterator[tuple[Log, int]]:
+        spared_logs = 0
+        for log, end in ends:
+            needed = self._handled.first_needed(log.id)
+            if needed is None or needed >= end:
+                yield log, end
+                continue
+            self.spared.add(log.name.journal)
+            ((first_stored, _),) = self._store.entries.first_times(log, 1)
+            if first_stored < needed:
+                yield log, needed
+            spared_logs += 1
+            if spared_logs == SPARED_LOGS_MAX:
+                return
 
     def _synced_part(self, ends: Iterator[tuple[Log, int]]) -> Iterator[tuple[Log, int]]:
         for log, end in ends:

@@ -17,6 +17,7 @@ from typing import Final
 from identity.envelope import Author
 from sync.clock import Moment
 from sync.errors import JournalError
+from sync.journal.consumers import JournalConsumers
 from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
@@ -70,6 +71,7 @@ class JournalWriter:
         assert len(run) == EPOCH_BYTES
         self.store = store
         self._run = store.arrivals.run = run
+        self.consumers = JournalConsumers(store.database)
         self._authors = authors
         self._random = random
         self.clock: Final = HybridClock(store.entries.last_time(due_until(now.wall_ms)))
@@ -176,8 +178,10 @@ class JournalWriter:
     def commit_staged(self, task_id: bytes) -> list[str]:
         """Queue a task's staged entries for signing, in order, and return their IDs.
 
-        Each `seal` signs a bounded batch, and `has_more` indicates that another call is needed.
+        Each `seal` signs a bounded batch, and `has_more` indicates that another call is needed. If
+        a consumer started the task, its entries now count as handled.
         """
+        self.consumers.commit(task_id, has_appended=task_id in self._staging_tasks())
         self._staged_bytes.forget(task_id)
         if task_id not in self._staging_tasks():
             return []

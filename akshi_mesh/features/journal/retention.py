@@ -75,6 +75,7 @@ class JournalTrimmer:
 
     async def _trim(self, journal: JournalConfig) -> None:
         if journal.keep is None:
+            self.mesh.journals.retention.spared.discard(journal.name)
             return
         engine = self.mesh.journals
         name = journal.name

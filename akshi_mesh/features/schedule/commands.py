@@ -36,6 +36,8 @@ def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
 
         first = f", on {describe_moment(schedule.next_ms, zone_named(schedule.timezone or LOCAL))}"
     session.answer(schedule, text=f"added {_id_of(schedule)}: {schedule.rule}{first}")
+    if schedule.note:
+        output.note(schedule.note)
     if given.get("every") and not schedule.rule.endswith(given["every"]):
         output.note(f"this means {describe_rule(schedule.rule)}")
     if schedule.conversation:
@@ -84,7 +86,9 @@ def _show_schedules(session: Session, schedules: list[ScheduleInfo], given: Give
 def _print_schedules(schedules: list[ScheduleInfo]) -> None:
     output.table_of(_row, empty=EMPTY)(schedules)
     for schedule in schedules:
-        if schedule.why and schedule.state and schedule.state not in FINAL_STATES:
+        if schedule.problem:
+            output.note(schedule.problem)
+        elif schedule.why and schedule.state and schedule.state not in FINAL_STATES:
             output.hint(f"akshi-node task resume {schedule.task[:8]}")
 
 
@@ -92,10 +96,16 @@ def _row(schedule: ScheduleInfo) -> tuple[str, ...]:
     return (
         _id_of(schedule),
         schedule.rule,
-        f"next {output.when(schedule.next_ms)}" if schedule.next_ms is not None else "",
+        _next(schedule),
         _last(schedule),
         _summary(schedule) if schedule.conversation else "",
     )
+
+
+def _next(schedule: ScheduleInfo) -> str:
+    if schedule.backlog is not None:
+        return f"{'stopped, ' if schedule.problem else ''}backlog {schedule.backlog:,}"
+    return f"next {output.when(schedule.next_ms)}" if schedule.next_ms is not None else ""
 
 
 def _summary(schedule: ScheduleInfo) -> str:
@@ -123,6 +133,11 @@ def _last(schedule: ScheduleInfo) -> str:
 def _print_started(schedule: ScheduleInfo) -> None:
     if schedule.kind == "remind":
         output.print_lines(f"sent {_id_of(schedule)}")
+        return
+    for note in filter(None, (schedule.note, schedule.problem)):
+        output.note(note)
+    if schedule.backlog == 0:
+        output.note(f"{_id_of(schedule)} has handled all entries")
         return
     output.print_lines(schedule.task)
     output.hint(f"akshi-node task watch {schedule.task[:8]}")

@@ -34,6 +34,9 @@ class ScheduleConfig:
 
     Results are posted into `conversation`. With `watch`, only news is. With `wait_for_model`, a run
     waits for an unreachable model instead of getting an error at once.
+
+    With `entries`, the agent gets each entry of the journal once. With `from_now`, it does not get
+    those that the node has when the schedule is first applied.
     """
 
     every: Interval | None = None
@@ -45,10 +48,16 @@ class ScheduleConfig:
     conversation: Annotated[str | None, Length(1, NAME_CHARACTERS_MAX)] = None
     watch: bool = False
     wait_for_model: bool = False
+    entries: bool = False
+    from_now: bool = False
 
     def __post_init__(self) -> None:
         if sum(rule is not None for rule in (self.every, self.cron, self.on_journal)) > 1:
             raise WrongValue(why=ONE_RULE)
+        if self.entries and (self.every or self.cron):
+            raise WrongValue("entries", why='entries needs a journal: on_journal = "NAME"')
+        if self.from_now and not self.entries:
+            raise WrongValue("from_now", why="from_now only applies with entries = true")
         if self.watch and self.conversation is None:
             raise WrongValue(
                 "watch", why='a watcher needs a place to report: conversation = "NAME"'
@@ -75,6 +84,8 @@ class ScheduleConfig:
     def __str__(self) -> str:
         """Return the trigger and its time zone. This text is stored; see `parse_trigger`."""
         rule = str(self.times or f"{_ON_JOURNAL}{self.on_journal}")
+        if self.entries:
+            return f"{rule}, each entry"
         return f"{rule} ({self.timezone})" if self.timezone else rule
 
     @staticmethod
@@ -114,6 +125,14 @@ def agent_of(schedule_id: str) -> str:
     return schedule_id.partition("/")[0]
 
 
+def consumer_name(schedule_id: str, schedule: ScheduleConfig) -> str:
+    """Return the name under which a consumer's progress is stored, or "" for other schedules.
+
+    It omits the schedule's name, so that renaming the schedule repeats nothing.
+    """
+    return f"{agent_of(schedule_id)}:{schedule.on_journal}" if schedule.entries else ""
+
+
 def _named(config: Config, agent: str) -> tuple[NamedSchedule, ...]:
     by_agent = config.agent_sections.get(cast(type, _Named), {})
     return cast(tuple[NamedSchedule, ...], by_agent.get(agent, ()))
@@ -130,10 +149,16 @@ def check(root: Section, config: Config) -> None:
             tables["agents", number, "schedule"] = unnamed[spec.name]
         for index, named in enumerate(_named(config, spec.name)):
             tables["agents", number, "schedules", index] = named
+    consumed = set()
     for path, schedule in tables.items():
         journal = schedule.on_journal
         if schedule.times is None and journal is None:
             root.wrong(*path, why=ONE_RULE)
+        elif schedule.entries:
+            if (path[1], journal) in consumed:
+                why = f"another schedule already gives this agent the entries of {journal!r}"
+                root.wrong(*path, "entries", why=why)
+            consumed.add((path[1], journal))
         elif journal is not None and journal not in known:
             why = f'no journal {journal!r}; add [[journals]] name = "{journal}"'
             root.wrong(*path, "on_journal", why=why)

@@ -99,7 +99,20 @@ class ConfiguredSchedules:
         state = self.state(schedule_id) or self._reset(schedule_id)
         self.runs.require_ended(state.task)
         entries = self._new_entries(schedule_id)
-        self._start(self._run_of(schedule_id, entries), entries)
+        self._start(self._run_of(schedule_id, sum(entries.values())), entries)
+
+    def start_batch(self, schedule_id: str, count: int) -> bytes:
+        """Start a consumer's task for `count` entries, and return its ID."""
+        schedule = self.schedules[schedule_id]
+        self._current_state(schedule_id)
+        metadata: dict[str, object] = {"entries_of": schedule.on_journal}
+        run = replace(self._run_of(schedule_id, count), metadata=metadata)
+        if schedule.wait_for_model:
+            run = replace(run, wait_until_ms=self.clock.now_ms() + MODEL_WAIT_MS)
+        task_id = self._start(run, entries={})
+        if schedule.notify != "always":
+            self.runs.delivering.append(task_id)
+        return task_id
 
     def follow(self, jump: Jump, now_ms: int) -> None:
         """Adjust the schedules to a start or a jump of the clock."""
@@ -113,9 +126,9 @@ class ConfiguredSchedules:
 
     def poll(self, schedule_id: str, schedule: ScheduleConfig) -> float:
         """Start a schedule's task if it is due. Return the seconds until the next poll."""
-        state = self.state(schedule_id)
-        if state is None or state.rule != str(schedule):
-            state = self._reset(schedule_id)
+        state = self._current_state(schedule_id)
+        if schedule.entries:  # see consumers.py
+            return math.inf
         if (times := schedule.times) is None:
             return self._poll_journal(schedule_id, state)
         now_ms = self.clock.read().now_for(state.done_ms)
@@ -131,7 +144,7 @@ class ConfiguredSchedules:
         if self.runs.skips(schedule_id, state.task, is_early=is_early):
             self._set_plan(schedule_id, plan)
             return 0.0
-        run = replace(self._run_of(schedule_id, entries={}), note=due.note)
+        run = replace(self._run_of(schedule_id, count=0), note=due.note)
         # Other agents may want to handle an unreachable model themselves, so they must opt in.
         if schedule.wait_for_model or self.is_assistant(agent_of(schedule_id)):
             run = replace(run, wait_until_ms=due.wait_until_ms)
@@ -149,19 +162,18 @@ class ConfiguredSchedules:
             self._paused_until_s[schedule_id] = now_s + logs * LOG_PAUSE_S
             return math.inf
         if not self.runs.is_open(state.task):
-            run = self._run_of(schedule_id, by_log)
+            run = self._run_of(schedule_id, sum(by_log.values()))
             if self.schedules[schedule_id].wait_for_model:
                 run = replace(run, wait_until_ms=self.clock.now_ms() + MODEL_WAIT_MS)
             self._start(run, by_log)
         self._paused_until_s[schedule_id] = now_s + JOURNAL_PAUSE_S
         return JOURNAL_PAUSE_S
 
-    def _run_of(self, schedule_id: str, entries: Mapping[bytes, int]) -> NewRun:
-        """Return a schedule's task. `entries` counts the new journal entries, per log."""
+    def _run_of(self, schedule_id: str, count: int) -> NewRun:
+        """Return a schedule's task. `count` is the number of new journal entries."""
         schedule = self.schedules[schedule_id]
         text = schedule.text
         if schedule.on_journal is not None:
-            count = sum(entries.values())
             news = "1 new entry" if count == 1 else f"{count} new entries"
             text = f"{text}\n\n{news} in journal {schedule.on_journal}"
         conversation = None
@@ -179,7 +191,7 @@ class ConfiguredSchedules:
 
     def _start(
         self, run: NewRun, entries: Mapping[bytes, int], plan: DuePlan | None = None
-    ) -> None:
+    ) -> bytes:
         """Submit a task, mark `entries` as seen and store any new `plan`, in one transaction."""
         schedule_id = run.schedule
         recent = self.recent_tasks(schedule_id)  # loaded first, or it would have the new task
@@ -193,13 +205,14 @@ class ConfiguredSchedules:
                 self._set_plan(schedule_id, plan)
             self._mark_seen(schedule_id, entries)
         recent.appendleft(task_id)
+        return task_id
 
     # --- entries of journals ----------------------------------------------------------------------
 
     def _new_entries(self, schedule_id: str) -> dict[bytes, int]:
         """Return the number of new entries in each log of the journal that triggers a schedule."""
         journal = self.schedules[schedule_id].on_journal
-        if journal is None:
+        if journal is None or self.schedules[schedule_id].entries:
             return {}
         not_due = self._view.not_due(journal, now_ms=self.runs.clock().wall_ms)
         # Removed entries still count. After a fork, a log may show fewer entries than before, and
@@ -227,6 +240,12 @@ class ConfiguredSchedules:
             "SELECT rule, done_ms, task, last_ms FROM schedules WHERE agent = ?", (schedule_id,)
         )
         return None if row is None else ScheduleState(*row)
+
+    def _current_state(self, schedule_id: str) -> ScheduleState:
+        state = self.state(schedule_id)
+        if state is None or state.rule != str(self.schedules[schedule_id]):
+            return self._reset(schedule_id)
+        return state
 
     def initial_state(self, schedule_id: str) -> ScheduleState:
         return ScheduleState(str(self.schedules[schedule_id]), self.clock.now_ms())

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_pass_over_due_tasks)
+    hooks.on_loss.append(_hold_consumers)
 
 
 def _pass_over_due_tasks(database: Database) -> list[str]:
@@ -18,3 +19,11 @@ def _pass_over_due_tasks(database: Database) -> list[str]:
     from akshi_mesh.process.machine_clock import wall_ms
 
     return pass_over_due_tasks(database, wall_ms())
+
+
+def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
+    from akshi_mesh.features.schedule.restore import hold_consumers
+
+    # Without its task, a batch that the agent's database has committed cannot be recovered.
+    is_in_doubt = incomplete & {"consumer_handled", "tasks_received"}
+    return "; ".join(hold_consumers(database)) if is_in_doubt else ""

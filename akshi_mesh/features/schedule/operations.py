@@ -31,6 +31,10 @@ class ScheduleInfo:
         creator: the device from which the owner asked an agent for the schedule, ``self`` for
             this one; empty if the owner added it directly.
         timezone: the schedule's time zone, or empty for the machine's.
+        journal: the journal whose entries a consumer (`--entries`) handles; otherwise empty.
+        backlog: how many entries a consumer has yet to handle; None for other schedules.
+        problem: why a consumer has stopped and how to continue, or empty.
+        note: a warning from `schedule add` or `schedule run`, such as what was skipped; or empty.
     """
 
     agent: str
@@ -47,6 +51,10 @@ class ScheduleInfo:
     conversation: str = ""
     creator: str = ""
     timezone: str = ""
+    journal: str = ""
+    backlog: int | None = None
+    problem: str = ""
+    note: str = ""
 
 
 def why_suspended(suspension: Literal["held", "paused"], reason: str) -> str:
@@ -109,14 +117,20 @@ async def next_reminders(
 
 
 @operations.changes()
-async def run(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
+async def run(
+    schedule: "ScheduleService",
+    agent: ScheduleName,
+    *,
+    skip: Annotated[bool, "Pass over the entry at which a consumer has stopped."] = False,
+) -> ScheduleInfo:
     """Start an agent's scheduled task now, without changing the schedule.
 
-    A one-time task that is held is removed once it has started. A paused watcher resumes.
+    A one-time task that is held is removed once it has started. A paused watcher resumes, and a
+    consumer that has stopped tries again.
 
     Example: akshi-node schedule run digest
     """
-    return schedule.start_now(agent)
+    return await schedule.run_now(agent, skips=skip)
 
 
 @operations.changes()
@@ -148,7 +162,9 @@ async def add_copied(
 async def add(
     schedule: "ScheduleService",
     agent: str,
-    text: Annotated[str, Argument("TEXT", help="The prompt; - reads it from stdin.", form="text")],
+    text: Annotated[
+        str, Argument("TEXT", help="The prompt; - reads it from stdin.", form="text")
+    ] = "",
     *,
     at: Annotated[
         str | None, Option(metavar="TIME", help='Once, such as 18:30, "friday 9:00" or "in 20m".')
@@ -179,6 +195,10 @@ async def add(
     ] = None,
     remind: Annotated[bool, "Send you TEXT itself, without running the agent."] = False,
     watch: Annotated[bool, "Show each run its last result, and deliver only news."] = False,
+    entries: Annotated[
+        bool, "Give the agent each entry of the journal once, in task.entries. Needs no TEXT."
+    ] = False,
+    from_now: Annotated[bool, "With --entries, leave out the entries that are here now."] = False,
 ) -> ScheduleInfo:
     """Send an agent a prompt on a schedule, or set a reminder.
 
@@ -202,6 +222,8 @@ async def add(
         conversation=conversation,
         remind=remind,
         watch=watch,
+        entries=entries,
+        from_now=from_now,
     )
     return await schedule.add(agent, options, device=device)
 
@@ -209,6 +231,8 @@ async def add(
 @operations.changes(timeout_s=RELOAD_S, erases=True)
 async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
     """Remove a schedule. A task that it has started continues.
+
+    A consumer's progress is deleted, so a new one would handle all entries again.
 
     Example: akshi-node schedule remove assistant/morning
     """

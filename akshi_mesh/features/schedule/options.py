@@ -38,6 +38,8 @@ class AddOptions:
     conversation: str | None
     remind: bool
     watch: bool
+    entries: bool = False
+    from_now: bool = False
     now_ms: int = field(default_factory=wall_ms)
 
     def __post_init__(self) -> None:
@@ -78,6 +80,10 @@ class AddOptions:
             raise UsageError(_ZONE_NEEDS_CLOCK)
         if self.remind and (self.watch or self.on_journal is not None):
             raise UsageError("--remind cannot be combined with --watch or --on-journal")
+        if self.entries and self.on_journal is None:
+            raise UsageError("--entries needs --on-journal")
+        if self.from_now and not self.entries:
+            raise UsageError("--from-now only applies with --entries")
         if self.watch and self.at is not None:
             raise UsageError("a watcher must repeat", hint="use --every or --cron instead of --at")
 
@@ -91,6 +97,8 @@ class AddOptions:
         """Return the [[agents.schedules]] table. `device` started the conversation."""
         table = {key: value for key, value in asdict(self).items() if value not in (None, False)}
         del table["now_ms"]
+        if self.entries and not self.text:
+            del table["text"]
         if self.every is not None:
             del table["every"]
             key, _, value = str(self._parse_every(self.every)).partition(" ")

@@ -4,10 +4,13 @@ A *held* task does not start until the owner runs it. Reminders are left alone, 
 reminder does less harm than a lost reminder.
 """
 
+from dataclasses import replace
+
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.due import occurrence_of
 from akshi_mesh.features.schedule.listing import describe_held
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, RESTORED, select, zone_if_known
+from sync.journal.consumers import Consumer, JournalConsumers
 from sync.storage.database import Database
 
 
@@ -25,11 +28,29 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
                 notes.append(f"reminders that fell due after the backup will arrive again: {count}")
         if database.has_table("schedules"):
             skipped += _skip_configured(database, now_ms)
+        notes += hold_consumers(database)
     return notes + [
         f"schedule {schedule_id} continues at its next time, because it may have run after the "
         f"backup; to run it now: akshi-node schedule run {schedule_id}"
         for schedule_id in skipped
     ]
+
+
+def hold_consumers(database: Database) -> list[str]:
+    """Make each consumer wait for the owner, in the caller's transaction, and return notes."""
+    consumers = JournalConsumers(database)
+    held = consumers.all() if database.has_table("consumers") else []
+    for consumer in held:
+        consumers.save(replace(consumer, is_restored=True))
+    return list(map(describe_restored, held))
+
+
+def describe_restored(consumer: Consumer) -> str:
+    return (
+        f"consumer {consumer.schedule} waits after a restore or repair, because entries of journal "
+        f"{consumer.journal} may be handled again; to continue: akshi-node schedule run "
+        f"{consumer.schedule}"
+    )
 
 
 def _hold_one_time_tasks(database: Database, now_ms: int) -> None:

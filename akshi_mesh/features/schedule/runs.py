@@ -104,6 +104,7 @@ class NewRun:
         conversation: Where the result is delivered, if anywhere.
         note: A remark to add to the result, unless it is a watcher's.
         last_task: The schedule's previous run.
+        metadata: The message's metadata.
     """
 
     schedule: str
@@ -120,6 +121,7 @@ class NewRun:
     typed_urls: str | None = None
     has_baseline: bool | None = None
     last_task: bytes | None = None
+    metadata: dict[str, object] | None = None
 
 
 class _Row(NamedTuple):
@@ -143,7 +145,7 @@ class RunTracker:
         has_labels: Returns whether an agent's data flow is tracked.
         has_quiet_watchers: Returns whether an agent's watchers stay quiet until a condition is met.
         announce: Notifies the owner of a problem, given its subject and a sentence.
-        delivering: The recent tasks that report their own failure, through a post.
+        delivering: The recent tasks that report their own failure, through a post or a consumer.
     """
 
     database: Database
@@ -179,6 +181,7 @@ class RunTracker:
         if run.creator != self.mesh.me:
             context_id = str(DeviceContext(run.creator, f"run-{secrets.token_hex(8)}"))
         task = NewTask(self.mesh.me, agent, compact(parts), context_id=context_id, scope=run.scope)
+        task = task._replace(metadata=run.metadata)
         task_id, effects = self.mesh.tasks.submit(task, self.clock())
         self.mesh.after_commit(effects)
         if label != CLEAN and self.has_labels(agent):

@@ -1,6 +1,7 @@
 """The owner's operations on schedules, and the loop that polls both schedulers."""
 
 import math
+import shlex
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
@@ -18,9 +19,17 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.schedule.adding import ScheduleAdder
 from akshi_mesh.features.schedule.clock import SCHEMA as CLOCK_SCHEMA
 from akshi_mesh.features.schedule.clock import ScheduleClock
-from akshi_mesh.features.schedule.config import ScheduleConfig, agent_of, schedules_of
+from akshi_mesh.features.schedule.config import (
+    ScheduleConfig,
+    agent_of,
+    consumer_name,
+    schedules_of,
+)
 from akshi_mesh.features.schedule.configured import SCHEMA as CONFIGURED_SCHEMA
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
+from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from akshi_mesh.features.schedule.consumer_reports import ConsumerReports
+from akshi_mesh.features.schedule.consumers import ConsumerRunner
 from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
@@ -34,11 +43,14 @@ from akshi_mesh.features.schedule.runs import RunTracker
 from akshi_mesh.features.schedule.stored import StoredSchedules
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, now_with_sleep
+from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
+from sandbox.rules.journal_grants import rules_for_unattended
 from sync.errors import StorageUnavailable, SubmitRefused
+from sync.journal.consumers import JournalConsumers
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -66,7 +78,12 @@ class StoppedSchedules:
         return int(self.database.value(sql, (agent,)))
 
     def clear(self, agent: str) -> int:
-        """Delete an agent's stored schedules, and return how many there were."""
+        """Delete an agent's stored schedules and consumers, and return how many there were."""
+        consumers = JournalConsumers(self.database)
+        known = consumers.all() if self.database.has_table("consumers") else []
+        names = [consumer.name for consumer in known if agent_of(consumer.schedule) == agent]
+        for name in names:
+            self._remove_consumer(name)
         if self.database.has_table("delivered_reminders"):
             with self.database.transaction():
                 DeliveredReminders(self.database).forget_of_agent(agent)
@@ -78,7 +95,11 @@ class StoppedSchedules:
                     (agent,),
                 )
                 self.database.execute("DELETE FROM stored_schedules WHERE agent = ?", (agent,))
-        return count
+        return count + len(names)
+
+    def _remove_consumer(self, name: str) -> None:
+        with self.database.transaction(fsync=True):
+            JournalConsumers(self.database).remove(name)
 
 
 @dataclass(eq=False, repr=False)
@@ -91,6 +112,9 @@ class ScheduleService(StoppedSchedules):
     wait_grown: Callable[[Iterable[bytes | str]], Awaitable[None]]  # for a task or journal
     editor: ScheduleEditor | None = None
     adder: ScheduleAdder | None = None
+    spec_of: Callable[[str], AgentSpec | None] = lambda _agent: None
+    fetch: Callable[[str], Awaitable[object]]
+    code_of: Callable[[str], str] = lambda _agent: ""  # both are for `ConsumerRunner`
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _open_runs: list[bytes] = field(default_factory=list, init=False)
 
@@ -99,6 +123,15 @@ class ScheduleService(StoppedSchedules):
         self.stored = self.listing.stored
         self._runs = self.stored.runs
         self.stored.on_added = self._wake
+        self._reports = ConsumerReports(self.listing)
+        self.consumers = ConsumerRunner(
+            self._configured,
+            self._reports,
+            wait_changed=self.wait_grown,
+            fetch=self.fetch,
+            code_of=self.code_of,
+            exists=self.stored.is_taken,
+        )
 
     @property
     def schedules(self) -> Mapping[str, ScheduleConfig]:
@@ -115,7 +148,8 @@ class ScheduleService(StoppedSchedules):
         task_status.started()
         while True:
             wait_s = self.poll()
-            journals = [rule.on_journal for rule in self.schedules.values() if rule.on_journal]
+            rules = self.schedules.values()
+            journals = [rule.on_journal for rule in rules if rule.on_journal and not rule.entries]
             deadline_s = trio.current_time() + wait_s
             if POLL_S_MAX <= wait_s < math.inf:  # share the wakeup of the node's other checks
                 deadline_s = math.floor(deadline_s)
@@ -129,6 +163,7 @@ class ScheduleService(StoppedSchedules):
         with suppress(StorageUnavailable):  # retried at the next start
             self._configured.forget_others()
         self.stored.resume_paused()
+        self.consumers.reloaded()
 
     def poll(self) -> float:
         """Start the tasks that are due. Return the seconds until the next poll."""
@@ -168,7 +203,7 @@ class ScheduleService(StoppedSchedules):
 
     def all(self, limit: int | None = None) -> list[ScheduleInfo]:
         """Return the schedules in runtime.toml by agent, and then the others by due time."""
-        configured = map(self.listing.of_configured, sorted(self.schedules))
+        configured = map(self._reports.info, sorted(self.schedules))
         return [*configured, *map(self.listing.of_stored, self.stored.all(limit))][:limit]
 
     def of_agent(self, agent: str, limit: int | None) -> list[ScheduleInfo]:
@@ -183,9 +218,10 @@ class ScheduleService(StoppedSchedules):
         if self.count():
             yield from self.stored.clock.warnings()
             yield from describe_held(self.database)
+        yield from self._reports.warnings()
 
     def configured(self, agent: str) -> list[ScheduleInfo]:
-        return [self.listing.of_configured(key) for key in self.schedules if agent_of(key) == agent]
+        return [self._reports.info(key) for key in self.schedules if agent_of(key) == agent]
 
     def rules_by_agent(self) -> dict[str, str]:
         """Return a one-line description of each agent's schedules."""
@@ -214,6 +250,7 @@ class ScheduleService(StoppedSchedules):
             ScheduledRuns(schedule_id, schedule.notify, tuple(recent_tasks(schedule_id)))
             for schedule_id, schedule in self.schedules.items()
             if schedule.conversation is None
+            and (schedule.notify == "always" or not schedule.entries)
         ]
         if self._runs.delivering:  # their posts are announced instead
             runs.append(ScheduledRuns("", "never", tuple(self._runs.delivering)))
@@ -227,6 +264,8 @@ class ScheduleService(StoppedSchedules):
         if "/" in agent:
             hint = "run this command on the agent's node, or ask the assistant in a chat"
             raise UsageError(f"{agent[:80]!r}: expected the name of a local agent", hint=hint)
+        if not (options.text or options.entries):
+            raise UsageError("missing argument TEXT: only a schedule with --entries needs none")
         begun_by = me if device in (None, "self") else self.find_device(device or "")
         if device is not None and options.conversation is None:
             raise UsageError("--device needs the name of a conversation")
@@ -238,9 +277,11 @@ class ScheduleService(StoppedSchedules):
             why = f"schedule {schedule_id} already exists; remove it, or choose another --name"
             raise UsageError(why)
         if not options.is_stored:
+            spec = self.spec_of(agent) if options.entries else None
+            note = _check_grants(spec, options.on_journal or "") if spec else ""
             table = options.table(begun_by, me=me)
             added = await self.editor.add(agent, table, self.stored.names_of(agent))
-            return self.listing.of_configured(self._find(added))
+            return replace(self._reports.info(self._find(added)), note=note)
         if not self.stored.has_agent(agent):
             raise NotFound(f"this node has no agent {agent[:80]!r}", hint="akshi-node agents list")
         schedule = options.stored(agent, begun_by, me=me, now_ms=self.stored.clock.now_ms())
@@ -255,15 +296,37 @@ class ScheduleService(StoppedSchedules):
         if stored := self._find_stored(name):
             self.stored.remove(stored)
             return self.listing.of_stored(stored)
+        if orphan := self._remove_orphan(name):
+            return orphan
         schedule_id = self._find(name)
-        removed = self.listing.of_configured(schedule_id)
+        removed = self._reports.info(schedule_id)
+        consumer = consumer_name(schedule_id, self.schedules[schedule_id])
         await self.editor.remove(schedule_id)
+        if consumer:
+            self._remove_consumer(consumer)
         return removed
+
+    def _remove_orphan(self, name: str) -> ScheduleInfo | None:
+        """Remove a consumer that is no longer configured, if `name` can only refer to that one."""
+        found = [
+            orphan
+            for orphan in self._reports.orphans()
+            if name in (orphan.name, orphan.schedule, agent_of(orphan.schedule))
+        ]
+        if len(found) != 1 or self._is_configured(name):
+            return None
+        self._remove_consumer(found[0].name)
+        agent, _, old_name = found[0].schedule.partition("/")
+        return ScheduleInfo(
+            agent, "", "", None, None, "", "", "", old_name, journal=found[0].journal
+        )
+
+    def _is_configured(self, name: str) -> bool:
+        return any(name in (known, agent_of(known)) for known in self.schedules)
 
     def _find_stored(self, name: str) -> StoredSchedule | None:
         """Look up a schedule in the database, unless `name` refers to one in runtime.toml."""
-        is_configured = any(name in (known, agent_of(known)) for known in self.schedules)
-        return None if is_configured else self.stored.find(name)
+        return None if self._is_configured(name) else self.stored.find(name)
 
     def _find(self, name: str) -> str:
         """Return the schedule ID for `name`: an ID, or an agent that has only one schedule."""
@@ -293,6 +356,14 @@ class ScheduleService(StoppedSchedules):
         if isinstance(stored.rule, Once) and stored.due_ms is None:  # it was overdue in the copy
             stored = replace(stored, rule=Once(self.stored.clock.now_ms()))
         return self.listing.of_stored(replace(self.stored.move(stored), held=""))
+
+    async def run_now(self, name: str, *, skips: bool) -> ScheduleInfo:
+        """Let a consumer continue, or else start a task as `start_now` does."""
+        if not self._find_stored(name) and self.schedules[self._find(name)].entries:
+            return await self.consumers.run_now(self._find(name), skips=skips)
+        if skips:
+            raise UsageError("--skip only applies to a schedule with --entries")
+        return self.start_now(name)
 
     def start_now(self, name: str) -> ScheduleInfo:
         """Start a schedule's task now, and return the schedule.
@@ -325,6 +396,21 @@ class ScheduleService(StoppedSchedules):
         schedule_id = self._find(name)
         self._configured.start_now(schedule_id)
         return self.listing.of_configured(schedule_id)
+
+
+def _check_grants(spec: AgentSpec, journal: str) -> str:
+    """Raise Denied unless an agent may read `journal`. Return a note if its runs need approval."""
+    if not spec.may_read_journal(journal):
+        grant = shlex.quote(f"journal:{journal[:80]}")
+        why = f"agent {spec.name} may not read the journal {journal[:80]!r}"
+        raise Denied(why, hint=f"akshi-node agents allow {spec.name} {grant}")
+    rules = rules_for_unattended(spec, journal)
+    options = " ".join(f"--allow {shlex.quote(rule)}" for rule in rules)
+    note = (
+        "labels will stop a run for approval whenever it sends data after reading its entries; "
+        f"to let it run unattended: akshi-node agents labels {spec.name} {options}"
+    )
+    return note if rules else ""
 
 
 def build(node: NodeContext) -> ScheduleService:
@@ -370,6 +456,11 @@ def build(node: NodeContext) -> ScheduleService:
         wait_grown=node.router.wait_changed,
         editor=editor,
         adder=ScheduleAdder(node, stored),
+        spec_of=lambda name: node.agents.get(name),
+        fetch=lambda journal: node.journal.fetch_from_keepers(journal),
+        code_of=lambda name: next(
+            (info["wasm_cid"] for info in node.agent_host.infos() if info["name"] == name), ""
+        ),
     )
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
@@ -377,7 +468,10 @@ def build(node: NodeContext) -> ScheduleService:
     node.schedule = service
     node.warnings.append(service.warnings)
     node.ports.run_terms = service.stored.runs.terms_of
-    node.runs.append(service.run)
+    node.ports.consumers = ConsumerAdapter(node.mesh.journals)
+    # A change of trust can reveal entries that a fork hid, or name a journal's keepers.
+    node.trust.listen(lambda _before, _after: service.consumers.wake())
+    node.runs += service.run, service.consumers.run
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
     return service
 

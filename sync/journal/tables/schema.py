@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from sync.journal.tables.handled import CONSUMERS_SCHEMA
+
 JOURNAL_ID: Final = "(SELECT id FROM journal_names WHERE name = ?)"
 JOURNALS_SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS journal_names (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE)"
@@ -107,4 +109,5 @@ JOURNALS_SCHEMA: Final = (
     # Successful tasks, in order. Later flushes append their staged entries to the journal.
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
+    *CONSUMERS_SCHEMA,
 )

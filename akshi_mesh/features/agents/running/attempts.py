@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 ERROR_PAUSE_S = 1.0  # delay between commit retries
+_UNREAD = "the agent ended without reading `task.entries`, so the entries were not handled"
 
 
 @dataclass(eq=False, repr=False)
@@ -366,6 +367,8 @@ class Attempts:
         peer = attempt.peer
         if attempt.is_attended and (peer == self.mesh.me or self.is_unrestricted_device(peer)):
             task = replace(task, is_attended=True)
+        consumers = self.mesh.journals.consumers
+        consumers.received.discard(attempt.task_id)
         try:
             ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:
@@ -373,6 +376,8 @@ class Attempts:
         match ended:
             case ports.AttemptCompleted(parts, trace):
                 self._note_trace(attempt, trace)
+                if consumers.is_unread(attempt.task_id):
+                    return messages.Failed("journal", _UNREAD)
                 return messages.Completed(parts)
             case ports.AttemptFailed(code, why, trace):
                 self._note_trace(attempt, trace)

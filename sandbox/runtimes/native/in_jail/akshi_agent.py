@@ -31,7 +31,7 @@ import traceback
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Callable  # noqa: UP035 - for Python 3.8
 
 HOST = "akshi.internal"
@@ -90,6 +90,22 @@ class Task:
     def history(self) -> list[TaskMessage]:
         """The messages of the conversation before this task, oldest first."""
         return [TaskMessage(**message) for message in _request("/task/history", self.id)]
+
+    @cached_property
+    def entries(self) -> list[Entry]:
+        """The journal entries to handle, if a schedule with `--entries` started this task."""
+        name = self.metadata.get("entries_of")
+        entries: list[Entry] = []
+        start = 0 if name else None
+        while start is not None:
+            body = {"journal": name, "start": start}
+            page = _request("/entries", _header_value(self.id), body, host=_JOURNALS)
+            columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
+            for entry_id, tag, text, at_ms, writer in zip(*columns):  # noqa: B905 - for Python 3.8
+                author, originator = page["writers"][writer]
+                entries.append(Entry(entry_id, tag, text, originator, author, at_ms))
+            start = page["next"]
+        return entries
 
     @property
     def is_cancelled(self) -> bool:

@@ -4,6 +4,7 @@ import random
 import re
 from datetime import datetime
 from typing import Any
+from unittest.mock import AsyncMock
 from zoneinfo import ZoneInfo
 
 from akshi_mesh.features.schedule.clock import ScheduleClock
@@ -157,7 +158,11 @@ class Node:
             lambda task: self.held.get(task, ""),
         )
         self.service = ScheduleService(
-            self.database, listing, find_device=str.encode, wait_grown=self.router.wait_changed
+            self.database,
+            listing,
+            find_device=str.encode,
+            wait_grown=self.router.wait_changed,
+            fetch=AsyncMock(),
         )
         self.configured.forget_others()
 

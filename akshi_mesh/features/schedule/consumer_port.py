@@ -1,0 +1,90 @@
+"""Serve `task.entries`, by encoding a consumer's batch in pages."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from identity import cbor
+from identity.keys import Did
+from sandbox.capabilities.entries import page_response
+from sandbox.errors import ActFailed, FaultCode
+from sandbox.hostcall import TEXT_BYTES_MAX
+from sync.errors import StorageUnavailable
+from sync.journal.consumers import count_of, slice_of
+from sync.journal.engine import JournalEngine
+from sync.journal.entry import wall_of
+from sync.journal.tables.handled import EntryRange
+
+PAGE_ENTRIES_MAX: Final = 1_024  # takes about 5 ms
+PAGE_BYTES_MAX: Final = 512 << 10  # leaves room for ordinary escapes in a host call's result
+
+
+class ConsumerAdapter:
+    """Implements the sandbox's `ConsumerPort`."""
+
+    def __init__(self, journals: JournalEngine) -> None:
+        self._store = journals.store
+        self._consumers = journals.consumers
+
+    def page(self, task_id: bytes, journal: str, start: int) -> str:
+        consumer = self._consumers.of_task(task_id)
+        if consumer is None or consumer.journal != journal:
+            why = f"this task was not started by a consumer of the journal {journal!r}"
+            raise ActFailed(FaultCode.INVALID, why)
+        ranges = slice_of(consumer.batch, start, PAGE_ENTRIES_MAX)
+        if list(self._consumers.handled.unhandled_of(consumer.name, ranges)) != ranges:
+            raise ActFailed(FaultCode.UNAVAILABLE, "some of this task's entries were removed")
+        authors, entries = self._read(ranges)
+        if not entries:
+            raise ActFailed(FaultCode.INVALID, f"this task has no entry at {start}")
+        while True:
+            end = start + len(entries)
+            next_start = end if end < count_of(consumer.batch) else None
+            response = page_response(_columns(authors, entries), next_start)
+            if len(response.encode()) <= TEXT_BYTES_MAX:
+                return response
+            entries = entries[: len(entries) // 2]
+
+    def _read(self, ranges: Sequence[EntryRange]) -> tuple[list[bytes], list[Any]]:
+        """Return the author and the fields of each entry, up to `PAGE_BYTES_MAX`."""
+        authors = []
+        encoded = []
+        size_bytes = 0
+        for part in ranges:
+            log = self._store.log(part.log)
+            assert log is not None, "it has unhandled entries"
+            for data in self._consumers.read(part):
+                authors.append(log.name.author)
+                encoded.append(data)
+                size_bytes += len(data)
+                if size_bytes >= PAGE_BYTES_MAX:
+                    return authors, cbor.loads_checked(encoded)
+        return authors, cbor.loads_checked(encoded)
+
+    def note_received(self, task_id: bytes) -> None:
+        self._consumers.received.add(task_id)
+
+    def note_effect(self, task_id: bytes, *, changes: int = 0, has_spent: bool = False) -> None:
+        try:
+            self._consumers.note_effect(task_id, changes=changes, has_spent=has_spent)
+        except StorageUnavailable as error:
+            raise ActFailed(FaultCode.UNAVAILABLE, "the node's disk cannot be written") from error
+
+
+def _columns(authors: Sequence[bytes], entries: Sequence[Any]) -> dict[str, object]:
+    """Turn entries into columns, which a guest decodes much faster than one object per entry.
+
+    The numbers are the keys of `Entry.encode`.
+    """
+    writers: dict[tuple[bytes, str], int] = {}
+    indexes = [
+        writers.setdefault((author, entry[3]), len(writers))
+        for author, entry in zip(authors, entries, strict=False)
+    ]
+    return {
+        "id": [entry[2].hex() for entry in entries],
+        "at_ms": [wall_of(entry[1]) for entry in entries],
+        "tag": [entry[4] for entry in entries],
+        "text": [entry[5] for entry in entries],
+        "writer": indexes,
+        "writers": [(str(Did(author)), originator) for author, originator in writers],
+    }

@@ -1,0 +1,226 @@
+"""Start the tasks of the schedules with `entries = true`. Spec: docs/spec/consumers.md.
+
+`sync/journal/consumers.py` decides which entries a task gets. This module decides when it starts.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field, replace
+from typing import Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.schedule.config import agent_of, consumer_name
+from akshi_mesh.features.schedule.configured import JOURNAL_PAUSE_S, ConfiguredSchedules
+from akshi_mesh.features.schedule.consumer_reports import ConsumerReports
+from akshi_mesh.features.schedule.operations import ScheduleInfo
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
+from sync.errors import StorageUnavailable, SubmitRefused
+from sync.journal.consumers import Consumer, count_of
+from sync.tasks.states import TaskState
+
+RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
+RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
+FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a keeper open
+END_WAIT_S: Final = 5.0  # how long `schedule run` waits for a task, such as an automatic retry
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class _Pace:
+    """What a consumer waits for, on the monotonic clock. A restart ends both pauses."""
+
+    retry_at_s: float = -math.inf
+    agents_at_s: float = -math.inf  # until then, the entries that agents wrote wait
+    was_full: bool = False
+    announced: object = None
+
+
+@dataclass(eq=False, repr=False)
+class ConsumerRunner:
+    """Runs one task at a time for each consumer. Start it with ``nursery.start(runner.run)``."""
+
+    configured: ConfiguredSchedules
+    reports: ConsumerReports
+    _: KW_ONLY
+    wait_changed: Callable[[Iterable[bytes | str]], Awaitable[None]]  # for a task or journal
+    fetch: Callable[[str], Awaitable[object]]  # syncs a journal from its keepers, if it has any
+    code_of: Callable[[str], str]  # returns the CID of an agent's code, or "" until it is known
+    exists: Callable[[str], bool]  # looks up a schedule of any kind
+    _paces: dict[str, _Pace] = field(default_factory=dict, init=False)
+    _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
+    _changed: Signal = field(default_factory=Signal, init=False)
+
+    def __post_init__(self) -> None:
+        self._runs = self.configured.runs
+        self._mesh = self._runs.mesh
+        self._consumers = self._mesh.journals.consumers
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Start tasks as entries arrive, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_fetching)
+            task_status.started()
+            while True:
+                with trio.move_on_after(self.poll()) as self._pause:
+                    await self.wait_changed(self._subjects())
+        raise AssertionError("unreachable: the nursery ends only by raising")
+
+    def _subjects(self) -> Iterator[bytes | str]:
+        for consumer in self._consumers.all():
+            yield consumer.task if consumer.task and consumer.batch else consumer.journal
+
+    async def _keep_fetching(self) -> NoReturn:
+        """Read continuously, because a fleet's member only gets entries while it reads."""
+        while True:
+            changed = self._changed.watch()
+            journals = set(self._journals().values())
+            for journal in journals:
+                await self.fetch(journal)
+            with trio.move_on_after(FETCH_S if journals else math.inf):
+                await changed.wait()
+
+    def _journals(self) -> dict[str, str]:
+        schedules = self.configured.schedules.items()
+        return {key: rule.on_journal for key, rule in schedules if rule.entries and rule.on_journal}
+
+    def wake(self) -> None:
+        self._changed.notify()
+        self._pause.cancel()
+
+    def reloaded(self) -> None:
+        """Store the new consumers, and retry now, since the reload may have fixed a failure."""
+        with suppress(StorageUnavailable):  # `poll` tries again
+            for schedule_id in self._journals():
+                self._pace_of(self._load(schedule_id)).retry_at_s = -math.inf
+        self.wake()
+
+    def poll(self) -> float:
+        """Start the tasks that can start. Return the seconds until the next poll."""
+        wait_s = math.inf
+        for schedule_id in self._journals():
+            try:
+                wait_s = min(wait_s, self._poll(self._load(schedule_id)))
+            except (SubmitRefused, StorageUnavailable) as error:
+                log.warning("schedule.delayed", agent=agent_of(schedule_id), why=str(error))
+                wait_s = min(wait_s, RECHECK_S)
+        return wait_s
+
+    def _pace_of(self, consumer: Consumer) -> _Pace:
+        return self._paces.setdefault(consumer.name, _Pace())
+
+    def _load(self, schedule_id: str) -> Consumer:
+        """Return a schedule's consumer, after creating it or recording that its task has failed."""
+        schedule = self.configured.schedules[schedule_id]
+        name = consumer_name(schedule_id, schedule)
+        with self._mesh.transaction():
+            consumer = self._consumers.get(name)
+            if consumer is None:
+                self._paces.pop(name, None)
+                author = self.configured.author_of(agent_of(schedule_id))
+                new = Consumer(name, schedule.on_journal or "", author, schedule_id)
+                return self._consumers.add(new, from_now=schedule.from_now)
+            if consumer.schedule != schedule_id:
+                consumer = self._consumers.save(replace(consumer, schedule=schedule_id))
+            if not consumer.batch:
+                return self._consumers.recheck(consumer)
+            if self._is_running(consumer):
+                return consumer
+            task = self._runs.task(consumer.task)
+            is_canceled = task is not None and task.state is TaskState.CANCELED
+            if not consumer.halt:
+                consumer = replace(consumer, code=self.code_of(agent_of(schedule_id)))
+            consumer = self._consumers.fail(consumer, is_canceled=is_canceled)
+        pause_s = RETRIES.pause_s(consumer.failures)
+        self._pace_of(consumer).retry_at_s = self._runs.clock().mono_s + pause_s
+        return consumer
+
+    def _is_running(self, consumer: Consumer) -> bool:
+        # A task that its sender has given up can still complete, so both sides must have ended.
+        sql = "SELECT 1 FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
+        is_unfinished = bool(self._runs.database.value(sql, (consumer.task,)))
+        return is_unfinished or self._runs.is_open(consumer.task)
+
+    def _poll(self, consumer: Consumer) -> float:
+        self._announce(consumer)
+        if consumer.batch:
+            return math.inf if self._runs.is_open(consumer.task) else RECHECK_S
+        self._runs.deliver_ended(self.exists)
+        if consumer.is_restored or consumer.halt == "changed":
+            return math.inf
+        if consumer.halt:
+            code = self.code_of(agent_of(consumer.schedule))
+            retry_at_s = (
+                math.inf if consumer.halt == "spent" else self._pace_of(consumer).retry_at_s
+            )
+            wait_s = retry_at_s - self._runs.clock().mono_s
+            if wait_s > 0 and code in ("", consumer.code):
+                return min(wait_s, RECHECK_S)
+            consumer = replace(consumer, code=code or consumer.code)
+        return self._start(consumer)
+
+    def _start(self, consumer: Consumer) -> float:
+        """Start a task if entries wait. Return the seconds until the next poll."""
+        pace = self._pace_of(consumer)
+        now_s = self._runs.clock().mono_s
+        if pace.was_full and consumer.name not in self._consumers.appending:
+            pace.agents_at_s = -math.inf
+        is_paused = now_s < pace.agents_at_s
+        with self._mesh.transaction():
+            batch = self._consumers.next_batch(consumer, with_agents=not is_paused)
+            if not batch.ranges:
+                wait_s = pace.agents_at_s - now_s if is_paused else math.inf
+                return 0.0 if batch.is_full else wait_s
+            task_id = self.configured.start_batch(consumer.schedule, count_of(batch.ranges))
+            self._consumers.begin(consumer, task_id, batch.ranges)
+        pace.was_full = batch.is_full
+        if batch.has_agent_entries:
+            pace.agents_at_s = now_s + JOURNAL_PAUSE_S
+        # The task may already have been rejected, and then no event follows.
+        return math.inf if self._runs.is_open(task_id) else 0.0
+
+    def _announce(self, consumer: Consumer) -> None:
+        """Notify the owner once of each obstacle, and again after a restart."""
+        pace = self._pace_of(consumer)
+        is_held = bool(self.reports.why_held(consumer))
+        obstacle = (consumer.halt, consumer.suspects, consumer.is_restored, is_held)
+        if not (consumer.halt or consumer.is_restored or is_held) or obstacle == pace.announced:
+            return
+        pace.announced = obstacle
+        # The agent chooses the reason for its failure, so it could leak data through it.
+        sentence = self.reports.problem(consumer, with_reason=False)
+        log.warning("consumer.stopped", why=sentence)
+        if self.configured.schedules[consumer.schedule].notify != "never":
+            self._runs.announce(consumer.schedule, sentence)
+
+    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo:
+        """Let a consumer continue now. Raises Denied if it is busy, or has nothing to skip."""
+        consumer = self._load(schedule_id)
+        if consumer.halt and consumer.task:
+            with trio.move_on_after(END_WAIT_S):
+                while self._is_running(consumer):
+                    await self.wait_changed([consumer.task])
+            if schedule_id not in self._journals():
+                raise Denied(f"{schedule_id} was just removed", hint="akshi-node schedule list")
+            consumer = self._load(schedule_id)
+        if consumer.task and consumer.batch and (skips or not consumer.is_restored):
+            verb = "resume" if self.reports.why_held(consumer) else "get"
+            hint = f"akshi-node task {verb} {consumer.task.hex()[:8]}"
+            raise Denied(f"the task of {schedule_id} has not finished", hint=hint)
+        if skips and not (consumer.halt and count_of(consumer.suspects) == 1):
+            why = f"nothing was skipped: {schedule_id} has not stopped at a single entry"
+            raise Denied(why, hint=f"akshi-node schedule run {schedule_id}")
+        note = self.reports.release_note(consumer, skips=skips)
+        with self._mesh.transaction(fsync=True):
+            consumer = self._consumers.release(consumer, skips=skips)
+        self._paces.pop(consumer.name, None)
+        self._pause.cancel()
+        self._poll(consumer)
+        return replace(self.reports.info(schedule_id), note=note)

@@ -1,0 +1,143 @@
+"""Store which entries each consumer has handled, as ranges of each log.
+
+The ranges refer to log IDs and not to rows, so they stay valid when a repair rebuilds the logs. A
+trigger lists the logs that gain entries in `consumer_pending`, so no query visits a finished log.
+"""
+# ruff: noqa: S608 - only constants are interpolated into SQL
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from sync.sql import SqlConnection
+
+_ENQUEUE: Final = (
+    "INSERT INTO consumer_pending SELECT c.name, l.key, l.last_time FROM consumers c"
+    " CROSS JOIN journal_names n ON n.name = c.journal"
+    " CROSS JOIN journal_logs l ON l.journal = n.id WHERE l.author <> c.author AND {}"
+    " ON CONFLICT DO UPDATE SET time = excluded.time"
+)
+# These names do not start with `journal_`, because a repair must copy the tables row by row.
+CONSUMERS_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS consumers (  -- see `Consumer`
+        name TEXT PRIMARY KEY, journal TEXT NOT NULL, author BLOB NOT NULL, schedule TEXT NOT NULL,
+        task BLOB, changes INTEGER NOT NULL, has_spent INTEGER NOT NULL, halt TEXT NOT NULL,
+        failed_task BLOB, failures INTEGER NOT NULL, paid_failures INTEGER NOT NULL,
+        code TEXT NOT NULL, may_repeat INTEGER NOT NULL, is_restored INTEGER NOT NULL,
+        batch BLOB NOT NULL, suspects BLOB NOT NULL
+    ) STRICT""",
+    """CREATE TABLE IF NOT EXISTS consumer_handled (
+        consumer TEXT NOT NULL, log BLOB NOT NULL, start INTEGER NOT NULL, stop INTEGER NOT NULL,
+        PRIMARY KEY (consumer, log, start)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS consumer_pending (
+        consumer TEXT NOT NULL, log BLOB NOT NULL,
+        time INTEGER NOT NULL,  -- of the log's last entry, so that a writer's older logs come first
+        PRIMARY KEY (consumer, log)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS consumer_pending_order ON consumer_pending (consumer, time)",
+    "CREATE TRIGGER IF NOT EXISTS consumer_log_grew AFTER UPDATE OF visible, missing"
+    " ON journal_logs WHEN new.visible > old.visible OR new.missing < old.missing"
+    f" BEGIN {_ENQUEUE.format('l.id = new.id')}; END",
+)
+_PENDING: Final = "consumer_pending p CROSS JOIN journal_logs l ON l.key = p.log"
+
+
+class EntryRange(NamedTuple):
+    """The entries of the log with the ID `log`, from the index `start` to just before `stop`."""
+
+    log: bytes
+    start: int
+    stop: int
+
+
+class HandledTable:
+    """The progress of all consumers. Change it in a transaction."""
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+
+    def enqueue_all(self, consumer: str) -> None:
+        """Have the consumer examine every stored log of its journal."""
+        self._db.execute(_ENQUEUE.format("c.name = ?"), (consumer,))
+
+    def add_all(self, consumer: str) -> None:
+        """Mark everything that a new consumer's pending logs now cover as handled."""
+        sql = f"SELECT consumer, log, 0, size FROM {_PENDING} WHERE consumer = ?"
+        self._db.execute(f"REPLACE INTO consumer_handled {sql}", (consumer,))
+        self._db.execute("DELETE FROM consumer_pending WHERE consumer = ?", (consumer,))
+
+    def add(self, consumer: str, ranges: Iterable[EntryRange]) -> None:
+        """Mark entries as handled, merging adjacent ranges."""
+        for log, start, stop in ranges:
+            touching = self._db.rows(
+                "DELETE FROM consumer_handled WHERE consumer = ? AND log = ?"
+                " AND stop >= ? AND start <= ? RETURNING start, stop",
+                (consumer, log, start, stop),
+            )
+            starts, stops = zip((start, stop), *touching, strict=True)
+            sql = "INSERT INTO consumer_handled VALUES (?, ?, ?, ?)"
+            self._db.execute(sql, (consumer, log, min(starts), max(stops)))
+            if not self.unhandled(consumer, log):
+                self.dequeue(consumer, log)
+
+    def dequeue(self, consumer: str, log: bytes) -> None:
+        sql = "DELETE FROM consumer_pending WHERE consumer = ? AND log = ?"
+        self._db.execute(sql, (consumer, log))
+
+    def forget(self, consumer: str) -> None:
+        for table in ("consumer_handled", "consumer_pending"):
+            self._db.execute(f"DELETE FROM {table} WHERE consumer = ?", (consumer,))
+
+    def pending(self, consumer: str, *, with_agents: bool, limit: int) -> list[tuple[bytes, bool]]:
+        """Return (log ID, whether an agent wrote it) for logs that may have unhandled entries."""
+        return self._db.rows(
+            "SELECT log, l.author IN (SELECT author FROM journal_attestations) AS is_of_agent"
+            f" FROM {_PENDING} WHERE consumer = ? AND (? OR NOT is_of_agent) ORDER BY time LIMIT ?",
+            (consumer, with_agents, limit),
+        )
+
+    def unhandled(self, consumer: str, log: bytes) -> list[EntryRange]:
+        """Return a log's entries that are stored, visible and not handled, in order."""
+        sql = "SELECT id, visible FROM journal_logs WHERE key = ?"
+        row, visible = self._db.row(sql, (log,)) or (None, 0)
+        excluded = self._db.rows(
+            "SELECT start, stop FROM consumer_handled WHERE consumer = ? AND log = ?"
+            " UNION ALL SELECT start, stop FROM journal_holes WHERE log = ? ORDER BY start",
+            (consumer, log, row),
+        )
+        ranges = []
+        first = 0
+        for start, stop in (*excluded, (visible, visible)):
+            if first < min(start, visible):
+                ranges.append(EntryRange(log, first, min(start, visible)))
+            first = max(first, stop)
+        return ranges
+
+    def unhandled_of(self, consumer: str, ranges: Iterable[EntryRange]) -> Iterator[EntryRange]:
+        """Yield the parts of `ranges` that are `unhandled`."""
+        for log, start, stop in ranges:
+            for other in self.unhandled(consumer, log):
+                if start < other.stop and other.start < stop:
+                    yield EntryRange(log, max(start, other.start), min(stop, other.stop))
+
+    def first_needed(self, log: bytes) -> int | None:
+        """Return the index of a log's first entry that some consumer has yet to handle."""
+        sql = (
+            "SELECT name FROM consumers CROSS JOIN consumer_pending ON consumer = name AND log = ?"
+        )
+        needed = (self.unhandled(name, log) for (name,) in self._db.rows(sql, (log,)))
+        return min((ranges[0].start for ranges in needed if ranges), default=None)
+
+    def backlog(self, consumer: str) -> int:
+        """Return the number of `unhandled` entries in all logs."""
+        # An entry that is both handled and removed is subtracted twice, so the last term adds it.
+        length = "SELECT total(max(0, min(stop, visible) - start))"
+        is_handled = "h.consumer = p.consumer AND h.log = p.log"
+        sql = (
+            f"SELECT total(visible - ({length} FROM consumer_handled h WHERE {is_handled})"
+            f" - ({length} FROM journal_holes g WHERE g.log = l.id)"
+            " + (SELECT total(max(0, min(h.stop, g.stop, visible) - max(h.start, g.start)))"
+            f" FROM consumer_handled h, journal_holes g WHERE {is_handled} AND g.log = l.id))"
+            f" FROM {_PENDING} WHERE p.consumer = ?"
+        )
+        return int(self._db.value(sql, (consumer,)))

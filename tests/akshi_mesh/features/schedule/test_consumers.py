@@ -1,0 +1,207 @@
+"""When a consumer starts its tasks, and what it tells the owner."""
+
+import json
+import math
+import random
+from dataclasses import replace
+
+import pytest
+
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.schedule.config import ScheduleConfig
+from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from akshi_mesh.features.schedule.restore import pass_over_due_tasks
+from sandbox.errors import ActFailed
+from sandbox.hostcall import TEXT_BYTES_MAX
+from sync.journal import consumers
+from sync.keep import Keep
+from sync.tasks.messages import Failed
+from tests.akshi_mesh.features.schedule.runs import end_run
+from tests.akshi_mesh.features.schedule.world import DIGEST, NODE, Node
+
+CONSUMER = ScheduleConfig(on_journal="notes", entries=True)
+
+
+class Base(Node):
+    def __init__(self, entries=0):
+        super().__init__(monitor=CONSUMER)
+        self.ids = self.append(["x"] * entries)
+
+    def append(self, texts, author=NODE):
+        with self.mesh.transaction():
+            ids = self.mesh.journals.append_batch(
+                "notes", author.public_key, tag="", texts=texts, originator="me", now=self.now()
+            )
+            self.mesh.journals.flush(self.now())
+        return ids
+
+    def started(self):
+        """Return the number of entries of the task that runs after a poll."""
+        self.wait_s = self.service.consumers.poll()
+        return consumers.count_of(self.mesh.journals.consumers.get("monitor:notes").batch)
+
+    def end(self, *, fails=False, **effects):
+        assert self.started()
+        (task_id,) = self.open_tasks()
+        with self.mesh.transaction():
+            self.mesh.journals.consumers.note_effect(task_id, **effects)
+            self.database.execute("UPDATE tasks_received SET finished_ms = 1")
+            if not fails:
+                self.mesh.journals.commit_staged(task_id)
+        end_run(self, task_id, Failed("gave-up", "private words") if fails else "done")
+        return self.started()
+
+    def warning(self):
+        return "\n".join(self.service.warnings())
+
+
+def test_idle_consumer_sets_no_timer_and_does_not_pause():
+    node = Base(3)
+    assert (node.end(), node.wait_s) == (0, math.inf)
+    node.append(["x"])
+    assert node.started() == 1
+
+
+@pytest.mark.parametrize(("is_full", "appends"), [(False, False), (True, True), (True, False)])
+def test_entries_of_agents_wait_except_after_a_full_batch(monkeypatch, is_full, appends):
+    monkeypatch.setattr(consumers, "BYTES_MAX", 1 if is_full else 1_000)
+    node = Base()
+    node.configured.author_of = lambda _: b"another agent"
+    journals = node.mesh.journals
+    node.append(["x"], DIGEST)
+    with node.mesh.transaction():
+        journals.introduce(DIGEST.public_key, node=NODE.public_key, attestation=b"")
+    node.started()
+    if appends:
+        with node.mesh.transaction():
+            entry = {"number": 0, "tag": "", "text": "", "originator": "", "now": node.now()}
+            journals.stage("other", DIGEST.public_key, task_id=node.open_tasks()[0], **entry)
+    node.append(["x"], DIGEST)
+    assert node.end() == (is_full and not appends)
+    node.passes(10)
+    assert node.started() == 1
+
+
+def test_failed_entry_is_announced_once_and_retried_with_growing_pauses():
+    node = Base(2)
+    assert node.end(fails=True) == 1
+    pauses = []
+    for _ in range(11):
+        assert node.end(fails=True) == 0
+        failed_s = node.mono_s
+        while not node.started():
+            node.passes(node.wait_s)
+        pauses.append(node.mono_s - failed_s)
+    assert (pauses[:2], pauses[-1]) == ([5, 10], 3_600)
+    (notification,) = node.announced
+    for text in (notification, node.warning(), node.service.all()[0].problem):
+        assert f"entry {node.ids[0]} by laptop in journal notes (backlog 2)" in text
+    assert "private words" in node.warning()
+    assert "private words" not in notification
+    assert (node.end(), node.warning()) == (1, "")
+
+
+def test_paid_entry_is_retried_three_times_and_once_more_for_new_code():
+    node = Base(1)
+    node.service.consumers.code_of = lambda _: "old"
+    while node.started():
+        node.end(fails=True, has_spent=True)
+        node.passes(3_600)
+    assert len(node.tasks()) == 4
+    node.service.consumers.code_of = lambda _: "new"
+    assert node.end(fails=True, has_spent=True) == 0
+
+
+async def test_batch_that_changed_something_is_narrowed_only_on_command():
+    node = Base(4)
+    node.end(fails=True, changes=1)
+    node.restart()
+    assert (node.started(), node.wait_s) == (0, math.inf)
+    assert f"from entry {node.ids[0]} by laptop to entry {node.ids[3]}" in node.warning()
+    with pytest.raises(Denied, match="nothing was skipped"):
+        await node.service.run_now("monitor", skips=True)
+    assert "may repeat" in (await node.service.run_now("monitor", skips=False)).note
+    assert [node.end(fails=True, changes=1) for _ in range(2)] == [1, 0]
+    assert node.ids[0] in (await node.service.run_now("monitor", skips=True)).note
+    assert node.end(fails=True, changes=1) == 0, "the consent ended with that failure"
+
+
+def test_canceled_task_advances_nothing():
+    node = Base(2)
+    node.started()
+    node.end_tasks()
+    assert node.started() == 0
+    assert "canceled" in node.warning()
+    node.passes(node.wait_s)
+    assert [node.started(), node.end(), node.end()] == [1, 1, 0]
+
+
+def test_held_task_is_reported():
+    node = Base(1)
+    node.started()
+    node.held[node.open_tasks()[0]] = "the node was stopped"
+    node.started()
+    assert node.announced == [node.warning()]
+    assert "task resume" in node.warning()
+
+
+async def test_restored_consumer_waits_for_the_owner():
+    node = Base()
+    node.started()
+    node.append(["x"])
+    assert pass_over_due_tasks(node.database, node.wall_ms) == [node.warning()]
+    assert node.started() == 0
+    await node.service.run_now("monitor", skips=False)
+    assert (node.started(), node.warning()) == (1, "")
+
+
+def test_progress_survives_edits_of_the_configuration_but_not_a_purge():
+    node = Base(3)
+    node.end()
+    node.service.change({})
+    node.append(["x"])
+    assert "schedule remove monitor:notes" in node.warning()
+    node.service.change({"monitor/renamed": replace(CONSUMER, text="Go", from_now=True)})
+    assert node.started() == 1
+    node.service.change({})
+    assert (node.service.clear("monitor"), node.warning()) == (1, "")
+
+
+def test_status_names_a_consumer_that_delays_retention():
+    node = Base(1)
+    node.started()
+    with node.mesh.transaction():
+        node.mesh.journals.retention.trim("notes", Keep(size_bytes=1), now_ms=node.wall_ms)
+    assert "until consumer monitor catches up" in node.warning()
+
+
+def test_pages_fit_a_host_call_whatever_the_texts():
+    dice = random.Random(1)
+    texts = [dice.choice('\x00\x01"é') * dice.choice((0, 9, 9, 2_000)) for _ in range(1_200)]
+    node = Base()
+    node.append(texts)
+    node.started()
+    received = []
+    start = 0
+    while start is not None:
+        page = ConsumerAdapter(node.mesh.journals).page(*node.open_tasks(), "notes", start)
+        assert len(page.encode()) <= TEXT_BYTES_MAX
+        body = json.loads(json.loads(page)["body"])
+        start = body["next"]
+        received += body["text"]
+    assert received == texts
+
+
+def test_page_is_refused_for_another_task_or_journal_and_for_removed_entries():
+    node = Base(2)
+    node.started()
+    (task_id,) = node.open_tasks()
+    journals = node.mesh.journals
+    for wrong in ((bytes(32), "notes"), (task_id, "monitor")):
+        with pytest.raises(ActFailed, match="not started by a consumer"):
+            ConsumerAdapter(journals).page(*wrong, 0)
+    with node.mesh.transaction():
+        journals.retention.drop("notes", {journals.consumers.of_task(task_id).batch[0].log: 1})
+    with pytest.raises(ActFailed, match="were removed"):
+        ConsumerAdapter(journals).page(task_id, "notes", 0)
+    assert [node.end(fails=True), node.end()] == [1, 0]
