@@ -1,16 +1,16 @@
 """The table `turn_changes`, which records the changes that the owner can undo.
 
 An agent with `ask_less` may change notes and schedules without approval. Both kinds of change are
-recorded here, so that a turn (one task) has a single size limit and is undone as a whole.
+recorded here, so that a turn (one task) has a single size limit and is undone as a whole. So are
+its facts, and the changes that cannot be reverted, so that an undo never passes over their turn.
 
     pending ──▶ made ──▶ undoing ──▶ undone
                 │  ▲
                 ▼  │
                refused
 
-A change to a note is `pending` until its file is written, and is deleted if that fails. A change to
-a schedule starts as `made`. If an undo is impossible, the turn's changes become `refused`, and are
-`made` again when the owner retries.
+A change to a note is `pending` until its file is written, and is deleted if that fails. Any other
+change starts as `made`. A change that an undo could not revert is `refused`, until a retry.
 
 Each row stores the change's confirmation, so that the owner gets it after a crash, even if the task
 never runs again. Changes are added through `akshi_mesh.assistant.undoable_turns`.
@@ -26,6 +26,7 @@ from sandbox.ports import TaskRun
 from sync.storage.database import Database
 
 TURNS_MAX: Final = 100  # how many of an agent's latest turns can be undone
+IRREVERSIBLE: Final = "null"
 TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS turn_changes (
@@ -38,7 +39,8 @@ CREATE TABLE IF NOT EXISTS turn_changes (
     confirmation TEXT NOT NULL, -- JSON; see `UndoableChange`
     lines INTEGER NOT NULL,     -- see `ShownSize`
     chars INTEGER NOT NULL,
-    state TEXT NOT NULL
+    state TEXT NOT NULL,
+    other TEXT                  -- JSON: a `FactRecord`, or `IRREVERSIBLE`
 ) STRICT
 """,
     """
@@ -58,9 +60,15 @@ State = Literal["pending", "made", "refused", "undoing", "undone"]
 
 
 class TurnChange(NamedTuple):
+    id: int
     state: State
     confirmation: UndoableChange
-    schedule: str | None  # the JSON for `ScheduleUndo`, or None for a change to a note
+    schedule: str | None  # the JSON for `ScheduleUndo`
+    other: str | None  # the JSON for any change that concerns neither a note nor a schedule
+
+    @property
+    def is_note(self) -> bool:
+        return self.schedule is None and self.other is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,17 +86,19 @@ class TurnLog:
         *,
         note_change: int | None = None,
         schedule: str | None = None,
+        other: str | None = None,
     ) -> None:
-        """Insert a change to either a note or a schedule, and delete the agent's oldest turns."""
+        """Insert a change, and delete the agent's oldest turns."""
         self.database.execute(
-            "INSERT INTO turn_changes (agent, task_id, conversation, note_change, schedule,"
-            " confirmation, lines, chars, state) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO turn_changes (agent, task_id, conversation, note_change, schedule, other,"
+            " confirmation, lines, chars, state) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 task.agent,
                 task.id,
                 conversation,
                 note_change,
                 schedule,
+                other,
                 json.dumps(asdict(change)),
                 size.lines,
                 size.chars,
@@ -128,8 +138,9 @@ class TurnLog:
         )
         return task_id
 
-    def has_any(self, agent: str) -> bool:
-        return bool(self.database.value("SELECT 1 FROM turn_changes WHERE agent = ?", (agent,)))
+    def has_note_or_schedule(self, agent: str) -> bool:
+        sql = "SELECT 1 FROM turn_changes WHERE agent = ? AND other IS NULL"
+        return bool(self.database.value(sql, (agent,)))
 
     def undone_in(self, conversation: bytes) -> set[bytes]:
         """Return the tasks of a conversation whose changes the owner has undone."""
@@ -144,19 +155,17 @@ class TurnLog:
     def of_task(self, agent: str, task_id: bytes) -> list[TurnChange]:
         """Return a task's changes, oldest first."""
         rows = self.database.rows(
-            "SELECT state, confirmation, schedule FROM turn_changes"
+            "SELECT id, state, confirmation, schedule, other FROM turn_changes"
             " WHERE agent = ? AND task_id = ? ORDER BY id",
             (agent, task_id),
         )
         return [
-            TurnChange(state, UndoableChange(**json.loads(confirmation)), schedule)
-            for state, confirmation, schedule in rows
+            TurnChange(row_id, state, UndoableChange(**json.loads(confirmation)), schedule, other)
+            for row_id, state, confirmation, schedule, other in rows
         ]
 
-    def advance(self, task_id: bytes, old: State, new: State) -> None:
-        """Move those of a task's changes that are in the state `old` to the state `new`."""
-        sql = "UPDATE turn_changes SET state = ? WHERE task_id = ? AND state = ?"
-        self.database.execute(sql, (new, task_id, old))
+    def set_state(self, change: TurnChange, state: State) -> None:
+        self.database.execute("UPDATE turn_changes SET state = ? WHERE id = ?", (state, change.id))
 
     def erase(self, task_id: bytes) -> None:
         self.database.execute("DELETE FROM turn_changes WHERE task_id = ?", (task_id,))

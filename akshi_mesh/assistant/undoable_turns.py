@@ -6,9 +6,9 @@ notes and schedules, because a turn has one size limit for both. The rules thems
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from akshi_mesh.assistant.turn_changes import TurnLog
+from akshi_mesh.assistant.turn_changes import IRREVERSIBLE, TurnLog
 from akshi_mesh.presentation.chat_text import (
     LINE_CHARS,
     escape_link_syntax,
@@ -16,16 +16,17 @@ from akshi_mesh.presentation.chat_text import (
     utf16_units,
 )
 from akshi_mesh.presentation.exact import exact_change
+from akshi_mesh.presentation.source_kinds import join_kinds, kinds_of
 from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.rules import undoable
 from sandbox.assistant.rules.undoable import ShownSize
 from sandbox.capabilities.confirmations import UndoableChange
 from sandbox.ports import Ports, TaskRun
-from sandbox.rules.labels import LabelRules
+from sandbox.rules.labels import SPEECH, LabelRules
 
 
 class UndoConflict(Exception):
-    """A note or schedule has changed in a way that prevents an undo. The message says how."""
+    """A note has changed in a way that prevents an undo. The message says how."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,19 +56,58 @@ class UndoableTurns:
         """Return whether the owner attends the task, and `change` fits the turn's size limit."""
         if not undoable.applies(self.rules_of(task), is_attended=task.is_attended):
             return False
-        size = shown_size(change, is_schedule=is_schedule)
+        size = shown_size(self._with_sources(task, change), is_schedule=is_schedule)
         return undoable.fits(self.log.shown_size(task.id), size)
 
     def add_schedule_change(self, task: TaskRun, change: UndoableChange, undo_record: str) -> None:
         """Record and confirm a change to a schedule. `undo_record` says how to revert it."""
+        change = self._with_sources(task, change)
         size = shown_size(change, is_schedule=True)
         self.log.add(task, self.conversation_of(task), change, size, schedule=undo_record)
         self._confirm(task.id, change)
 
     def add_note_change(self, task: TaskRun, change: UndoableChange, change_id: int) -> None:
         """Record a change to a note before its file is written. `settle` confirms it."""
+        change = self._with_sources(task, change)
         size = shown_size(change, is_schedule=False)
         self.log.add(task, self.conversation_of(task), change, size, note_change=change_id)
+
+    def add_fact(self, task: TaskRun, sentence: str, fact: str, undo_record: str) -> bool:
+        """Record and confirm a stored fact. Return False if the task's changes are not recorded."""
+        change = UndoableChange(sentence, fact, is_attended=task.is_attended)
+        is_recorded = self._add_other(task, change, undo_record)
+        if is_recorded:
+            self._confirm(task.id, change)
+        return is_recorded
+
+    def add_irreversible(self, task: TaskRun, description: str) -> None:
+        """Record a change that an undo can only name. The caller confirms it."""
+        self._add_other(task, UndoableChange(description, ""), IRREVERSIBLE)
+
+    def _add_other(self, task: TaskRun, change: UndoableChange, record: str) -> bool:
+        if not self.is_recorded(task):
+            return False
+        if self.ports.permissions is None or not self.ports.permissions.is_owner(task):
+            return False  # other senders have facts too, which the owner's undo must not reach
+        with self.ports.memory.transaction():
+            self.log.add(task, self.conversation_of(task), change, ShownSize(0, 0, 0), other=record)
+        return True
+
+    def _with_sources(self, task: TaskRun, change: UndoableChange) -> UndoableChange:
+        """Name the sources that may have prompted an unapproved change, each once per turn."""
+        if not change.whole:
+            return change
+        label = self.ports.labels.current(task.id) if self.ports.labels else None
+        kinds = kinds_of(sorted(label.outside - {SPEECH}) if label else (), is_private=False)
+        earlier = self.log.of_task(task.agent, task.id)
+        # A pending write may still fail, and is then never confirmed.
+        said = " ".join(row.confirmation.sentence for row in earlier if row.state != "pending")
+        new = [kind for kind in kinds if kind not in said]
+        if not new:
+            return change
+        reading = "reading" if new == kinds else "also reading"
+        action = change.sentence.removesuffix(":")
+        return replace(change, sentence=f"{action}, after {reading} {join_kinds(new, 'and')}:")
 
     def settle(self, change_id: int, *, is_made: bool) -> bool:
         """Record whether a note's file was written. Return whether a confirmation was sent."""

@@ -54,8 +54,7 @@ class UndoableChange:
 
     @classmethod
     def shown_whole(cls, action: str, quote: str, lines: Iterable[str]) -> Self:
-        sentence = f"{action}, after reading untrusted text (/undo reverts it):"
-        return cls(sentence, quote, "\n".join(lines))
+        return cls(f"{action}:", quote, "\n".join(lines))
 
 
 class ConfirmationPort(Protocol):

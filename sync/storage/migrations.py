@@ -305,6 +305,7 @@ def _unsynced_entries(database: "Database") -> None:
 def _journal_applications(database: "Database") -> None:
     """Add what applications need to build on a journal."""
     _journal_feed(database)
+    _add_columns(database, "turn_changes", "other TEXT")  # so that an undo covers facts
 
 
 def _journal_feed(database: "Database") -> None:

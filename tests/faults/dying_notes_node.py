@@ -6,6 +6,7 @@ dying_notes_node.py HOME ARGUMENTS…
 import sys
 from pathlib import Path
 
+from akshi_mesh.assistant.channels.inbound import InboxHandler
 from akshi_mesh.assistant.documents.notes.folder import FolderFile
 from akshi_mesh.assistant.reminders.undoing import ScheduleUndo
 from akshi_mesh.features.task.confirmations import TaskConfirmations
@@ -16,6 +17,7 @@ if __name__ == "__main__":
     order = Path(sys.argv[1], "die")
     for owner, names in (
         (FolderFile, ("stage", "swap", "settle")),
+        (InboxHandler, ("_finish",)),
         (ScheduleUndo, ("record", "revert")),
         (TaskConfirmations, ("confirm_undoable",)),
     ):

@@ -9,6 +9,7 @@ import pytest
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat import operations as chat
+from akshi_mesh.features.memory import operations as memory
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
 from sync.tasks.states import TaskState
@@ -28,6 +29,7 @@ LONG = "Send the deposit to " + "пять " * 150 + "now"  # longer than one ste
 APPEND = call("append_note", path="shopping", text="gin\u200b")
 CANCEL = call("cancel_reminder", word="briefing")
 MOVE = call("move_reminder", word="dentist", when="in 9 days")
+REMEMBER = call("remember", fact="Allergic to wasps")
 EVERYTHING = [
     APPEND,
     call("edit_note", path="shopping", old="eggs", new="rum"),
@@ -50,6 +52,7 @@ def home():
         node.must("agents", "labels", "assistant", "--ask-less")
         node.must("agents", "allow", "assistant", f"filesystem:{notes}", "--write")
         node.must("agents", "allow", "assistant", f"filesystem:{pages}")
+        node.must("memory", "on", "assistant")
         with world.running(node):
             phone = TelegramPhone(server)
             pair(node, phone, agent="assistant", is_conversational=True, is_trusted=True)
@@ -96,6 +99,11 @@ def undo(home, argument="", **options):
     return ask(home, chat.command, ASSISTANT, "undo", argument, **options).text
 
 
+def tell(home, text, expected, **options):
+    home.phone.send(text, **options)
+    return home.phone.see(expected)
+
+
 def restart_after_crash(home):
     process = home.node.process
     address = home.node.address
@@ -107,16 +115,70 @@ def restart_after_crash(home):
 
 def test_every_change_appears_in_full_and_one_undo_reverts_them_all(home, before):
     home.page.write_text("\n".join(EVERYTHING))
+    tell(home, "/new", "Started")
     home.phone.send(READ)
-    shown = home.phone.see("after reading untrusted text")["text"]
+    shown = home.phone.see("after reading")["text"]
     lines = ["+ - [ ] gin\\u200b", "- - [ ] eggs", "+ - [ ] rum", "Bank.md (new note)"]
     for line in (*lines, f"+ {LONG}", "Dentist", "Briefing", "Pay Eve"):
         assert f"│ {line}\n" in f"{shown}\n"
-    assert shown.count("after reading untrusted text") == len(EVERYTHING)
+    assert shown.count("after reading") == shown.count("after reading your files") == 1
+    assert shown.count("after also reading your notes") == 1
     assert state(home) != before
     home.phone.send("/undo")
     home.phone.see("Undone")
     assert state(home) == before
+
+
+def test_undo_after_a_fact_deletes_it_and_leaves_an_earlier_turn_alone(home, before):
+    edit = call("edit_note", path="shopping", old="eggs", new="rum")
+    finish(home, start(home, REMEMBER.replace("wasps", "cats"), context_id="elsewhere"))
+    facts = ask(home, memory.list_)
+    finish(home, start(home, APPEND, context_id="fact"))
+    changed = state(home)
+    for text in (REMEMBER, f"{REMEMBER}\n{edit}"):
+        assert not finish(home, start(home, text, context_id="fact"))
+        reply = undo(home, context_id="fact")
+        assert (state(home), ask(home, memory.list_)) == (changed, facts)
+    assert "now says: “- [ ] eggs”" in reply
+
+
+def test_undo_names_a_time_zone_and_leaves_an_earlier_turn_alone(home, before):
+    finish(home, start(home, APPEND, context_id="zone"))
+    assert not finish(
+        home, start(home, call("set_time_zone", zone="Asia/Tokyo"), context_id="zone")
+    )
+    changed = state(home)
+    assert "Time zone set to Asia/Tokyo" in undo(home, context_id="zone")
+    assert state(home) == changed
+
+
+def test_undo_right_after_new_leaves_the_previous_conversation_alone(home, before):
+    tell(home, APPEND, "Added to a note")
+    changed = state(home)
+    tell(home, "/new", "Started")
+    tell(home, "/undo", "⚙️")
+    assert state(home) == changed
+
+
+def test_kill_after_a_typed_undo_does_not_revert_a_second_turn(home, before):
+    tell(home, APPEND, "Added to a note")
+    changed = state(home)
+    tell(home, call("append_note", path="shopping", text="jam"), "Added to a note")
+    (home.node.home / "die").write_text("before _finish")
+    home.phone.send("/undo")
+    restart_after_crash(home)
+    reply = home.phone.see("⚙️")
+    assert state(home) == changed
+    assert "interrupted" in reply["text"]
+
+
+def test_kept_file_is_reported_under_its_real_path(home):
+    for name in ("Invoice.zip", "Invoice (2).zip"):
+        tell(home, "/new", "Started")
+        home.phone.send_file(call("keep_file", name="choir/Invoice.zip"), "Invoice.zip", b"PK")
+        home.phone.see("Kept a file")
+        assert home.model.requests[-1]["messages"][-1]["content"] == f"Saved as /notes/{name}."
+        assert (home.notes / name).exists()
 
 
 def test_later_turns_are_told_of_an_undo(home, before):
@@ -132,7 +194,7 @@ def test_later_turns_are_told_of_an_undo(home, before):
     assert undone_answers() == [False, True, False]
 
 
-def test_undo_concerns_its_own_conversation_and_is_all_or_nothing(home, before):
+def test_undo_concerns_its_own_conversation_and_reverts_what_it_can(home, before):
     home.page.write_text("\n".join([CANCEL, APPEND]))
     task_id = start(home, READ, context_id="mine")
     assert not finish(home, task_id)
@@ -140,9 +202,10 @@ def test_undo_concerns_its_own_conversation_and_is_all_or_nothing(home, before):
     note = home.notes / "Shopping.md"
     changed = note.read_bytes()
     note.write_text("Something else")
-    edited = state(home)
-    assert undo(home, context_id="mine").startswith("Nothing was undone: in Shopping.md, that")
-    assert state(home) == edited
+    reply = undo(home, context_id="mine")
+    assert ask(home, schedules.list_) == before[1]
+    assert note.read_text() == "Something else"
+    assert "Shopping.md" in reply.partition("Not undone")[2]
     note.write_bytes(changed)
     assert undo(home, task_id).startswith("Undone")
     assert state(home) == before

@@ -76,7 +76,10 @@ def test_terminal_shows_the_whole_change_and_names_undo(home):
         terminal.say(READ)
         terminal.see("/end")
         terminal.see("/undo")
+        terminal.say("/new")
         terminal.say("/undo")
+        terminal.see("This conversation has no change")
+        terminal.say("/undo older")
         terminal.see("Undone")
     assert home.note.read_text() == LIST
 

@@ -4,15 +4,16 @@ The channel handles /new, /stop and /help itself. Other commands, such as /statu
 the node that runs the agent. Any other text that starts with "/" goes to the agent.
 """
 
+import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
 from akshi_mesh.api.errors import NotFound
-from akshi_mesh.assistant.channels.keys import MessageKey
+from akshi_mesh.assistant.channels.keys import MessageKey, MessageKind
 from akshi_mesh.assistant.channels.messenger import ChatEvent
 from akshi_mesh.assistant.channels.rendering import with_hint
-from akshi_mesh.assistant.channels.store import ChannelRow, ChannelStore
+from akshi_mesh.assistant.channels.store import ChannelRow, ChannelStore, KnownMessage
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.chat import operations as chat
@@ -25,6 +26,10 @@ MENU: Final = {name: description for name, (_, description) in chat.COMMANDS.ite
 _INTRODUCTION: Final = (
     "Write a message, or send a photo or file. To continue an older conversation, reply to one of "
     "its messages."
+)
+_UNDO_INTERRUPTED: Final = (
+    "Your /undo was interrupted, and may already have taken effect. Check that before you send it "
+    "again, because another /undo could revert an earlier change."
 )
 
 
@@ -72,13 +77,31 @@ class ChatCommands:
         if not (is_offered and event.is_typed):
             return None
         quoted = self.store.by_message_id(event.reply_to)
-        if quoted is None:
-            return await self._ask_node(command.name, command.argument, row.context_id)
-        # A reply applies to the quoted message's conversation, and /undo to the task it confirms.
-        key = MessageKey.parse(quoted.key)
-        undoes_quoted = command.name == "undo" and not command.argument and key.is_undoable
-        argument = key.subject if undoes_quoted else command.argument
-        return await self._ask_node(command.name, argument, quoted.context_id or row.context_id)
+        # A reply applies to the quoted message's conversation. After /new there is none yet, and
+        # an empty ID would stand for all conversations.
+        context_id = (quoted.context_id if quoted else "") or row.context_id or secrets.token_hex(6)
+        if command.name == "undo" and not command.task:
+            return await self._undo(event, command.argument, quoted, context_id)
+        return await self._ask_node(command.name, command.argument, context_id)
+
+    async def _undo(
+        self, event: ChatEvent, argument: str, quoted: KnownMessage | None, context_id: str
+    ) -> str:
+        """Undo the turn that `event` replies to, or else the latest change, at most once."""
+        # Only an agent with `ask_less`, which may be on another device, has turns to choose from.
+        if quoted and not argument and self.store.has_undoable_turn(context_id):
+            key = MessageKey.parse(quoted.key)
+            if key.kind in (MessageKind.ANSWER, MessageKind.QUESTION, MessageKind.CHANGES):
+                return await self._ask_node("undo", key.subject, context_id)  # idempotent
+            if key.kind == MessageKind.OWNER:
+                return "To undo that turn, reply with /undo to its answer or its confirmation."
+        # After a crash, the event is handled again, and the latest change may be another one.
+        marker = f"undo {event.key}"
+        if self.store.by_key(marker):
+            return _UNDO_INTERRUPTED
+        with self.store.database.transaction(fsync=True):
+            self.store.remember(marker, None, "")
+        return await self._ask_node("undo", argument, context_id)
 
     async def _resume(self, prefix: str) -> str:
         for task in self.store.tasks():

@@ -32,16 +32,14 @@ class MessageKey(NamedTuple):
 
     kind: str  # the node's other messages have kinds outside `MessageKind`
     subject: str
-    is_undoable: bool  # it confirms changes that /undo can revert
     is_detached: bool  # it is a post that leaves the chat's current conversation alone
 
     @classmethod
     def parse(cls, key: str) -> Self:
         kind, _, rest = key.partition(" ")
         subject, *details = rest.split(" ")
-        is_undoable = kind == MessageKind.CHANGES and _UNDOABLE in details
         is_detached = kind == MessageKind.POST and _DETACHED in details
-        return cls(kind, subject, is_undoable, is_detached)
+        return cls(kind, subject, is_detached)
 
 
 def question_key(task_id: str, question_id: str) -> str:

@@ -260,8 +260,8 @@ class ChannelStore:
             (channel, key, context_id, approval, content) VALUES (?, ?, ?, ?, ?)"""
         self._write(sql, self.name, key, context_id, approval, json.dumps(content))
 
-    def remember(self, key: str, message_id: int, context_id: str) -> None:
-        """Record the conversation of one of the owner's messages."""
+    def remember(self, key: str, message_id: int | None, context_id: str) -> None:
+        """Record the conversation of one of the owner's messages, or a marker without an ID."""
         sql = """INSERT OR IGNORE INTO channel_messages
             (channel, key, context_id, approval, message_id) VALUES (?, ?, ?, '', ?)"""
         self._write(sql, self.name, key, context_id, message_id)
@@ -302,6 +302,11 @@ class ChannelStore:
         sql = """SELECT max(message_id) FROM channel_messages WHERE channel = ? AND context_id = ?
             AND (key GLOB 'answer *' OR key GLOB 'question *' OR key GLOB 'post *')"""
         return int(self.database.value(sql, (self.name, context_id)) or 0)
+
+    def has_undoable_turn(self, context_id: str) -> bool:
+        sql = """SELECT 1 FROM channel_messages WHERE channel = ? AND context_id = ?
+            AND key GLOB 'changes * undoable*'"""
+        return bool(self.database.value(sql, (self.name, context_id)))
 
     def posts_before(self, message_id: int) -> list[str]:
         """Return the keys of the posts between the owner's message and their previous one."""

@@ -189,7 +189,8 @@ class TerminalChat:
                 raise EOFError
             case name if name in operations.NODE_COMMANDS:
                 ask = partial(self._session.call, operations.command, self._target, name, argument)
-                reply = _call_if_known(ask, context_id=self._name)
+                # A new conversation has no name yet, and "" would stand for all conversations.
+                reply = _call_if_known(ask, context_id=self._name or secrets.token_hex(6))
                 self._session.answer(reply, text=reply.text.split("\n"))
                 if reply.hint:
                     output.hint(reply.hint)

@@ -8,8 +8,10 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import lacks_of
-from akshi_mesh.assistant.chat.undoing import UndoImpossible, undo_turn
+from akshi_mesh.assistant.chat.undoing import undo_turn
+from akshi_mesh.assistant.documents.notes.descriptions import displayable
 from akshi_mesh.assistant.parts import memory_of, notes_of
+from akshi_mesh.assistant.turn_changes import TurnChange
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
@@ -35,7 +37,6 @@ from sync.tasks.device_context import DeviceContext
 
 LISTED_MAX: Final = 15  # about one screen of a phone; a search word finds the others
 TEXT_CHARS_MAX: Final = 160  # so that a list fits into one message
-CONFLICTS_CHARS_MAX: Final = 2_000  # names dozens of notes that /undo skipped, in one message
 SCHEDULES_MAX: Final = 1_000  # twice what an agent may create
 YEAR_SHOWN_MS: Final = 180 * 86_400_000  # a date this far from today is ambiguous without its year
 _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
@@ -313,10 +314,12 @@ class NodeCommands:
     async def _undo(self, *, includes_older: bool) -> CommandReply:
         """Undo the latest turn of an agent with `ask_less`, or else the latest change to a note."""
         self._require_trust("undo a change")
-        records_turns = self.spec.labels and self.spec.labels.ask_less
-        # Until a turn is recorded, there can only be changes from before `ask_less` was set.
-        if records_turns and notes_of(self.node).turns.log.has_any(self.spec.name):
-            return await self._undo_latest_turn(None if includes_older else self._conversation())
+        if self.spec.labels and self.spec.labels.ask_less:
+            turns = notes_of(self.node).turns.log
+            # Otherwise, there can only be changes to notes from before `ask_less` was set.
+            if turns.has_note_or_schedule(self.spec.name) or turns.latest(self.spec.name, None):
+                conversation = None if includes_older else self._conversation()
+                return await self._undo_latest_turn(conversation)
         return await self._undo_note(includes_older=includes_older)
 
     async def _undo_note(self, *, includes_older: bool) -> CommandReply:
@@ -366,16 +369,33 @@ class NodeCommands:
             return nothing_left
         self._audit(f"asked to undo the changes of task {task_id.hex()}")
         try:
-            quotes = await undo_turn(self.node, self.spec.name, task_id)
+            outcome = await undo_turn(self.node, self.spec.name, task_id)
         except PortRefused as refused:
             raise BadRequest(f"could not finish the undo: {refused.why}; try again") from refused
-        except UndoImpossible as impossible:
-            why = self._one_line(str(impossible), CONFLICTS_CHARS_MAX)
-            return CommandReply(f"{why} The next /undo concerns an earlier turn.")
-        if not quotes:
-            return nothing_left
-        listed = _first_screen([self._quoted(quote) for quote in quotes])
-        return CommandReply("\n".join(["Undone. These changes no longer apply:", *listed]))
+        lines = []
+        if outcome.undone:
+            title = "Only some changes were undone" if outcome.remaining else "Undone"
+            lines.append(f"{title}. These changes no longer apply:")
+            lines += _first_screen([self._describe_change(change) for change in outcome.undone])
+        restored = [
+            f"{self._quoted(path)} now says: {self._quoted(displayable([line]))}"
+            for path, line in outcome.restored
+        ]
+        lines += _first_screen(restored)
+        if outcome.remaining:
+            reasons = [
+                f"{self._describe_change(change)}: {self._one_line(why)}."
+                for change, why in outcome.remaining.items()
+            ]
+            lines.append("Not undone:" if outcome.undone else "Nothing was undone:")
+            lines += [*_first_screen(reasons), "The next /undo concerns an earlier turn."]
+        return CommandReply("\n".join(lines)) if lines else nothing_left
+
+    def _describe_change(self, change: TurnChange) -> str:
+        shown = change.confirmation
+        if change.is_note:
+            return self._quoted(shown.quote)
+        return f"{shown.sentence} {self._quoted(shown.quote)}" if shown.quote else shown.sentence
 
     # --- wording ----------------------------------------------------------------------------------
 

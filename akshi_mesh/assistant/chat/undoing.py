@@ -1,70 +1,90 @@
 """Undo the changes of one turn. Spec: docs/spec/labels.md, "Changes that can be undone".
 
-    check the notes ──▶ one transaction: revert the schedules, mark the turn ──▶ revert the notes
+    one transaction: revert the schedules and facts, mark the turn ──▶ revert the notes
 
-A conflict in the first two steps leaves everything as it was. If another program changes a note
-after the check, that note stays as it is, and the rest of the turn is still reverted.
-
-The log records each change as "made", "undoing" once its turn is marked, "undone" or "refused".
-Files cannot join that transaction, so the node finishes a marked turn when it next starts.
+A change that cannot be reverted stays as it is, and the rest of the turn is still reverted. Files
+cannot join the transaction, so the node finishes a marked ("undoing") turn when it next starts.
 """
 
+from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
-from akshi_mesh.assistant.parts import notes_of, reminders_of
-from akshi_mesh.assistant.undoable_turns import UndoConflict
+from akshi_mesh.assistant.parts import memory_of, notes_of, reminders_of
+from akshi_mesh.assistant.turn_changes import IRREVERSIBLE, TurnChange
 from sandbox.errors import MalformedInput, PortRefused
 from sync.errors import StorageUnavailable
 
 if TYPE_CHECKING:
+    from akshi_mesh.assistant.documents.notes.changes import RecordedChange
     from akshi_mesh.context.node_context import NodeContext
 
 
-class UndoImpossible(Exception):
-    """A change can no longer be reverted. The message tells the owner why, and what was undone."""
+class TurnUndo(NamedTuple):
+    """The outcome of undoing a turn."""
+
+    undone: list[TurnChange]
+    remaining: dict[TurnChange, str]  # with the reason
+    restored: list[tuple[str, str]]  # a note's path, and a line that it has again
 
 
-async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> list[str]:
-    """Revert a task's changes, and return a one-line description of each.
-
-    Raises:
-        UndoImpossible: A note or schedule no longer allows it.
-        PortRefused: The undo could not be finished for now, and may be tried again.
-    """
-    turns = notes_of(node).turns.log
+async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> TurnUndo:
+    """Revert what is left of a task's changes. Raises PortRefused if that may work later."""
+    log = notes_of(node).turns.log
+    changes: list[TurnChange] = []  # newest first
+    remaining: dict[TurnChange, str] = {}
 
     def begin() -> None:
-        """Revert the schedules and mark the turn. This runs once the notes have been checked."""
-        with node.ports.memory.transaction(durable=True):
-            turns.advance(task_id, "refused", "made")  # an earlier attempt may have been refused
-            for change in reversed(turns.of_task(agent, task_id)):
-                if change.state == "made" and change.schedule is not None:
-                    try:
-                        reminders_of(node).undo.revert(change.schedule)
-                    except MalformedInput as changed:
-                        raise UndoConflict(changed.why) from changed
-            turns.advance(task_id, "made", "undoing")
-
-    try:
-        await notes_of(node).undo_task(task_id, begin)
-    except UndoConflict as conflict:
-        is_begun = task_id in turns.interrupted()
-        outcome = "Only some changes were undone" if is_begun else "Nothing was undone"
-        with node.ports.memory.transaction(durable=True):
-            # The changes are "undoing" if `begin` has committed, and otherwise still "made".
-            # A partial undo is recorded as "undone" because it is final: "undoing" would keep /undo
-            # on this turn, and "refused" would let a retry revert its schedules a second time.
-            turns.advance(task_id, "undoing", "undone")
-            turns.advance(task_id, "made", "refused")
-        raise UndoImpossible(f"{outcome}: {conflict}.") from conflict
-    with node.ports.memory.transaction(durable=True):
         # Only now is the log free of interrupted writes that turned out not to have happened.
-        changes = turns.of_task(agent, task_id)
-        turns.advance(task_id, "undoing", "undone")
-    return [change.confirmation.quote for change in changes if change.state == "undoing"]
+        changes.extend(reversed(log.of_task(agent, task_id)))
+        with node.ports.memory.transaction(durable=True):
+            for change in changes:
+                if change.state in ("made", "refused"):
+                    try:
+                        with log.database.transaction():  # a conflict rolls back only this change
+                            _revert_in_database(node, agent, change)
+                            log.set_state(change, "undoing")
+                    except MalformedInput as conflict:
+                        remaining[change] = conflict.why
+
+    writes = await notes_of(node).undo_task(task_id, begin)
+    notes = [change for change in changes if change.is_note]
+    reverted = []
+    # Both logs have a task's writes in the same order.
+    for change, (write, why) in zip(notes, writes, strict=False):
+        if why:
+            remaining[change] = why
+        elif change.state != "undone":
+            reverted.append(write)
+    tried = [change for change in reversed(changes) if change.state != "undone"]
+    with node.ports.memory.transaction(durable=True):
+        for change in tried:
+            log.set_state(change, "refused" if change in remaining else "undone")
+    await node.ports.memory.flushed()
+    undone = [change for change in tried if change not in remaining]
+    return TurnUndo(undone, remaining, _restored_lines(reverted))
+
+
+def _revert_in_database(node: "NodeContext", agent: str, change: TurnChange) -> None:
+    if change.other == IRREVERSIBLE:
+        raise MalformedInput("this cannot be undone, so ask the agent to change it back")
+    if change.other is not None:
+        memory_of(node).revert(agent, change.confirmation.quote, change.other)
+    elif change.schedule is not None:
+        reminders_of(node).undo.revert(change.schedule)
+
+
+def _restored_lines(writes: Iterable["RecordedChange"]) -> list[tuple[str, str]]:
+    """Return the lines that `writes` removed, except for those that they had also added."""
+    counts: Counter[tuple[str, str]] = Counter()
+    for write in writes:
+        for reversal in write.reversals:
+            counts.update((write.path, line.strip()) for line in reversal.removed)
+            counts.subtract((write.path, line.strip()) for line in reversal.added)
+    return [(path, line) for (path, line), count in counts.items() if line and count > 0]
 
 
 async def finish_interrupted(
@@ -79,5 +99,5 @@ async def finish_interrupted(
     task_status.started()
     with suppress(StorageUnavailable):
         for task_id in notes_of(node).turns.log.interrupted():
-            with suppress(UndoConflict, PortRefused):
+            with suppress(PortRefused):
                 await notes_of(node).undo_task(task_id, lambda: None)

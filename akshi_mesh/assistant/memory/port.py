@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.assistant.memory.history import HistoryStore
 from akshi_mesh.assistant.memory.matching import matching_facts
@@ -18,7 +18,7 @@ from sandbox.capabilities.confirmations import (
     FACT_NOT_STORED,
     FACT_STORED,
 )
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.ports import TaskRun
 from sync.tasks.label_bits import LabelBits
 
@@ -30,6 +30,14 @@ _FULL: Final = (
 )
 _IN_SCOPE: Final = """memory_facts WHERE agent = ? AND principal IN (SELECT value FROM json_each(?))
     AND NOT EXISTS (SELECT value FROM json_each(causes) EXCEPT SELECT value FROM json_each(?))"""
+
+
+class FactRecord(NamedTuple):
+    """How to undo storing a fact, which its text and `at_ms` identify. Stored as a JSON list."""
+
+    at_ms: int
+    earlier_ms: int | None  # this and `was_private` describe the copy that it replaced, if any
+    was_private: bool | None
 
 
 @dataclass(eq=False, repr=False)
@@ -44,6 +52,7 @@ class AssistantStore(HistoryStore):
         public_fact: returns the fact that a task's call was approved to store as not private.
         private_fact: likewise, as private.
         confirm: tells the owner of a change, given a sentence and the fact.
+        add_to_turn, add_irreversible: see `add_fact` and `add_irreversible` of `UndoableTurns`.
         on_forgotten: called with an agent's name when it has forgotten a fact.
         on_ordinary_facts: called when a task reads the facts for a prompt without private ones.
     """
@@ -55,6 +64,8 @@ class AssistantStore(HistoryStore):
     private_fact: Callable[[bytes, int], str | None] = lambda _task_id, _number: None
     on_forgotten: Callable[[str], None] = lambda _agent: None
     on_ordinary_facts: Callable[[TaskRun], None] = lambda _task: None
+    add_to_turn: Callable[[TaskRun, str, str, str], bool] = lambda *_: False
+    add_irreversible: Callable[[TaskRun, str], None] = lambda _task, _description: None
     scope_of_chat: Callable[[str, bytes], MemoryScope] = field(init=False)  # by agent and device
 
     def local_zone_name(self) -> str:
@@ -110,8 +121,8 @@ class AssistantStore(HistoryStore):
         is_public = call_number is not None and self.public_fact(task.id, call_number) == fact
         facts = self.recall(task)
         if fact in facts and self.is_chosen_private(task, fact, call_number=call_number):
-            self._delete(task, fact)
-            facts.remove(fact)
+            self._insert(task, fact, is_private=True)
+            return
         if fact in facts:
             if is_public:
                 self.database.execute(
@@ -120,6 +131,7 @@ class AssistantStore(HistoryStore):
                     (*self._scope_key(task), fact),
                 )
                 if self.database.changes():
+                    self.add_irreversible(task, "Private fact made ordinary")
                     self.confirm(task, f"{FACT_MADE_ORDINARY}:", fact)
             return
         if self.is_full(task.agent, self.scope_of(task), is_private=None):
@@ -146,7 +158,6 @@ class AssistantStore(HistoryStore):
             task.agent, self.scope_of(task), is_private=is_private
         ):
             is_private |= keeps_private and fact in self.facts(task, is_private=True)
-            self._delete(task, fact)  # it may be stored as the other kind
             self._insert(task, fact, is_private=is_private)
         elif is_private:
             self.confirm(task, f"{FACT_NOT_STORED}, because {_FULL}:", fact)
@@ -163,11 +174,31 @@ class AssistantStore(HistoryStore):
 
     def _insert(self, task: TaskRun, fact: str, *, is_private: bool) -> None:
         scope = self.scope_of(task)
+        sql = f"SELECT max(at_ms), max(is_private) FROM {_IN_SCOPE} AND text = ?"  # noqa: S608 - constant
+        (earlier,) = self.database.rows(sql, (*self._scope_key(task), fact))
+        record = FactRecord(wall_ms(), *earlier)
+        self._delete(task, fact)  # it may be stored as the other kind
         self.database.execute(
             "REPLACE INTO memory_facts VALUES (NULL, ?, ?, ?, ?, ?, ?)",  # it may be a hidden fact
-            (task.agent, scope.writer, fact, wall_ms(), is_private, json.dumps(scope.causes)),
+            (task.agent, scope.writer, fact, record.at_ms, is_private, json.dumps(scope.causes)),
         )
-        self.confirm(task, f"{FACT_STORED} ({_privacy(is_private=is_private)}):", fact)
+        sentence = f"{FACT_STORED} ({_privacy(is_private=is_private)}):"
+        if not self.add_to_turn(task, sentence, fact, json.dumps(record)):
+            self.confirm(task, sentence, fact)
+
+    def revert(self, agent: str, fact: str, stored_record: str) -> None:
+        """Undo storing a fact, in the caller's transaction. Raises MalformedInput."""
+        record = FactRecord(*json.loads(stored_record))
+        sql = "SELECT id FROM memory_facts WHERE agent = ? AND text = ? AND at_ms = ?"
+        fact_id = self.database.value(sql, (agent, fact, record.at_ms))
+        if fact_id is None:
+            raise MalformedInput("it has been deleted or stored again since")
+        if record.earlier_ms is None:
+            self.database.execute("DELETE FROM memory_facts WHERE id = ?", (fact_id,))
+            self.on_forgotten(agent)
+        else:
+            sql = "UPDATE memory_facts SET at_ms = ?, is_private = ? WHERE id = ?"
+            self.database.execute(sql, (record.earlier_ms, record.was_private, fact_id))
 
     @refuse_without_storage()
     def forget(self, task: TaskRun, fact: str) -> None:
@@ -176,8 +207,12 @@ class AssistantStore(HistoryStore):
         is_private = self.database.value(sql, key)
         if is_private is None:
             raise ActFailed(FaultCode.INVALID, "no stored fact has exactly this text")
+        self._forget(task, fact, is_private=is_private)
+
+    def _forget(self, task: TaskRun, fact: str, *, is_private: bool) -> None:
         self._delete(task, fact)
         self.on_forgotten(task.agent)
+        self.add_irreversible(task, FACT_DELETED)  # a copy to restore would defeat the deletion
         self.confirm(task, f"{FACT_DELETED} ({_privacy(is_private=is_private)}):", fact)
 
     @refuse_without_storage()
@@ -189,9 +224,7 @@ class AssistantStore(HistoryStore):
         found = ordinary or matching_facts(self.facts(task, is_private=True), query)
         # Each sentence says "private", which keeps it out of the quote in an owner's reply.
         if len(found) == 1:
-            self._delete(task, found[0])
-            self.on_forgotten(task.agent)
-            self.confirm(task, f"{FACT_DELETED} ({_privacy(is_private=not ordinary)}):", found[0])
+            self._forget(task, found[0], is_private=not ordinary)
             if not ordinary:
                 self.confirm(task, STILL_IN_CONVERSATIONS, "")
         else:

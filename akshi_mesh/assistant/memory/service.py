@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.assistant.memory.copies import RecordedCopies
+from akshi_mesh.assistant.parts import notes_of
 from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.context.hooks import DeviceChange, RemovedDevice
 from akshi_mesh.features.memory.operations import StoredFact
@@ -268,6 +269,8 @@ def build(node: "NodeContext") -> MemoryService:
         public_fact=node.approvals.public_fact,
         private_fact=node.approvals.private_fact,
         confirm=lambda task, sentence, quote: node.task.confirm(task, sentence, quote),
+        add_to_turn=lambda *change: notes_of(node).turns.add_fact(*change),
+        add_irreversible=lambda *change: notes_of(node).turns.add_irreversible(*change),
         on_forgotten=fact_erased,
         undone_in=TurnLog(node.database).undone_in,
     )

@@ -233,6 +233,7 @@ class ScheduleChanges:
         with refuse_without_storage():
             if self._stored.of_agent(task.agent, limit=1) or self.schedules.configured(task.agent):
                 sentence += " Existing schedules keep their old time zone until they are moved."
+        self.schedules.undo.turns.add_irreversible(task, f"Time zone set to {name}")
         self.schedules.confirm(task, sentence, "")
         return f"Time zone set to {name}, where it is now {now}. Existing schedules are unchanged."
 

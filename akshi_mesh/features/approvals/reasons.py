@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from akshi_mesh.features.approvals.choices import joined
+from akshi_mesh.presentation.source_kinds import join_kinds, kinds_of
 from sandbox.formats.plain_text import truncate
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.labels import MEMORY, SCHEDULES, SPEECH, THE_WEB
 from sandbox.rules.objections import Objection
 
 NAMED_MAX: Final = 4  # sources listed in a sentence; the task's page shows all
-KINDS_MAX: Final = 3  # kinds of sources in a warning; `objection_sources` lists every source
 NAME_CHARS_MAX: Final = 100
 _LINK: Final = (
     "the text has a link or a name like x.md, which needs approval even for an allowed recipient"
@@ -34,24 +34,6 @@ _WHOLE: Final = {
     "others": "other sources",
     "journal": "its journal",
     "database": "its database",
-}
-_OTHER_KIND: Final = "other sources"
-_KINDS: Final = {
-    "agent": "another agent's answer",
-    "attachment": "a forwarded message or file",
-    "client": "a client's message",
-    "conversations": "earlier conversations",
-    "database": "its database",
-    "files": "your files",
-    "history": "earlier messages",
-    "journal": "a journal",
-    "location": "your location",
-    "mcp": "a tool's results",
-    "peer": "another node's message",
-    MEMORY: "your private facts",
-    SCHEDULES: "your reminders",
-    SPEECH: "a voice note",
-    THE_WEB: "web pages",
 }
 
 
@@ -95,11 +77,13 @@ def objection_warning(objection: Objection, effect: str = "") -> str:
     if not objection.private and objection.outside == (SPEECH,):
         cause = "this conversation has a voice note, which may have been misheard"
         return f"{cause}, and {effect}" if effect else cause
-    private = _kinds(objection.private, is_private=True)
-    outside = _kinds(objection.outside, is_private=False)
+    private = kinds_of(objection.private, is_private=True)
+    outside = kinds_of(objection.outside, is_private=False)
     if not private and not effect:
-        return f"text in {_few(outside, 'or')} may have prompted this"
-    read = _few([*private, *outside] if objection.is_steered or not private else private, "and")
+        return f"text in {join_kinds(outside, 'or')} may have prompted this"
+    read = join_kinds(
+        [*private, *outside] if objection.is_steered or not private else private, "and"
+    )
     if objection.place == MEMORY and not objection.is_steered:
         return f"it has read {read}, and later conversations can see changes to its memory"
     if objection.place == MEMORY or (objection.place == SCHEDULES and not effect):
@@ -107,31 +91,8 @@ def objection_warning(objection: Objection, effect: str = "") -> str:
     if effect:
         return f"it has read {read}; {effect}"
     if objection.place == THE_WEB:
-        return f"it has read {_few(private, 'and')}, and any website may see this question"
-    return f"this could leak something from {_few(private, 'or')}"
-
-
-def _kinds(sources: Sequence[str], *, is_private: bool) -> list[str]:
-    """Name each source's kind in the owner's terms. No name that an agent could choose appears."""
-    kinds = []
-    for source in sources:
-        kind = source.partition(":")[0]
-        if kind == "files" and source.lower().endswith("notes"):
-            kinds.append("your notes")
-        elif kind in ("http", "https"):
-            kinds.append("a server's private data" if is_private else _KINDS[THE_WEB])
-        else:
-            kinds.append(_KINDS.get(kind, _OTHER_KIND))
-    return kinds
-
-
-def _few(kinds: Sequence[str], conjunction: str) -> str:
-    names = sorted(set(kinds), key=lambda name: (name == _OTHER_KIND, kinds.index(name)))
-    if len(names) > KINDS_MAX + 1:
-        names[KINDS_MAX:] = [_OTHER_KIND]
-    *first, last = names or [_OTHER_KIND]
-    comma = "," if any(" or " in name for name in names) else ""
-    return f"{', '.join(first)}{comma} {conjunction} {last}" if first else last
+        return f"it has read {join_kinds(private, 'and')}, and any website may see this question"
+    return f"this could leak something from {join_kinds(private, 'or')}"
 
 
 def objection_sources(objection: Objection) -> tuple[str, ...]:

@@ -110,8 +110,8 @@ class NotePort(Protocol):
         task's limit.
         """
 
-    async def resume(self, task: "TaskRun", number: int) -> bool:
-        """Finish the call's write if a crash interrupted it. Return whether it has been made."""
+    async def resume(self, task: "TaskRun", number: int) -> str | None:
+        """Finish the call's write if a crash interrupted it. If it was made, return its path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,16 +271,22 @@ class _WriteCall(HostCall):
         reach = Reach.SENDS if plan is None else _reach(context, plan)
         return Flow(source, Egress(reach, PLACE), on_failure=names)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+    async def perform(self, context: CallContext, target: str) -> str:
+        path = f"/{mount_name(target)}/{await self._write(context)}"
+        # A note's name is private, but a kept file is named after the task's own attachment.
+        return json_response(path if self.kind == "keep" else None)
+
+    async def _write(self, context: CallContext) -> str:
+        """Make the change, and return the file's path below the writable directory."""
         port = _port(context)
         if self.prepared.plan is None:  # an earlier attempt was interrupted after its authorization
-            if await port.resume(context.task, context.number):
-                return json_response(None)
+            if path := await port.resume(context.task, context.number):
+                return path
             self.prepared.plan = await self._plan(context)
             _require_still_free(context, self.prepared.plan)
         plan = self.prepared.plan
         await port.write(context.task, context.number, plan.request, _as_counted(context, plan))
-        return json_response(None)
+        return plan.change.below
 
 
 def _names(body: Mapping[str, object], key: str) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ import unicodedata
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Final, Self
 
 from sandbox.assistant.markdown.note_items import (
@@ -35,6 +36,8 @@ _LABEL_LEVEL: Final = 7  # a list's label acts as a heading below Markdown's six
 _HEADING: Final = re.compile(r"#{1,6} ")
 _RULE: Final = re.compile(r"[-*_ ]*")  # a horizontal rule or a blank line
 _TABLE_RULE: Final = re.compile(r"\|[ :]*-[-|: ]*")  # below the header of a new table
+# A quote, an HTML tag or a table's rule. Each of these blocks continues until a blank line.
+_OPEN_BLOCK: Final = re.compile(r" *+(?:>|</?[A-Za-z]\w*+[ />]|(?=.*\|)[|: ]*+-[-|: ]*+$)")
 _FOOTER_RULE: Final = re.compile(r"[-*_]{3,} *")
 _FOOTER_LINES_MAX: Final = 4  # more lines below a horizontal rule are content, not a footer
 _TAGS: Final = re.compile(r"(?:#[^\s#]+ )*#[^\s#]+ *|&nbsp;")  # `#a #b`, or a spacer
@@ -236,10 +239,15 @@ class Outline:
             rows = (at + 1 for at in range(section.body, end) if self.lines[at].startswith("|"))
             end = max(rows, default=end)  # a row joins its table, above any footer
         above = self.lines[end - 1] if end else ""
-        is_row = above.startswith("|") and added[0].startswith("|")
+        block = takewhile(str.strip, reversed(self.lines[section.body : end]))
+        is_in_block = any(map(_OPEN_BLOCK.match, block))
+        is_row = all(
+            line.startswith("|") or (is_in_block and " | " in line) for line in (above, added[0])
+        )
         is_item = bool(LIST_ITEM.fullmatch(added[0]))
         is_text_below_text = not section.items and are_items(added)
-        if above.strip() and not (is_row or is_item or is_text_below_text):
+        may_follow = not is_in_block and (is_item or is_text_below_text)
+        if above.strip() and not (is_row or may_follow):
             added = ["", *added]
         if not is_item and "".join(self.lines[end : end + 1]).strip():
             added = [*added, ""]

@@ -2,10 +2,12 @@
 
 Note apps depart from CommonMark, and so does this module. Indented lines are never code, because
 Logseq indents a heading's list. An unindented line never continues an item, because it is usually
-a footer or the label of the next list. Front matter and Obsidian's `%%` comments are skipped.
+a footer or the label of the next list. Front matter, HTML comments and Obsidian's `%%` comments are
+skipped.
 """
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -23,6 +25,7 @@ LINES_MAX: Final = 10_000
 BLOCKS_MAX: Final = 20_000
 _DEPTH_MAX: Final = 20  # nested lists; each takes two of the parser's nesting levels
 _FRONT_MATTER: Final = re.compile(r"---[ \t]*\n\s*+[^\n:]++:(?s:.*?)\n---[ \t]*\n")
+_CODE_SPAN: Final = re.compile(r"`[^`]*`")
 
 
 class TooComplex(MalformedInput):
@@ -66,7 +69,13 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
     visible = list(visible_lines(lines))
     # An empty item could otherwise be taken for the underline of a heading.
     source = [f"{line} ." if line.strip() == "-" else line for line in visible]
-    tokens = _parser().parse("\n".join(source), {"blocks": 0})
+    env = {
+        "blocks": 0,
+        "comment_ends": [at for at, line in enumerate(source) if "-->" in line],
+        "blanks": [at for at, line in enumerate(source) if not line.strip()],
+    }
+    tokens = _parser().parse("\n".join(source), env)
+    prose = {token.meta["line"] for token in tokens if token.type == "text" and not token.level}
     sections = [NoteSection("", level=0, start=0, body=0, end=len(lines))]
     indents = [indent_of(line) if line.strip() else None for line in visible]
     parents: list[Item] = []  # the list items that enclose the current token
@@ -82,12 +91,33 @@ def sections_of(lines: Sequence[str]) -> list[NoteSection]:
             if is_outer and tokens[at + 1].markup.startswith("#"):
                 continue  # Logseq writes a heading as an item, whose children are its list
             items = sections[-1].items
+            last_item = visible[items[-1].start] if items else ""
+            if start - 1 in prose and _is_wrapped_number(visible, start, last_item):
+                continue
             if not items or items[-1].start != start:  # `- - a` opens two items on one line
                 items.append(Item(start, _item_end(indents, start, end)))
                 parents.append(items[-1])
             if len(parents) > _DEPTH_MAX:
                 raise TooComplex
     return sections
+
+
+def _is_wrapped_number(lines: Sequence[str], at: int, last_item: str) -> bool:
+    """Return whether a line like "2019. It was" continues the text above it.
+
+    In CommonMark, only the number 1 can start a list there. Notes also have lists that have lost
+    their first item, which are recognized by a label's colon or by an adjacent number.
+    """
+    number = _number_of(lines[at])
+    if number is None or number <= 1 or lines[at - 1].rstrip("*_ ").endswith(":"):
+        return False
+    below = "".join(lines[at + 1 : at + 2])
+    return _number_of(last_item) != number - 1 and _number_of(below) is None
+
+
+def _number_of(line: str) -> int | None:
+    item = LIST_ITEM.fullmatch(line)
+    return int(item["number"]) if item and item["number"] else None
 
 
 def visible_lines(lines: Sequence[str]) -> Iterator[str]:
@@ -128,13 +158,27 @@ def _count_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> 
 
 
 def _line_of_text(state: "StateBlock", start: int, end: int, silent: bool) -> bool:
-    """Parse one line as a paragraph, so that it never absorbs the lines below it."""
+    """Parse one line as a paragraph, which absorbs no lines but those of an HTML comment."""
     from markdown_it.rules_block import lheading
 
-    if not lheading(state, start, min(start + 2, end), silent):
-        state.push("text", "", 0)
-        state.line = start + 1
+    last = _last_line_of_comment(state, start)
+    if last > start or not lheading(state, start, min(start + 2, end), silent):
+        state.push("text", "", 0).meta["line"] = last
+        state.line = last + 1
     return True
+
+
+def _last_line_of_comment(state: "StateBlock", start: int) -> int:
+    """Return the line that closes an HTML comment that is open after `start`, or else `start`."""
+    line = _CODE_SPAN.sub("", state.src[state.bMarks[start] : state.eMarks[start]])
+    ends: list[int] = state.env["comment_ends"]
+    index = bisect_right(ends, start)
+    if line.rfind("<!--") <= line.rfind("-->") or index == len(ends):
+        return start
+    # Only a comment that starts its line can contain blank lines.
+    blanks = state.env["blanks"]
+    has_blank = bisect_right(blanks, start) < bisect_right(blanks, ends[index])
+    return start if has_blank and not line.lstrip().startswith("<!--") else ends[index]
 
 
 @cache

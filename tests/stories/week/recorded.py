@@ -123,6 +123,7 @@ class Week:
         requests: The messages that asked for those approvals.
         prompts: The prompts of the assistant and its research agent, including clean prompts.
         from_node: The node's messages, including requests but not edits.
+        node_chars: The characters in those messages.
         from_assistant: The answers, reminders, reports and files.
         kept: The notes and schedules at the end.
     """
@@ -131,6 +132,7 @@ class Week:
     requests: Counter
     prompts: Counter
     from_node: int
+    node_chars: int
     from_assistant: int
     kept: tuple
 
@@ -268,6 +270,7 @@ def replay(*, ask_less, show=lambda _: None):
                 owner.play(entry)
                 calls.update(info["id"] for info in owner.call(approvals.list_, state="all"))
             messages = [sent for sent in phone.received[start:] if "edits" not in sent]
+            notices = [sent["text"] for sent in messages if sent["text"].startswith(NODE_MARK)]
             texts = {path.name: path.read_text() for path in notes.glob("*.md")}
             assert api.violations == []
             assert model.refusals == [(30, "edit_note")], model.refusals  # as in the recording
@@ -275,7 +278,8 @@ def replay(*, ask_less, show=lambda _: None):
                 calls=len(calls),
                 requests=owner.requests,
                 prompts=model.prompts,
-                from_node=sum(sent["text"].startswith(NODE_MARK) for sent in messages),
+                from_node=len(notices),
+                node_chars=sum(map(len, notices)),
                 from_assistant=sum(map(_is_from_assistant, messages)),
                 kept=(texts, sorted(info.text for info in owner.call(schedules.list_))),
             )

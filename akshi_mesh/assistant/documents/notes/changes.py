@@ -162,9 +162,9 @@ class ChangeLog:
     def of_call(self, task_id: bytes, call_number: int) -> RecordedChange | None:
         return next(iter(self._where("task_id = ? AND number = ?", task_id, call_number)), None)
 
-    def to_undo(self, task_id: bytes) -> list[RecordedChange]:
-        """Return a task's changes that are not closed, newest first."""
-        return self._where("task_id = ? AND state != 'closed' ORDER BY id DESC", task_id)
+    def of_task(self, task_id: bytes) -> list[RecordedChange]:
+        """Return a task's changes, newest first."""
+        return self._where("task_id = ? ORDER BY id DESC", task_id)
 
     def count(self, task_id: bytes) -> int:
         sql = "SELECT count(*) FROM note_changes WHERE task_id = ?"

@@ -28,7 +28,7 @@ from akshi_mesh.assistant.documents.notes.changes import (
 )
 from akshi_mesh.assistant.documents.notes.descriptions import SENTENCES, full_confirmation, quote_of
 from akshi_mesh.assistant.documents.notes.folder import NO_FILE, FolderFile, digest_of
-from akshi_mesh.assistant.documents.notes.planning import Draft, Planner, plan_undo, undone
+from akshi_mesh.assistant.documents.notes.planning import Draft, Planner, plan_undo
 from akshi_mesh.assistant.documents.notes.writer import NoteWriter, as_unknown
 from akshi_mesh.assistant.turn_changes import TurnLog
 from akshi_mesh.assistant.undoable_turns import UndoableTurns, UndoConflict
@@ -145,16 +145,16 @@ class NoteService:
             async with self._writer.exclusive():  # entering the block settles them
                 pass
 
-    async def resume(self, task: TaskRun, number: int) -> bool:
-        """Finish a call that a crash interrupted. Return False if it had not changed its file."""
+    async def resume(self, task: TaskRun, number: int) -> str | None:
+        """Finish a call that a crash interrupted. Return its file's path, if it had changed it."""
         async with self._writer.exclusive():
             change = self._confirm(task, number)
             if change is None:
-                return False
+                return None
             # Delete the write's hidden temporary file. A failure only leaves that file behind.
             with suppress(OSError, MalformedInput):
                 await trio.to_thread.run_sync(self._file_of(change).clear)
-            return True
+            return change.path
 
     async def undo(self, agent: str) -> UndoOutcome | None:
         """Reverse the agent's latest change. Return None if there is none. Raises PortRefused."""
@@ -166,34 +166,34 @@ class NoteService:
             try:
                 await self._revert(change)
             except UndoConflict as conflict:
+                with self.ports.memory.transaction():  # so that the next undo passes over it
+                    self._log.set_state(change.id, "closed")
                 return UndoOutcome(change.quote, why_skipped=str(conflict))
             return UndoOutcome(change.quote)
 
-    async def undo_task(self, task_id: bytes, begin: Callable[[], None]) -> None:
-        """Reverse a task's changes. `begin` is called once all of them are known to be reversible.
+    async def undo_task(
+        self, task_id: bytes, begin: Callable[[], None]
+    ) -> list[tuple[RecordedChange, str]]:
+        """Call `begin`, and reverse as many of a task's changes as possible. Raises PortRefused.
 
-        Raises:
-            UndoConflict: Some changes cannot be reversed. If `begin` has returned, the rest were.
-            PortRefused: A file or the database is unavailable.
+        Returns:
+            All of the task's changes, newest first, each with the reason why it remains, or "".
         """
         async with self._writer.exclusive():
-            changes = self._log.to_undo(task_id)
+            changes = self._log.of_task(task_id)
             _require_settled(changes)
-            await trio.to_thread.run_sync(_check_reversible, self._planner, changes)
             begin()
-            conflicts: dict[str, UndoConflict] = {}
+            conflicts = {}
             for change in changes:
-                try:
-                    await self._revert(change)
-                except UndoConflict as conflict:  # another program wrote to it after the check
-                    conflicts[change.path] = conflict
-            if conflicts:
-                raise UndoConflict(
-                    "; ".join(f"in {path}, {why}" for path, why in conflicts.items())
-                )
+                if change.state != "closed":
+                    try:
+                        await self._revert(change)
+                    except UndoConflict as conflict:
+                        conflicts[change.id] = str(conflict)
+            return [(change, conflicts.get(change.id, "")) for change in changes]
 
     async def _revert(self, change: RecordedChange) -> None:
-        """Reverse a change, or raise UndoConflict. Either way, later undos pass over it."""
+        """Reverse a change, or raise UndoConflict."""
         file = self._file_of(change)
         for _ in range(TRIES_MAX):
             try:
@@ -201,8 +201,6 @@ class NoteService:
                     plan_undo, file, change.swap, change.reversals
                 )
             except MalformedInput as impossible:
-                with self.ports.memory.transaction():
-                    self._log.set_state(change.id, "closed")
                 raise UndoConflict(impossible.why) from impossible
             if await self._writer.apply(draft, UndoCause(agent=change.agent, change_id=change.id)):
                 return
@@ -338,15 +336,3 @@ def _require_settled(changes: Sequence[RecordedChange]) -> None:
                 f"restore {folder}, or create it if it is gone for good"
             )
             raise PortRefused(FaultCode.UNAVAILABLE, why)
-
-
-def _check_reversible(planner: Planner, changes: Sequence[RecordedChange]) -> None:
-    """Reverse `changes` in memory, one file at a time. This blocks. Raises UndoConflict."""
-    for root, path in dict.fromkeys((change.root, change.path) for change in changes):
-        try:
-            data = planner.file(root, path).read()
-            for change in changes:
-                if (change.root, change.path) == (root, path):
-                    data = undone(data, change.swap, change.reversals)
-        except MalformedInput as impossible:
-            raise UndoConflict(f"in {path}, {impossible.why}") from impossible

@@ -6,9 +6,11 @@ Otherwise each passage has to be found again. Lines around it are compared by *n
 
 1. As many lines have the passage's names as right after the change. Another count means that the
    owner has restored, copied or deleted one of its lines.
-2. Exactly one place has the added lines between their two old neighbors. If no place does, one
-   neighbor is enough, unless the added lines only repeated lines that the note already had.
-3. That place is under the same heading, and the lines that were nearby are still in its section.
+2. Exactly one place has the added lines. If they only repeated lines that the note already had,
+   that place is between their two old neighbors. Removed lines go back next to a neighbor, or else
+   next to the closest of the lines that were nearby.
+3. That place is under the same heading. Unless the added lines identify it, a line that was nearby
+   is still in its section.
 4. The undo would not move a line that the owner has added to another item or heading.
 
 Release 0.7 recorded too little for rules 1 and 3; see `_find_without_landmarks`.
@@ -182,16 +184,36 @@ class _Landmarks:
         starts = self._starts(reversal, neighbors=2)
         if not starts and not reversal.is_repeated:
             starts = self._starts(reversal, neighbors=1)
+            if not reversal.added:
+                starts = self._gaps(reversal, starts)
+            elif not starts:
+                starts = self._starts(reversal, neighbors=0)
         if len(starts) != 1:
             return None
+        is_unique = any(_names_of(reversal.added)) and not reversal.is_repeated
+        if is_unique and not reversal.removed and _HEADING.match("".join(reversal.added).lstrip()):
+            return starts[0]  # it is a section of its own
         section = self._section_above(starts[0])
         # If the passage was under no heading and the note has just one, that is taken for a title
-        # that the owner has added. The nearby lines must still be in the passage's section.
+        # that the owner has added.
         _top, *headed = self._outline.sections
         is_new_title = reversal.heading == "" and len(headed) == 1
         is_same_section = section.title == reversal.heading or is_new_title
-        has_nearby_lines = set(reversal.nearby) <= set(self._names[section.start : section.end])
-        return starts[0] if is_same_section and has_nearby_lines else None
+        names = set(self._names[section.start : section.end])
+        is_recognized = is_unique or not reversal.nearby or not names.isdisjoint(reversal.nearby)
+        return starts[0] if is_same_section and is_recognized else None
+
+    def _gaps(self, reversal: Reversal, beside_neighbor: list[int]) -> list[int]:
+        """Return the places for removed lines whose old neighbors are no longer adjacent."""
+        if len(beside_neighbor) == 1 or indent_of(reversal.removed[0]):
+            return beside_neighbor  # elsewhere, a nested item could get another parent
+        nearby = list(reversal.nearby)
+        split = nearby.index(reversal.following) if reversal.following in nearby else len(nearby)
+        above = [name for name in nearby[:split] if self._counts[name] == 1]
+        below = [name for name in nearby[split:] if self._counts[name] == 1]
+        if above:
+            return [self._names.index(above[-1]) + 1]
+        return [self._names.index(name) for name in below[:1]]
 
     def _find_without_landmarks(self, reversal: Reversal) -> int | None:
         """Find a passage as release 0.7 did, unless the record shows that the place is wrong."""

@@ -390,7 +390,7 @@ async def _run_command(view: View, command: chat_operations.TypedCommand) -> Res
                 command.name,
                 command.argument,
                 is_trusted=is_trusted,
-                context_id=name,
+                context_id=name or secrets.token_hex(6),  # "" would stand for all conversations
             )
             text = f"{reply.text}\n{reply.hint}".rstrip()
     view.session.command_reply = (path_of(target, name), text)

@@ -110,6 +110,24 @@ async def test_whole_change_is_literal_text_with_a_button_for_its_turn(paired, m
         assert commands == [("undo", TASK[:12], True)]
 
 
+@pytest.mark.parametrize("can_undo", [False, True])
+async def test_reply_to_an_answer_selects_its_turn_if_turns_can_be_undone(
+    paired, mock_clock, can_undo
+):
+    async with paired(mock_clock, is_conversational=True) as chat:
+        commands = record_commands(chat)
+        await turn(chat)
+        chat.node.finish({"text": "Hello."})
+        answer = await chat.reply()
+        await turn(chat)
+        chat.node.confirm("Note changed:", "short", can_undo=can_undo)
+        chat.node.finish({"text": "Done."})
+        await chat.settle()
+        chat.owner.send("/undo", reply_to=answer)
+        await chat.settle()
+        assert commands == [("undo", TASK if can_undo else "", True)]
+
+
 async def test_delta_chat_names_undo_and_a_reply_selects_the_turn(paired, mock_clock):
     async with paired(mock_clock, "deltachat", is_conversational=True) as chat:
         commands = record_commands(chat)

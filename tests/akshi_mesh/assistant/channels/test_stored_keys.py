@@ -8,9 +8,7 @@ from akshi_mesh.assistant.channels.outcomes import ShownRequests
 
 def test_changes_key_says_whether_it_is_undoable():
     assert changes_key("ab", 3, is_undoable=True) == "changes ab to-3 undoable"
-    assert MessageKey.parse("changes ab to-3 undoable 1").is_undoable
-    assert not MessageKey.parse("changes ab to-3").is_undoable
-    assert not MessageKey.parse("rejected changes ab to-3 undoable").is_undoable
+    assert changes_key("ab", 3, is_undoable=False) == "changes ab to-3"
 
 
 def test_post_key_says_whether_it_is_detached():

@@ -1,6 +1,6 @@
 """The tools for writable folders: `append_note`, `edit_note` and `keep_file`.
 
-The docstrings of the tool functions are sent to the model. A result does not name the file that the
+The docstrings of the tool functions are sent to the model. A result does not name the note that the
 node chose, because names are private. The node tells the owner instead.
 """
 
@@ -66,14 +66,14 @@ def edit_note(
 
 def keep_file(name: str) -> str:
     """Save a file that the user attached."""
-    _write("keep-file", name=name)
-    return "Saved."
+    path = _write("keep-file", name=name)  # None in the replay of an earlier release's task
+    return f"Saved as {path}." if path else "Saved."
 
 
-def _write(function: str, **arguments: str | list[str]) -> None:
+def _write(function: str, **arguments: str | list[str]) -> object:
     """Call the node. Raises NotCalled with the node's reason if it rejects the arguments."""
     try:
-        call_node(function, json.dumps(arguments, ensure_ascii=False))
+        return call_node(function, json.dumps(arguments, ensure_ascii=False))
     except Fault as fault:
         if fault.code == "invalid":  # the node's own advice, which quotes no note
             raise NotCalled(fault.why) from fault

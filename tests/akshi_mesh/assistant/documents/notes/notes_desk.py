@@ -27,10 +27,10 @@ BOTH = WEB | Label.unknown("files:/papers")
 class Desk:
     """A writable folder. `asked` has the approval requests, which are denied unless `approves`."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, database=None):
         self.folder = directory / "notes"
         self.folder.mkdir()
-        self.database = Database.open(":memory:", schemas=[*SCHEMA, *TABLES])
+        self.database = database or Database.open(":memory:", schemas=[*SCHEMA, *TABLES])
         self.node = FakeNode()
         self.asked, self.confirmed, self.others = [], [], []
         self.approves, self.is_owner = False, True
@@ -43,7 +43,7 @@ class Desk:
 
     def restart(self):
         """Replace everything that a node holds in memory."""
-        ports = SimpleNamespace(memory=self, confirmations=self, blobs=None)
+        ports = SimpleNamespace(memory=self, confirmations=self, blobs=None, labels=None)
         home = str(self.folder / "home")
         self.notes = NoteService(
             self.database,
@@ -94,7 +94,7 @@ class Turn:
     """One attempt at a task. Its calls return "done", or the code of their fault."""
 
     def __init__(self, desk, run, label):
-        self._desk, self._run, self._label = desk, run, label
+        self._desk, self.run, self._label = desk, run, label
         self._numbers = itertools.count()
         trackers = []
         labels = SimpleNamespace(
@@ -119,12 +119,12 @@ class Turn:
 
     @property
     def id(self):
-        return self._run.id
+        return self.run.id
 
     def again(self):
         """Return the next attempt at this task, after a restart."""
         self._desk.restart()
-        return Turn(self._desk, self._run, self._label)
+        return Turn(self._desk, self.run, self._label)
 
     async def call(self, function, *arguments):
         answer = await self._attempt.answer(Call.of_guest(next(self._numbers), function, arguments))

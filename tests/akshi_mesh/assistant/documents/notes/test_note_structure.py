@@ -323,7 +323,6 @@ async def test_undo_leaves_the_owners_version_alone(desk, before, old, new, edit
     ("before", "edited"),
     [
         ("# Mon\n- a\n- gym\n- b\n", "# Tue\n- a\n- [x] gym\n- b\n"),
-        ("# Week\n- gym\n- b\n", "# Week\n- [x] gym\n- c\n"),
     ],
 )
 async def test_only_a_record_with_landmarks_notices_a_changed_section(
@@ -424,3 +423,44 @@ async def test_kept_file_keeps_its_letters(desk, name):
     }
     assert await desk.turn("keep it", parts=[part]).keep(name) == "done"
     assert name in desk.files()
+
+
+@pytest.mark.parametrize(
+    ("before", "added"),
+    [
+        ("<!--\n- old\n\n# Draft\n-->\n- a\n", "- Call Ana\n"),
+        ("Text <!-- was:\n- old\n-->\n", "Call Ana\n"),
+        ("- a <!-- ask\nfirst -->\n", "- Call Ana\n"),
+        ("```\n<!--\n```\n- a --> b\n", "- Call Ana\n"),
+        ("Type `<!--`\n- a --> b\n", "- Call Ana\n"),
+        ("| a | b |\n|---|---|\n| 1 | 2 |\n", "\nCall Ana\n"),
+        ("a | b\n:-- | --\n1 | 2\n", "\nCall Ana\n"),
+        ("> [!todo]\n> - a\n", "\nCall Ana\n"),
+        ("> - a long\nitem\n", "\nCall Ana\n"),
+        ("We moved here in\n2019. It was cold.\n", "Call Ana\n"),
+        ("We moved here in\n2019. It was cold.\n\n- a\n", "- Call Ana\n"),
+        ("Type <!--\n\n- a --> b\n", "- Call Ana\n"),
+        ("Steps:\n2. b\n", "3. Call Ana\n"),
+        ("Steps\n2. b\n3. c\n", "4. Call Ana\n"),
+    ],
+)
+async def test_addition_stays_out_of_other_blocks(desk, before, added):
+    note = write(desk, before)
+    assert await desk.turn().append("plan", "Call Ana", heading="") == "done"
+    assert note.read_text() == before + added
+
+
+@pytest.mark.parametrize("words", ["rice", "tea", "tea jam", "rice tea jam"])
+@pytest.mark.parametrize("new", ["", "- oats", "- milk\n- eggs"])
+async def test_untouched_line_is_undone_after_its_neighbors_were_reworded(desk, new, words):
+    def reworded(text):
+        for word in words.split():
+            text = text.replace(word, f"more {word}")
+        return text
+
+    before = "# Plan\n- rice\n- tea\n- milk\n- jam\n- figs\n"
+    note = write(desk, before)
+    await desk.turn().edit("plan", "- milk", new)
+    note.write_text(reworded(note.read_text()))
+    assert (await desk.undo()).why_skipped is None
+    assert sorted(note.read_text().splitlines()) == sorted(reworded(before).splitlines())

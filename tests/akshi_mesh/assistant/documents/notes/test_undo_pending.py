@@ -113,7 +113,7 @@ async def test_undo_names_every_note_that_changed_while_it_ran(desk, chat):
             for name in names:
                 (desk.folder / name).unlink()
 
-        await undo_task(task_id, begin_and_delete)
+        return await undo_task(task_id, begin_and_delete)
 
     desk.notes.undo_task = undo_while_notes_are_deleted
     reply = await chat.answer("undo", "older")

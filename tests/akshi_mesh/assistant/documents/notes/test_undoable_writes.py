@@ -8,7 +8,6 @@ import trio
 from akshi_mesh.assistant import turn_changes
 from akshi_mesh.assistant.documents.notes import planning, service
 from akshi_mesh.assistant.documents.notes.folder import FolderFile
-from akshi_mesh.assistant.undoable_turns import UndoConflict
 from identity.trust import Capability
 from sandbox.mcp_server_spec import McpServerSpec
 from sandbox.rules.approvals import ApprovalRule
@@ -65,15 +64,14 @@ async def test_changes_are_shown_whole_and_undone_together_after_a_restart(desk)
     assert (desk.files(), desk.asked, len(desk.confirmed)) == ({"list.md": LIST}, [], 4)
 
 
-async def test_undo_changes_nothing_if_one_change_cannot_be_reverted(desk):
+async def test_undo_reverts_the_rest_if_one_change_cannot_be_reverted(desk):
     turn = attended(desk)
     await turn.append("list", "gin")
     await turn.append("new", "a")
     (desk.folder / "list.md").write_text("Something else")
-    files = desk.files()
-    with pytest.raises(UndoConflict, match=r"in list\.md"):
-        await desk.notes.undo_task(turn.id, crash)
-    assert desk.files() == files
+    outcomes = await desk.notes.undo_task(turn.id, lambda: None)
+    assert [change.path for change, why in outcomes if why] == ["list.md"]
+    assert desk.files() == {"list.md": b"Something else"}
 
 
 async def test_change_without_untrusted_text_is_confirmed_briefly_and_has_no_limit(desk):
