@@ -45,6 +45,9 @@ class UndoableTurns:
     def rules_of(self, task: TaskRun) -> LabelRules | None:
         return next((spec.labels for spec in self.agents() if spec.name == task.agent), None)
 
+    def zone_of(self, task: TaskRun) -> str:
+        return next((spec.timezone for spec in self.agents() if spec.name == task.agent), "")
+
     def is_recorded(self, task: TaskRun) -> bool:
         """Return whether the task's agent has `ask_less`, so that its changes are recorded."""
         rules = self.rules_of(task)
@@ -98,7 +101,8 @@ class UndoableTurns:
         if not change.whole:
             return change
         label = self.ports.labels.current(task.id) if self.ports.labels else None
-        kinds = kinds_of(sorted(label.outside - {SPEECH}) if label else (), is_private=False)
+        sources = sorted(label.outside - {SPEECH}) if label else []
+        kinds = kinds_of(sources, is_private=False, is_brief=True)
         earlier = self.log.of_task(task.agent, task.id)
         # A pending write may still fail, and is then never confirmed.
         said = " ".join(row.confirmation.sentence for row in earlier if row.state != "pending")

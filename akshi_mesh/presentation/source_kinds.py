@@ -24,10 +24,13 @@ _KINDS: Final = {
     SPEECH: "a voice note",
     THE_WEB: "web pages",
 }
+# For confirmations, which are far more frequent than approval requests.
+_BRIEF_KINDS: Final = _KINDS | {"attachment": "an attachment", "conversations": "past chats"}
 
 
-def kinds_of(sources: Sequence[str], *, is_private: bool) -> list[str]:
+def kinds_of(sources: Sequence[str], *, is_private: bool, is_brief: bool = False) -> list[str]:
     """Name each source's kind in the owner's terms. No name that an agent could choose appears."""
+    names = _BRIEF_KINDS if is_brief else _KINDS
     kinds = []
     for source in sources:
         kind = source.partition(":")[0]
@@ -36,7 +39,7 @@ def kinds_of(sources: Sequence[str], *, is_private: bool) -> list[str]:
         elif kind in ("http", "https"):
             kinds.append("a server's private data" if is_private else _KINDS[THE_WEB])
         else:
-            kinds.append(_KINDS.get(kind, _OTHER_KIND))
+            kinds.append(names.get(kind, _OTHER_KIND))
     return kinds
 
 

@@ -64,7 +64,7 @@ def confirm_if_offered(context: CallContext, question: str) -> None:
             question, QUOTE_CHARS_MAX, break_long_words=False, break_on_hyphens=False
         )
         for index, quote in enumerate(quotes):
-            sentence = "The question continues:" if index else "Asked the web:"
+            sentence = "Continued:" if index else "Asked the web:"
             ports.confirmations.confirm(context.task, sentence, quote)
 
 

@@ -110,10 +110,10 @@ class InboxHandler:
         quoted = self.store.by_message_id(event.reply_to)
         with self.store.database.transaction():
             if row.context_id not in {"", route.context_id} and not (quoted and quoted.context_id):
-                text = (
-                    f"Started a new conversation after {IDLE_HOURS} idle hours. To continue an "
-                    "older one, reply to one of its messages."
-                )
+                text = f"New conversation after {IDLE_HOURS} idle hours."
+                if self.store.by_key("idle hint") is None:
+                    self.store.remember("idle hint", None, "")
+                    text += " To continue an older one, reply to one of its messages."
                 self.outbox.say(f"idle {event.key}", text)
             self.store.remember(
                 f"{MessageKind.OWNER} {event.key}", event.message_id, route.context_id

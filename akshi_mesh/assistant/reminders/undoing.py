@@ -33,24 +33,24 @@ class ScheduleChange:
     schedule: StoredSchedule  # with its new time, unless it is canceled
     moved_from: StoredSchedule | None = None  # only for "moved"
 
-    def summary(self) -> str:
-        """Say what happened, as in `Reminder r1 set, Monday 2027-…`."""
+    def summary(self, usual_zone: str = "") -> str:
+        """Say what happened, as in `Reminder r1 set, Monday 2027-…`. `usual_zone` is not named."""
         schedule = self.schedule
         if self.verb == "canceled" and not isinstance(schedule.rule, Once):
             schedule = replace(schedule, due_ms=None)  # it has no next time
         times = schedule.describe_times()
         zone = str(schedule.zone or local_zone_name()).removeprefix("Etc/")
-        if schedule.due_ms is not None and not times.endswith(zone):
+        if schedule.due_ms is not None and zone != usual_zone and not times.endswith(zone):
             times += f" ({zone})"
         action = f"{NOUNS[schedule.kind]} {schedule.name} {self.verb}"
         return f"{action}, {times}" if times else action
 
-    def in_full(self) -> UndoableChange:
+    def in_full(self, usual_zone: str = "") -> UndoableChange:
         """Describe the change with the schedule's whole text, and both times of a move."""
         lines = self.schedule.text.split("\n")
         if old := self.moved_from:
             lines += (f"- {old.describe_times()}", f"+ {self.schedule.describe_times()}")
-        return UndoableChange.shown_whole(self.summary(), self.schedule.text, lines)
+        return UndoableChange.shown_whole(self.summary(usual_zone), self.schedule.text, lines)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,13 +114,14 @@ class ScheduleUndo:
     def record(self, task: TaskRun, change: ScheduleChange, before: _Snapshot) -> None:
         """Confirm a change that was just made, and store what `revert` needs."""
         schedule = change.schedule
-        sentence = f"{change.summary()}:"
         if not self.turns.is_recorded(task):
-            self.confirm(task, sentence, schedule.text)
+            self.confirm(task, f"{change.summary()}:", schedule.text)
             return
+        zone = self.turns.zone_of(task)
         if self._replaces_approval(task, change):
-            shown = change.in_full()
+            shown = change.in_full(zone)
         else:  # a short quote is enough
+            sentence = f"{change.summary(zone)}:"
             shown = UndoableChange(sentence, schedule.text, is_attended=task.is_attended)
         time = None if change.verb == "canceled" else _time_of(schedule)
         record = _UndoRecord(schedule.number, before, time)

@@ -86,9 +86,14 @@ def confirmation_parts(change: "Confirmation") -> tuple[str, Sequence[str]]:
 def confirmation_lines(changes: Iterable["Confirmation"]) -> list[str]:
     """Return the text of confirmations. Exactly the lines with an agent's words start with "│"."""
     lines = []
+    previous = ""
     for change in changes:
         sentence, quoted = confirmation_parts(change)
-        lines += [sentence, *map(quoted_line, quoted)]
+        is_one_line = bool(quoted) and not change.lines
+        if not (is_one_line and sentence == previous):  # such quotes share their sentence
+            lines.append(sentence)
+        lines += map(quoted_line, quoted)
+        previous = sentence if is_one_line else ""
     return lines
 
 

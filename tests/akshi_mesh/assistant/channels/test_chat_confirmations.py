@@ -87,6 +87,15 @@ async def test_change_in_a_long_turn_is_confirmed_within_a_minute_and_not_again(
         assert (await texts())[1:] == ["💬 Done.", "⚙️ Fact stored:\n│ likes tea"]
 
 
+async def test_consecutive_quotes_share_their_sentence(paired, mock_clock):
+    async with paired(mock_clock, is_conversational=True) as chat:
+        await turn(chat)
+        for fact in ("a", "b"):
+            chat.node.confirm("Fact stored:", fact)
+        chat.node.finish({"text": "Done."})
+        assert (await chat.reply())["text"] == "⚙️ Fact stored:\n│ a\n│ b"
+
+
 async def change_note(chat, *lines):
     """Run a turn that changes a note without approval, and return its confirmation."""
     await turn(chat)

@@ -105,7 +105,7 @@ def test_message_after_idle_hours_starts_conversation_and_says_so(phone):
     phone.send("first")
     phone.see("got first")
     phone.send("count", age_s=-7 * 3_600)
-    phone.see("Started a new conversation after 6 idle hours")
+    phone.see("New conversation after 6 idle hours")
     phone.see("0 before")
 
 
