@@ -65,6 +65,7 @@ def test_follower_is_told_how_many_entries_were_removed(nodes):
             list(node.follow("short", **rest))
     printed = base.must("journal", "follow", "short", "--after", first["position"], "--no-wait")
     assert "2 entries" in printed.err
+    assert printed.err.endswith("-4 --no-wait\n")  # the command that continues
 
 
 @pytest.mark.parametrize("journal", ["trio", "asyncio"])

@@ -283,7 +283,7 @@ def follow(
         str, Option(metavar="POSITION", help="Continue after this position, from --json.")
     ] = "",
     tag: Tag = "*",
-    wait: Annotated[bool, Option("--wait/--no-wait", help="Wait for more entries.")] = True,
+    no_wait: Annotated[bool, Option("--no-wait", help="Exit after the last entry.")] = False,
     ids: Ids = False,
 ) -> None:
     """Print all entries in the order of their arrival, and wait for more.
@@ -298,7 +298,8 @@ def follow(
     position = after
     try:
         with connect(home=session.home.path) as node:  # this client reconnects after a restart
-            for batch in node.call(operations.follow, journal, after=after, tag=tag, wait=wait):
+            batches = node.call(operations.follow, journal, after=after, tag=tag, wait=not no_wait)
+            for batch in batches:
                 if batch.removed:
                     removed = output.plural(batch.removed, "entry")
                     output.note(f"skipping {removed} that this node has removed")

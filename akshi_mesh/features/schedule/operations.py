@@ -109,6 +109,12 @@ async def list_(
 
 
 @operations.reads()
+async def consumers(schedule: "ScheduleService", journal: str) -> list[ScheduleInfo]:
+    """List the consumers of a journal, with their backlogs."""
+    return schedule.consumers_of(journal)
+
+
+@operations.reads()
 async def next_reminders(
     schedule: "ScheduleService", *, limit: Annotated[int, Option(min=1, max=100)] = 5
 ) -> list[ScheduleInfo]:

@@ -211,6 +211,10 @@ class ScheduleService(StoppedSchedules):
         stored = self.stored.of_agent(agent, limit=limit or -1)
         return [*self.configured(agent), *map(self.listing.of_stored, stored)][:limit]
 
+    def consumers_of(self, journal: str) -> list[ScheduleInfo]:
+        keys = sorted(key for key, config in self.schedules.items() if config.on_journal == journal)
+        return [info for info in map(self._reports.info, keys) if info.journal]
+
     def count(self) -> int:
         return len(self.schedules) + self.stored.count()
 

@@ -6,10 +6,12 @@ from dataclasses import dataclass
 from typing import Final, cast, get_args
 from urllib.parse import urlencode
 
+import trio
 from starlette.responses import Response
 
 from akshi_mesh.features.journal import operations
-from akshi_mesh.features.journal.operations import EntryInfo, Note
+from akshi_mesh.features.journal.operations import EntryInfo, EntryPage, Note
+from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.capabilities.journal import Mode
 
@@ -20,6 +22,8 @@ COMPARED: Final = 10_000  # matches ranked per page; each costs 2 to 5 µs of CP
 WORDS_MAX: Final = 32  # search also ignores query words after this many
 _WORD: Final = re.compile(r"\w+")
 TEXT_CHARS: Final = 600  # longer entries are collapsed
+LATEST_MAX: Final = 12  # tags shown above the entries
+LATEST_S: Final = 2.0  # per request; indexing a large journal continues with the next refresh
 
 
 async def journals(view: View) -> Response:
@@ -33,8 +37,13 @@ async def journals(view: View) -> Response:
     mode = view.query.get("mode", "keyword")
     found = await _found(view, name, query, mode, author)
     older = {"q": query, "mode": mode, "by": author, **found.older}
+    is_first = "after" not in view.query and "skip" not in view.query
+    is_overview = is_first and not (query or author)
     return view.page(
         "journals.j2",
+        is_overview=is_overview,
+        latest=await _latest(view, name) if is_overview else None,
+        consumers=await view.call(schedules.consumers, name) if is_overview else [],
         journals=known,
         name=name,
         writers=await view.call(operations.writers, name),
@@ -43,10 +52,17 @@ async def journals(view: View) -> Response:
         query=query,
         mode=mode,
         author=author,
-        is_first="after" not in view.query and "skip" not in view.query,
+        is_first=is_first,
         text_chars=TEXT_CHARS,
         marked=lambda text: list(marked(text, query)),
     )
+
+
+async def _latest(view: View, name: str) -> EntryPage | None:
+    """Return the last entries of the first tags, or None while the tags are being indexed."""
+    with trio.move_on_after(LATEST_S):
+        return await view.call(operations.latest, name, limit=LATEST_MAX)
+    return None
 
 
 @dataclass(frozen=True, slots=True)

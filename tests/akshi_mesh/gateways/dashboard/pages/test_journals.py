@@ -1,8 +1,10 @@
 """A journal page has a bounded length, and the next page starts where it ends."""
 
+from types import SimpleNamespace
 from typing import Any
 
 from akshi_mesh.features.journal import operations
+from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.gateways.dashboard.pages.journals import CHARS_MAX
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi, serving
 
@@ -11,12 +13,13 @@ JOURNAL = {"name": "notes", "entries": 50}
 
 def entry(text: str) -> dict[str, Any]:
     who = {"author": "did:key:zA", "writer": "self", "originator": "", "originator_name": ""}
-    return {**who, "text": text, "tag": "", "at_ms": 0}
+    return {**who, "text": text, "tag": "north", "at_ms": 0}
 
 
-async def pages(path: str, *texts: str) -> tuple[str, FakeApi]:
+async def pages(path: str, *texts: str, scheduled=()) -> tuple[str, FakeApi]:
     page = {"entries": [entry(text) for text in texts], "after": "c9", "notes": []}
-    changed = {operations.list_: [JOURNAL], operations.writers: []}
+    changed = {operations.list_: [JOURNAL], operations.writers: [], schedules.consumers: scheduled}
+    changed[operations.latest] = {**page, "entries": [entry("<b>2.31")]}
     api = FakeApi({**changed, operations.newest: page, operations.search: page})
     async with serving(api) as browser:
         await browser.log_in()
@@ -40,3 +43,10 @@ async def test_search_results_continue_on_next_page() -> None:
     assert "Continue searching" in text
     assert "after=c9" in text
     assert "skip=" not in text
+
+
+async def test_first_page_shows_latest_values_and_consumers() -> None:
+    scheduled = [SimpleNamespace(agent="monitor", backlog=1_200, problem="entry 7 failed")]
+    text, _ = await pages("/journals/notes", scheduled=scheduled)
+    for shown in ("&lt;b&gt;2.31", "--latest --all", "monitor", "1,200", "entry 7 failed"):
+        assert shown in text
