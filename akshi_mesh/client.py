@@ -48,8 +48,8 @@ from akshi_mesh.api.connection import (
 )
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
-from akshi_mesh.api.journal_calls import AsyncJournalMixin, EntryStream, JournalMixin
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
+from akshi_mesh.client_journals import AsyncJournalMixin, EntryStream, JournalMixin
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.http.messages import write_head

@@ -621,7 +621,6 @@ def _old_peer_warnings(node: "NodeContext") -> Iterator[str]:
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     from akshi_mesh.features.journal.erasing import JournalErasure
-    from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
 
@@ -674,16 +673,22 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         ),
         turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
-    service.followers = JournalFollowers(
-        service.reader, service.fetch_from_keepers, node.router.wait_changed, node.flusher.wait
-    )
-    node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
+    _build_followers(node, service)
     _build_device_shares(node, service)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
     node.runs += search.run, trimmer.run
     node.follow(use)
     return service
+
+
+def _build_followers(node: "NodeContext", service: JournalService) -> None:
+    from akshi_mesh.features.journal.following import JournalFollowers  # loads the transport
+
+    service.followers = JournalFollowers(
+        service.reader, service.fetch_from_keepers, node.router.wait_changed, node.flusher.wait
+    )
+    node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
 
 
 def _build_device_shares(node: "NodeContext", service: JournalService) -> None:

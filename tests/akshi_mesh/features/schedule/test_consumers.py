@@ -96,6 +96,8 @@ def test_failed_entry_is_announced_once_and_retried_with_growing_pauses():
     (notification,) = node.announced
     for text in (notification, node.warning(), node.service.all()[0].problem):
         assert f"entry {node.ids[0]} by laptop in journal notes (backlog 2)" in text
+    assert [info.backlog for info in node.service.consumers_of("notes")] == [2]
+    assert node.service.consumers_of("other") == []
     assert "private words" in node.warning()
     assert "private words" not in notification
     assert (node.end(), node.warning()) == (1, "")
