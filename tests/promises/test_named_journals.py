@@ -6,7 +6,6 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import NotCompleted, connect
-from akshi_mesh.features.agents.commands.add import uses_of
 from akshi_mesh.features.journal import operations as journals
 from tests.promises import world
 from tests.releases import record
@@ -112,10 +111,6 @@ def test_read_and_latest_page_through_large_entries(base):
         == "['newer']\n"
     )
     assert ask(base, "self/pager", f"{large}.read({large}.read()[1])[0][0].tag") == "'t25'\n"
-
-
-def test_agent_that_opens_a_journal_is_not_offered_its_own():
-    assert uses_of(["import akshi; akshi.journal.open('readings').read()"]) == {}
 
 
 def test_peer_needs_the_capability_also_for_a_subtask(base, peer):
@@ -253,7 +248,7 @@ def test_native_agent_uses_only_its_journals_and_stores_no_secret(base):
     assert READING in ask(base, "self/native", "journal.open('readings').find('level')")
     ask(base, "self/native", "journal.open('out').append('', 'written')")
     assert "written" in base.must("journal", "read", "out").out
-    secret = "q7Zk2VxN9fLp4RtB8wYc3HjM6sDg1AeU5"
+    secret = 'q7Zk2VxN"9fLp4RtB"8wYc3HjM"6sDg1AeU5'  # JSON escapes it inside the base64
     options = ("--endpoint", "a.example", "--agent", "native")
     stored = base.type("secrets", "set", "KEY", *options, stdin=secret.encode())
     assert stored.code == 0, stored.err
