@@ -37,7 +37,11 @@ def simulate(arguments: Sequence[str]) -> int:
         default=1,
         help="number of consecutive seeds to run, starting at --seed",
     )
-    parser.add_argument(
+    journals = parser.add_mutually_exclusive_group()
+    journals.add_argument(
+        "--consumers", action="store_true", help="add consumers, retention and all-writers links"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -52,7 +56,9 @@ def simulate(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     for seed in range(options.seed, options.seed + options.seeds):
         plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
-        world = World(seed, nodes=options.nodes, plan=plan)
+        world = World(
+            seed, nodes=options.nodes, plan=plan.with_consumers() if options.consumers else plan
+        )
         began_s = time.perf_counter()
         try:
             report = world.run()
@@ -60,7 +66,7 @@ def simulate(arguments: Sequence[str]) -> int:
             print("\n".join(world.trace.last(options.trace or LINES, about=options.about)))
             print(f"broken: {broken}")
             again = replay(seed, options.nodes, forked=options.forked, shared=options.shared)
-            print(f"replay: {again}")
+            print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))

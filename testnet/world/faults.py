@@ -40,6 +40,7 @@ class Plan:
         questions: Whether agents ask their senders for input.
         read_only: Whether one node refuses entries that all other nodes store and offer to it.
         written_back: The probability that a commit reaches the disk without an fsync.
+        consumers: Whether the nodes also consume a journal. Set it through `with_consumers`.
     """
 
     name: str
@@ -60,6 +61,7 @@ class Plan:
     notes: int = 16
     faults_s: float = 90.0
     down_s_max: float = 5.0
+    consumers: bool = False
 
     @classmethod
     def of(cls, seed: int) -> Self:
@@ -83,6 +85,10 @@ class Plan:
             questions=seed >= QUESTIONS_FROM_SEED,
             read_only=seed >= READ_ONLY_FROM_SEED,
         )
+
+    def with_consumers(self) -> Self:
+        """Add consumers and wrong clocks. Omit restores, after which entries may repeat."""
+        return replace(self, consumers=True, wrong_clocks=True, crash_kind=("crash", "power"))
 
     @property
     def is_gentle(self) -> bool:

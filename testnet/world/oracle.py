@@ -20,7 +20,7 @@ from sync.tasks.views import TaskView
 from testnet.world import stored
 from testnet.world.guest import Job
 from testnet.world.network import short
-from testnet.world.site import AGENTS, NEWS, SLOTS, Site, TaskRequest
+from testnet.world.site import AGENTS, NEWS, READINGS, SLOTS, Site, TaskRequest
 
 if TYPE_CHECKING:
     from testnet.world.process import Process
@@ -51,6 +51,7 @@ class Oracle:
         self._world = world
         self.works: dict[str, Work] = {}
         self.notes: dict[str, Site] = {}
+        self.readings: set[str] = set()  # those that were confirmed to their writers
         self.jobs: dict[str, Job] = {}
         self.refused_jobs: set[str] = set()
         # Effects that a restore removed and that may therefore be repeated, by site index.
@@ -301,7 +302,18 @@ class Oracle:
                 )
             if leftovers := stored.leftovers(site):
                 return f"{site.name} still has rows for work in progress: {leftovers}"
-        return self._divergence()
+        return self._divergence() or self._unconsumed()
+
+    def _unconsumed(self) -> str:
+        """Name a node that is behind in `READINGS`. A station may miss what the base deleted."""
+        base = self._world.sites[0]
+        for site in self._world.sites:
+            due = stored.readings(site) | (self.readings if site is base else stored.readings(base))
+            if missing := due - site.consumed:
+                return f"{site.name} has not handled {min(missing)}"
+            if stored.logs(site, (READINGS,)) != stored.logs(base, (READINGS,)):
+                return f"{site.name} and the base differ in {READINGS}"
+        return ""
 
     def _divergence(self) -> str:
         first, *others = [site for site in self._world.sites if not self._world.is_forked(site.me)]

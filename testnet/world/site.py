@@ -28,6 +28,7 @@ NOTES = "notes"
 AGENTS = (BOSS, WORKER)
 JOURNALS = (BOSS, WORKER, NOTES)  # the journal of an agent has the agent's name
 NEWS = "news"  # with `Plan.read_only`, the first node shares it read-only with the last
+READINGS = "readings"  # see `consumer.py`
 SLOTS = 2
 BACKUPS_KEPT = 3
 OUTSIDE = EndpointRule.parse("stub.example")
@@ -121,6 +122,10 @@ class Site:
     specs: dict[str, AgentSpec] = field(init=False)
     disk: SimulatedDisk = field(init=False)
     once_distrusted: set[bytes] = field(init=False, default_factory=set)
+    base: bytes | None = field(init=False, default=None)  # the node that relays `READINGS`
+    # The consuming agent's database, which is always on disk: its rows, and its completed tasks.
+    consumed: set[str] = field(init=False, default_factory=set)
+    committed: set[bytes] = field(init=False, default_factory=set)
 
     def __post_init__(self) -> None:
         self.name = self.name or f"node-{self.index}"
@@ -190,10 +195,12 @@ class Site:
         return self.journals
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
+        if journal == READINGS and self.base not in (self.me, peer):
+            return False
         return journal in self.journals and peer in self.trusted
 
-    def takes_all_writers(self, peer: bytes, journal: str) -> bool:  # noqa: ARG002 - `Policy`
-        return False
+    def takes_all_writers(self, peer: bytes, journal: str) -> bool:
+        return journal == READINGS and peer == self.base
 
     def is_barred(self, journal: str, node: bytes) -> bool:
         return journal == NEWS and node == self.reader

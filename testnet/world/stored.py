@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from sync.journal.entry import Entry
 from sync.tasks.states import DeliveryStatus
 from sync.tasks.views import TaskView
-from testnet.world.site import JOURNALS, Site
+from testnet.world.site import JOURNALS, READINGS, Site
 
 LogFact = tuple[str, bytes, bytes, int, int, bytes, int | None]
 
@@ -22,7 +22,7 @@ class Written:
     task_id: bytes | None
 
 
-def entries(site: Site) -> Iterator[Written]:
+def entries(site: Site, journals: tuple[str, ...] = JOURNALS) -> Iterator[Written]:
     """Yield all visible journal entries on a simulated node, ordered by journal and time."""
     rows = site.disk.execute(
         "SELECT n.name, l.author, e.data FROM journal_entries e"
@@ -30,9 +30,13 @@ def entries(site: Site) -> Iterator[Written]:
         " WHERE e.seq < l.visible ORDER BY n.name, e.time, l.author, l.epoch, e.seq"
     )
     for journal, author, data in rows:
-        if journal in JOURNALS:
+        if journal in journals:
             entry = Entry.parse(data)
             yield Written(journal, author, entry.text, entry.task_id)
+
+
+def readings(site: Site) -> set[str]:
+    return {entry.text for entry in entries(site, (READINGS,))}
 
 
 def effects(site: Site) -> Counter[str]:

@@ -22,7 +22,7 @@ from testnet.world.guest import text_of
 from testnet.world.network import Network
 from testnet.world.oracle import Oracle, PromiseBroken
 from testnet.world.process import Process
-from testnet.world.site import NEWS, NOTES, Crashed, NoteRequest, Site, TaskRequest
+from testnet.world.site import NEWS, NOTES, READINGS, Crashed, NoteRequest, Site, TaskRequest
 
 EPOCH_MS = 1_800_000_000_000  # the wall clock at the start; any fixed time works
 LINES_KEPT = 4_000  # Older trace lines only contribute to the digest.
@@ -77,6 +77,9 @@ class World:
             self._connect_disk(site)
             if self.plan.read_only:
                 site.journals += (NEWS,)
+            if self.plan.consumers:
+                site.journals += (READINGS,)
+                site.base = self.sites[0].me
         if self.plan.read_only and nodes > 1:
             self.sites[0].reader = self.sites[-1].me
         self._by_key = {site.me: site for site in self.sites}
