@@ -30,6 +30,9 @@ from sandbox.formats.hints import run_on
 
 SHORT_DIGITS = 12
 DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere"
+AllWriters = Annotated[
+    bool, Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them.")
+]
 Reachable = Annotated[
     bool, Option(help="Accept connections from your devices on other machines, without asking.")
 ]
@@ -203,10 +206,7 @@ def join(
     ] = False,
     lan: Lan = False,
     reachable: Reachable = False,
-    all_writers: Annotated[
-        bool,
-        Option("--all-writers", help="Store the inviter's journal entries, whoever wrote them."),
-    ] = False,
+    all_writers: AllWriters = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 

@@ -369,11 +369,8 @@ class InviteService:
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
-        if all_writers and not exact:
-            why = "could not accept all writers: the invitation does not name a journal"
-            raise BadRequest(why, hint="akshi-node join")
-        if all_writers:  # for a private journal, this has no effect until the owner shares it
-            journals += [Right("writers", right.glob) for right in exact]
+        if all_writers:
+            journals += _rights_to_relay(exact)
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         if known and store.lookup(peer, self.trust.now_ms()) is None:
@@ -607,6 +604,14 @@ def build(node: "NodeContext") -> InviteService:
     node.links.authenticator.invitations.fill(lambda: service)
     node.expects.append(service.expects)
     return service
+
+
+def _rights_to_relay(journals: Sequence[Right]) -> list[Right]:
+    """Return `writers:` permissions. That of a private journal has no effect until it is shared."""
+    if not journals:
+        why = "could not accept all writers: the invitation does not name a journal"
+        raise BadRequest(why, hint="akshi-node join")
+    return [Right("writers", right.glob) for right in journals]
 
 
 def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:
