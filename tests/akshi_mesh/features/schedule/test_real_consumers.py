@@ -1,0 +1,216 @@
+"""Real nodes give an agent each entry once, across kills, retention and failures."""
+
+import json
+import re
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.schedule import operations as schedules
+from tests.brokers import needs_broker
+from tests.forks import running_fleet
+from tests.promises import world
+from tests.promises.world import wait_until
+
+pytestmark = pytest.mark.slow("processes")
+
+FAULTS = world.ROOT / "tests" / "faults"
+MONITOR = """import akshi
+
+def answer(task):
+    akshi.database.execute("CREATE TABLE IF NOT EXISTS readings (level)")
+    if task.text == "report":
+        assert task.entries == []
+        return str([level for (level,) in akshi.database.query("SELECT * FROM readings").rows])
+    for entry in task.entries:
+        akshi.database.execute("INSERT INTO readings VALUES (?)", int(entry.text))
+        assert entry == akshi.Entry(**vars(entry)) and entry.author == entry.originator
+        akshi.journal.append("seen", entry.text)
+    return "stored"
+"""
+NATIVE = """import json
+from akshi_agent import serve
+
+serve(lambda task: json.dumps([len(task.entries), vars(task.entries[-1])]))
+"""
+
+
+def add_consumer(node, name, source=MONITOR, *options):
+    """Add an agent that consumes the journal `NAME-in`."""
+    path = node.home.parent / name / f"{name}.py"
+    path.parent.mkdir()
+    path.write_text(source)
+    caps = (f"--cap={cap}" for cap in ("database", "journal", f"journal:{name}-in"))
+    node.must("agents", "add", str(path), *caps, *options)
+    node.must("schedule", "add", name, "--on-journal", f"{name}-in", "--entries")
+
+
+def append(node, name, *texts):
+    call = node.process.client.call
+    return call(journals.append_batch, f"{name}-in", list(map(str, texts)))["ids"]
+
+
+def info(node, name):
+    return node.process.client.call(schedules.list_, agent=name)[0]
+
+
+def stored(node, name):
+    return json.loads(node.ask(f"self/{name}", "report")["text"])
+
+
+def caught_up(node, name):
+    wait_until(lambda: info(node, name).backlog == 0, "an empty backlog")
+    return stored(node, name)
+
+
+def problem(node, name):
+    wait_until(lambda: info(node, name).problem, "a stopped consumer")
+    return info(node, name).problem
+
+
+def entry_count(node, journal):
+    return len(node.process.client.call(journals.read, journal)["entries"])
+
+
+@pytest.fixture(scope="module")
+def base():
+    with world.directory() as directory:
+        node = world.node(directory, "base", '[[journals]]\nname = "gauge-in"\nkeep = "7d"\n')
+        with world.running(node):
+            yield node
+
+
+def test_kill_at_each_step_neither_repeats_nor_loses_an_entry():
+    # "before _end" is between the commit of the agent's database and that of node.db.
+    steps = ("after begin", "after page", "before commit", "before _end", "before finish")
+    with world.directory() as directory:
+        node = world.node(directory, "n")
+        script = FAULTS / "dying_consumer_node.py"
+        node.process.command = (sys.executable, str(script), str(node.home))
+        with world.running(node):
+            add_consumer(node, "monitor")
+            for number, step in enumerate(steps):
+                (node.home / "die").write_text(step)
+                node.type("journal", "append", "monitor-in", str(number))
+                wait_until(lambda: node.process.process.poll() is not None, f"a kill {step}")
+                node.start()
+                assert caught_up(node, "monitor") == list(range(number + 1)), step
+                assert entry_count(node, "monitor") == number + 1, step
+                assert not node.events("task.failed"), step
+                if step == "before _end":
+                    node.wait_event("task.end_found")
+
+
+def test_thirty_days_reach_a_base_that_keeps_seven_despite_a_malformed_entry(base):
+    add_consumer(base, "gauge", MONITOR, "--labels")
+    north = world.node(base.home.parent, "north")
+    offset = base.home.parent / "offset"
+    offset.write_text(str(-30 * 86_400))
+    usual = north.process.command
+    north.process.command = (sys.executable, str(FAULTS / "shifted_clock.py"), str(offset))
+    with world.running(north):
+        ids = []
+        for day in range(30):
+            offset.with_suffix(".new").write_text(str((day - 30) * 86_400 + 3_600))
+            offset.with_suffix(".new").replace(offset)
+            ids += append(north, "gauge", "n/a" if day == 5 else day)
+        north.process.command = usual
+        north.start()
+        for node, other in ((base, north), (north, base)):
+            node.trust(other, "journal:gauge-in")
+        message = problem(base, "gauge")
+    assert f"entry {ids[5]} by north in journal gauge-in (backlog 25)" in message
+    assert "ValueError" in message
+    for command in (["status"], ["schedule", "list"]):
+        assert ids[5] in str(base.type(*command))
+    wait_until(lambda: entry_count(base, "gauge-in") == 25, "removal of the handled entries")
+    command = re.search(r"schedule run \S+ --skip", message)[0]
+    assert ids[5] in base.must(*command.split()).err
+    assert caught_up(base, "gauge") == [day for day in range(30) if day != 5]
+    wait_until(lambda: entry_count(base, "gauge-in") == 7, "removal of the old entries")
+
+
+def test_task_that_ignores_its_entries_commits_nothing_until_its_code_is_fixed(base):
+    add_consumer(base, "lazy", MONITOR.replace("in task.entries", "in [akshi.Message('7')]"))
+    append(base, "lazy", 1)
+    assert "without reading `task.entries`" in problem(base, "lazy")
+    assert stored(base, "lazy") == []
+    (base.home.parent / "lazy" / "lazy.py").write_text(MONITOR)
+    cid = re.search(r"--cid (\w+)", base.type("agents", "reload", "lazy").err)[1]
+    base.must("agents", "reload", "lazy", "--cid", cid)
+    assert caught_up(base, "lazy") == [1]
+    base.must("schedule", "remove", "lazy")
+    append(base, "lazy", 2)
+    base.must("schedule", "add", "lazy", "--on-journal", "lazy-in", "--entries", "--from-now")
+    append(base, "lazy", 3)
+    assert caught_up(base, "lazy") == [1, 3]
+
+
+class Alarms(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.send_response(204)
+        self.end_headers()
+
+
+def test_only_a_request_that_was_sent_ends_the_retries(base):
+    with HTTPServer(("127.0.0.1", 0), Alarms, bind_and_activate=False) as server:
+        server.server_bind()
+        url = f"http://127.0.0.1:{server.server_port}"
+        source = MONITOR.replace('"stored"', f'1 / akshi.http.fetch("{url}/", method="POST")')
+        add_consumer(base, "alarm", source, "--cap", f"http_fetch:private POST {url}")
+        append(base, "alarm", 1)
+        assert re.search("unavailable.*it keeps retrying", problem(base, "alarm"))
+        server.server_activate()
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        base.must("schedule", "run", "alarm")
+        wait_until(lambda: "does not retry" in info(base, "alarm").problem, "the end of retries")
+
+
+def test_native_agent_gets_all_pages(base):
+    for _ in range(3):
+        ids = append(base, "native", *range(400))
+    add_consumer(base, "native", NATIVE, "--tier", "2")
+    wait_until(lambda: info(base, "native").state == "TASK_STATE_COMPLETED", "the task")
+    (task,) = base.must("task", "get", info(base, "native").task, "--json").objects
+    count, last = json.loads(task["text"])
+    assert (count, last["id"], last["text"], last["author"]) == (1_200, ids[-1], "399", base.did)
+
+
+def test_add_refuses_a_missing_grant_and_a_second_consumer(base):
+    add_consumer(base, "picky")
+    for options, expected in {
+        "--on-journal other --entries": "agents allow picky journal:other",
+        "--on-journal picky-in --entries --name again": "already",
+        "--on-journal picky-in": "TEXT",
+        "--every 1h --entries": "needs --on-journal",
+        "Go --on-journal picky-in --from-now": "only applies with --entries",
+    }.items():
+        refusal = base.type("schedule", "add", "picky", *options.split())
+        assert refusal.code
+        assert expected in refusal.err
+    base.must("agents", "deny", "picky", "journal:picky-in")
+    append(base, "picky", 1)
+    assert "not-allowed" in problem(base, "picky")
+    assert stored(base, "picky") == []
+    base.must("agents", "remove", "picky", "--yes")
+    base.must("schedule", "remove", "picky:picky-in")
+    assert "picky" not in str(base.must("status", "--json").objects[0]["warnings"])
+
+
+@needs_broker
+def test_consumer_on_a_member_reads_from_the_keeper():
+    members = {"one": ["keeper"], "ann": ["ci"]}
+    with (
+        world.directory() as directory,
+        running_fleet(directory, members, registrar="one") as fleet,
+    ):
+        keeper, member = map(world.Node, (fleet.registrar, *fleet.nodes.values()))
+        for node in (keeper, member):
+            node.must("journal", "share", "monitor-in", "--with", "@keeper")
+        keeper.must("trust", "add", "fleet", "--tag", "ci", "--allow", "journal:monitor-in")
+        add_consumer(member, "monitor")
+        append(keeper, "monitor", 1)
+        wait_until(lambda: stored(member, "monitor") == [1], "the keeper's entry")
