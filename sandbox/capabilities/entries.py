@@ -3,7 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 from sandbox.capabilities.base import CallContext, require_port
 from sandbox.capabilities.journal import checked_result
@@ -11,13 +11,13 @@ from sandbox.capabilities.named_journals import ORIGIN, JournalRead, read_body
 from sandbox.errors import MalformedInput
 
 URL: Final = ORIGIN + b"entries"
-_END_OF_LAST_PAGE: Final = ':null}"}'  # see `page_response`
+_LAST_PAGE_PREFIXES: Final = ('{"next":null', r'{"body":"{\"next\":null')  # see `page_response`
 
 
 class ConsumerPort(Protocol):
     """The batches of the tasks that consumers have started."""
 
-    def page(self, task_id: bytes, journal: str, start: int) -> str:
+    def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool) -> str:
         """Return a `page_response` that omits the first `start` entries. Raises ActFailed."""
 
     def note_received(self, task_id: bytes) -> None:
@@ -37,20 +37,22 @@ class ReadBatch(JournalRead):
     is_reread_on_replay = True  # retention keeps the entries until the task completes
 
     start: int
+    is_bare: bool
 
     @classmethod
     def read(cls, request: object) -> Self:
-        journal, fields = read_body(request, start=0)
+        journal, fields = read_body(request, start=0, bare=False)
         if fields["start"] < 0:
             raise MalformedInput("start must not be negative")
-        return cls(journal, fields["start"])
+        return cls(journal, fields["start"], fields["bare"])
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        page = _consumers(context).page(context.task.id, self.journal, self.start)
+        is_bare = self.is_bare and not context.agent.command  # a native agent speaks HTTP
+        page = _consumers(context).page(context.task.id, self.journal, self.start, is_bare=is_bare)
         return checked_result(context, self.journal, page)
 
     def answered(self, context: CallContext, answer: str) -> None:
-        if answer.endswith(_END_OF_LAST_PAGE):
+        if answer.startswith(_LAST_PAGE_PREFIXES):
             _consumers(context).note_received(context.task.id)
 
 
@@ -58,8 +60,17 @@ def _consumers(context: CallContext) -> ConsumerPort:
     return require_port(context.ports.consumers, "this node has no consumers")
 
 
-def page_response(columns: Mapping[str, object], next_start: int | None) -> str:
-    """Return the result of `ReadBatch`. `next_start` is None for the last page."""
-    body = json.dumps({**columns, "next": next_start}, ensure_ascii=False, separators=(",", ":"))
-    response = {"status": 200, "headers": {}, "url": URL.decode(), "body": body}
-    return json.dumps(response, ensure_ascii=False)
+def page_response(columns: Mapping[str, Any], next_start: int | None, *, is_bare: bool) -> str:
+    """Return the result of `ReadBatch`. `next_start` is None for the last page.
+
+    An HTTP response escapes each text twice, which is slow in a guest. A bare page escapes none.
+    """
+    page = {"next": next_start, **columns}
+    if is_bare:
+        page["text"] = list(map(len, columns["text"]))
+        return "".join((_compact(page), "\n", *columns["text"]))
+    return _compact({"body": _compact(page), "status": 200, "headers": {}, "url": URL.decode()})
+
+
+def _compact(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))

@@ -313,3 +313,8 @@ def test_keys_of_a_nested_map_are_sorted():
 def test_integer_beyond_64_bits_is_refused_inside_an_array(number):
     with pytest.raises(Malformed, match="64 bits"):
         cbor.dumps([number])
+
+
+def test_loads_checked_decodes_each_item():
+    values = [{1: 2**40, 2: b"\xff", 3: "é"}, [], None]
+    assert cbor.loads_checked(list(map(cbor.dumps, values))) == values

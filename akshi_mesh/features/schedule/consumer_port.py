@@ -14,7 +14,7 @@ from sync.journal.engine import JournalEngine
 from sync.journal.entry import wall_of
 from sync.journal.tables.handled import EntryRange
 
-PAGE_ENTRIES_MAX: Final = 1_024  # takes about 5 ms
+PAGE_ENTRIES_MAX: Final = 1_024  # takes about 10 ms
 PAGE_BYTES_MAX: Final = 512 << 10  # leaves room for ordinary escapes in a host call's result
 
 
@@ -25,7 +25,7 @@ class ConsumerAdapter:
         self._store = journals.store
         self._consumers = journals.consumers
 
-    def page(self, task_id: bytes, journal: str, start: int) -> str:
+    def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool = False) -> str:
         consumer = self._consumers.of_task(task_id)
         if consumer is None or consumer.journal != journal:
             why = f"this task was not started by a consumer of the journal {journal!r}"
@@ -39,7 +39,7 @@ class ConsumerAdapter:
         while True:
             end = start + len(entries)
             next_start = end if end < count_of(consumer.batch) else None
-            response = page_response(_columns(authors, entries), next_start)
+            response = page_response(_columns(authors, entries), next_start, is_bare=is_bare)
             if len(response.encode()) <= TEXT_BYTES_MAX:
                 return response
             entries = entries[: len(entries) // 2]

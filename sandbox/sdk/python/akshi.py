@@ -987,6 +987,30 @@ class task:
         return dict(json.loads(_call(_task.get)))
 
     @staticmethod
+    def _entries(name: str) -> Iterator[Entry]:
+        """Yield the batch of a consumer of the journal `name` (docs/spec/consumers.md)."""
+        start = 0
+        while start is not None:
+            body = json.dumps({"journal": name, "start": start, "bare": True})
+            request = {"url": f"{_JOURNALS}/entries", "method": "POST", "body": body}
+            line, _, texts = _call(_http_fetch.fetch, json.dumps(request)).partition("\n")
+            page = json.loads(line)
+            columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
+            offset = 0
+            for entry_id, tag, length, at_ms, writer in zip(*columns, strict=True):
+                entry = object.__new__(Entry)  # its frozen constructor takes twice as long
+                values = entry.__dict__
+                values["id"] = entry_id
+                values["tag"] = tag
+                values["text"] = texts[offset : offset + length]
+                values["author"], values["originator"] = page["writers"][writer]
+                values["at_ms"] = at_ms
+                values["score"] = None
+                offset += length
+                yield entry
+            start = page["next"]
+
+    @staticmethod
     def history(limit: int = 100) -> list[Message]:
         """Return the last `limit` messages that precede this task, oldest first."""
         return list(map(Message.read, json.loads(_call(_task.history, limit))))

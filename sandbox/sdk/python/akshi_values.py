@@ -145,19 +145,8 @@ class Task(_WithParts):
     @cached_property
     def entries(self) -> list["Entry"]:
         """The journal entries to handle, if a schedule with `--entries` started this task."""
-        import akshi
-
         name = self.metadata.get("entries_of")
-        entries: list[Entry] = []
-        start = 0 if name else None
-        while start is not None:
-            page = akshi.Journal(str(name))._ask("entries", start=start)
-            columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
-            for entry_id, tag, text, at_ms, writer in zip(*columns, strict=True):
-                author, originator = page["writers"][writer]
-                entries.append(Entry(entry_id, tag, text, originator, author, at_ms, None))
-            start = page["next"]
-        return entries
+        return list(_current()._entries(name)) if name else []
 
     def ask(self, question: str | Parts, *, timeout: float | None = None) -> Message:
         """Ask the sender a question, and return the reply. The task can wait for days.

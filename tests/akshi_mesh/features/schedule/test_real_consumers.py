@@ -27,9 +27,14 @@ def answer(task):
         return str([level for (level,) in akshi.database.query("SELECT * FROM readings").rows])
     for entry in task.entries:
         akshi.database.execute("INSERT INTO readings VALUES (?)", int(entry.text))
-        assert entry == akshi.Entry(**vars(entry)) and entry.author == entry.originator
         akshi.journal.append("seen", entry.text)
     return "stored"
+"""
+LAST_ENTRIES = """import json
+from dataclasses import asdict
+
+def answer(task):
+    return json.dumps([len(task.entries), list(map(asdict, task.entries[-4:]))])
 """
 NATIVE = """import json
 from akshi_agent import serve
@@ -69,6 +74,12 @@ def caught_up(node, name):
 def problem(node, name):
     wait_until(lambda: info(node, name).problem, "a stopped consumer")
     return info(node, name).problem
+
+
+def result(node, name):
+    wait_until(lambda: info(node, name).state == "TASK_STATE_COMPLETED", "the task")
+    (task,) = node.must("task", "get", info(node, name).task, "--json").objects
+    return json.loads(task["text"])
 
 
 def entry_count(node, journal):
@@ -169,13 +180,23 @@ def test_only_a_request_that_was_sent_ends_the_retries(base):
         wait_until(lambda: "does not retry" in info(base, "alarm").problem, "the end of retries")
 
 
+def test_python_agent_gets_each_field_of_all_pages(base):
+    texts = ["", "a\nb\r\n", '\x00"\\', "é🌊"] * 100
+    for _ in range(3):
+        append(base, "exact", *texts)
+    add_consumer(base, "exact", LAST_ENTRIES)
+    count, entries = result(base, "exact")
+    assert (count, [entry["text"] for entry in entries]) == (1_200, texts[-4:])
+    (newest,) = base.process.client.call(journals.newest, "exact-in", limit=1)["entries"]
+    for key in ("id", "tag", "author", "originator"):
+        assert entries[-1][key] == newest[key]
+
+
 def test_native_agent_gets_all_pages(base):
     for _ in range(3):
         ids = append(base, "native", *range(400))
     add_consumer(base, "native", NATIVE, "--tier", "2")
-    wait_until(lambda: info(base, "native").state == "TASK_STATE_COMPLETED", "the task")
-    (task,) = base.must("task", "get", info(base, "native").task, "--json").objects
-    count, last = json.loads(task["text"])
+    count, last = result(base, "native")
     assert (count, last["id"], last["text"], last["author"]) == (1_200, ids[-1], "399", base.did)
 
 

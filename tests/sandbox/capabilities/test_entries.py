@@ -1,0 +1,45 @@
+"""`task.entries` needs the journal's grant, and only its last page counts as receipt."""
+
+import json
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities.base import Allow, Deny, Unreadable
+from sandbox.capabilities.entries import URL, page_response
+from sandbox.gate import decide, keep
+from tests.sandbox.fakes import asked
+from tests.sandbox.gate_driver import STATE
+
+READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
+
+
+def request(**fields):
+    fetch = {"url": URL.decode(), "method": "POST", "body": json.dumps({"journal": "log"} | fields)}
+    return asked(1, "http-fetch.fetch", (json.dumps(fetch),))
+
+
+def test_entries_need_the_grant():
+    assert isinstance(decide(READER, request(), STATE), Allow)
+    assert isinstance(decide(replace(READER, journals_allowed=()), request(), STATE), Deny)
+
+
+@pytest.mark.parametrize("start", [-1, "0", None, 0.5, True])
+def test_malformed_start_is_refused(start):
+    assert isinstance(request(start=start).call, Unreadable)
+
+
+@pytest.mark.parametrize("is_native", [False, True])
+@pytest.mark.parametrize("next_start", [None, 1])
+async def test_only_the_last_page_counts_as_receipt(is_native, next_start):
+    columns = {"text": ['{"next":null' * 100]}
+    port = Mock(page=lambda *_, is_bare: page_response(columns, next_start, is_bare=is_bare))
+    context = Mock(agent=Mock(command=is_native), ports=Mock(consumers=port))
+    call = request(bare=True).call
+    page = await call.perform(context, "log")
+    call.answered(context, page)
+    assert port.note_received.called == (next_start is None)
+    assert page.startswith('{"body"') == is_native
+    assert b"next" not in keep(request(), page), "the replay log has only a hash"
