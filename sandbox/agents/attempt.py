@@ -636,12 +636,12 @@ def _may_change_outside(request: Request, stored: bytes) -> bool:
     """Return whether a call that stores `stored` may have an effect that outlasts a failed task."""
     function = request.function
     if function.effect is Effect.LOCAL:  # such as a subtask, which may do anything
-        return function.capability not in (None, Capability.JOURNAL) and not _had_no_effect(stored)
+        return function.capability not in (None, Capability.JOURNAL) and stored[:1] == b"o"
     return stored == BEGUN and request.call.is_irreversible
 
 
 def _had_no_effect(stored: bytes) -> bool:
-    answer = read_kept(stored)
+    answer = read_kept(stored) if stored[:1] == b"f" else None
     return isinstance(answer, Fault) and answer.code is not FaultCode.UNKNOWN
 
 

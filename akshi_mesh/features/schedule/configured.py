@@ -195,7 +195,8 @@ class ConfiguredSchedules:
         """Submit a task, mark `entries` as seen and store any new `plan`, in one transaction."""
         schedule_id = run.schedule
         recent = self.recent_tasks(schedule_id)  # loaded first, or it would have the new task
-        with self.mesh.transaction(fsync=True):
+        # If a power cut loses the start of a consumer's task, the batch simply starts again.
+        with self.mesh.transaction(fsync=not self.schedules[schedule_id].entries):
             task_id = self.runs.start(run, rule=str(self.schedules[schedule_id]))
             self.database.execute(
                 "UPDATE schedules SET task = ?, last_ms = ? WHERE agent = ?",

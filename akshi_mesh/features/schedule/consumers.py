@@ -211,8 +211,9 @@ class ConsumerRunner:
                 raise Denied(f"{schedule_id} was just removed", hint="akshi-node schedule list")
             consumer = self._load(schedule_id)
         if consumer.task and consumer.batch and (skips or not consumer.is_restored):
-            verb = "resume" if self.reports.why_held(consumer) else "get"
-            hint = f"akshi-node task {verb} {consumer.task.hex()[:8]}"
+            task = consumer.task.hex()[:8]
+            is_held = self.reports.why_held(consumer)
+            hint = f"akshi-node task resume {task}" if is_held else f"akshi-node task get {task}"
             raise Denied(f"the task of {schedule_id} has not finished", hint=hint)
         if skips and not (consumer.halt and count_of(consumer.suspects) == 1):
             why = f"nothing was skipped: {schedule_id} has not stopped at a single entry"

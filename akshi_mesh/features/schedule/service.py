@@ -409,10 +409,10 @@ def _check_grants(spec: AgentSpec, journal: str) -> str:
         why = f"agent {spec.name} may not read the journal {journal[:80]!r}"
         raise Denied(why, hint=f"akshi-node agents allow {spec.name} {grant}")
     rules = rules_for_unattended(spec, journal)
-    options = " ".join(f"--allow {shlex.quote(rule)}" for rule in rules)
+    options = " --allow ".join(map(shlex.quote, rules))
     note = (
         "labels will stop a run for approval whenever it sends data after reading its entries; "
-        f"to let it run unattended: akshi-node agents labels {spec.name} {options}"
+        f"to let it run unattended: akshi-node agents labels {spec.name} --allow {options}"
     )
     return note if rules else ""
 

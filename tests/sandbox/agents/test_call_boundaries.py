@@ -4,7 +4,9 @@ import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
+import pytest
 import trio
 
 from identity.trust import Capability
@@ -58,6 +60,35 @@ async def test_each_charge_is_settled_at_its_own_price() -> None:
     charge = {"amount_micros": 5_000_000, "currency": "EUR", "rail": "card", "payee": "shop"}
     assert await call("spend.charge", json.dumps(charge)) == "{}"
     assert spend.settled == [Money(7, "EUR"), None]  # None: all that was reserved
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments", "changes", "has_spent"),
+    [
+        ("inference.prompt", ['{"prompt":"hi"}'], 0, True),
+        (
+            "spend.charge",
+            ['{"amount_micros":1,"currency":"EUR","rail":"card","payee":"shop"}'],
+            1,
+            True,
+        ),
+        ("a2a.send", ["self/echo", '[{"text":"hi"}]'], 1, False),
+        ("journal.append", ["tag", "text"], 0, False),
+    ],
+)
+async def test_consumer_learns_of_effects_that_outlast_a_failure(
+    function, arguments, changes, has_spent
+) -> None:
+    host_context = FakeNode().host_context()
+    port = Mock()
+    host_context.ports = replace(
+        host_context.ports, spend=FakeSpend(), models=Models(), consumers=port
+    )
+    answer = await calls(host_context, peers_allowed=("self/echo",))(function, *arguments)
+    assert isinstance(answer, str)
+    effects = [noted.kwargs for noted in port.note_effect.call_args_list]
+    assert sum(effect["changes"] for effect in effects) == changes
+    assert any(effect["has_spent"] for effect in effects) == has_spent
 
 
 class AgentContext:

@@ -2,10 +2,13 @@
 
 import json
 import re
+import shlex
 import sys
 import threading
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+import apsw
 import pytest
 
 from akshi_mesh.features.journal import operations as journals
@@ -50,7 +53,7 @@ def add_consumer(node, name, source=MONITOR, *options):
     path.write_text(source)
     caps = (f"--cap={cap}" for cap in ("database", "journal", f"journal:{name}-in"))
     node.must("agents", "add", str(path), *caps, *options)
-    node.must("schedule", "add", name, "--on-journal", f"{name}-in", "--entries")
+    return node.must("schedule", "add", name, "--on-journal", f"{name}-in", "--entries")
 
 
 def append(node, name, *texts):
@@ -171,7 +174,9 @@ def test_only_a_request_that_was_sent_ends_the_retries(base):
         server.server_bind()
         url = f"http://127.0.0.1:{server.server_port}"
         source = MONITOR.replace('"stored"', f'1 / akshi.http.fetch("{url}/", method="POST")')
-        add_consumer(base, "alarm", source, "--cap", f"http_fetch:private POST {url}")
+        grant = f"--cap=http_fetch:private POST {url}"
+        note = add_consumer(base, "alarm", source, "--labels", grant).err
+        base.must(*shlex.split(re.search(r"agents labels alarm --allow .*", note)[0]))
         append(base, "alarm", 1)
         assert re.search("unavailable.*it keeps retrying", problem(base, "alarm"))
         server.server_activate()
@@ -219,6 +224,31 @@ def test_add_refuses_a_missing_grant_and_a_second_consumer(base):
     base.must("agents", "remove", "picky", "--yes")
     base.must("schedule", "remove", "picky:picky-in")
     assert "picky" not in str(base.must("status", "--json").objects[0]["warnings"])
+
+
+def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
+    with world.directory() as directory:
+        node = world.node(directory, "n")
+        passphrase = directory / "passphrase"
+        passphrase.write_text("correct horse")
+        passphrase.chmod(0o600)
+        with world.running(node):
+            add_consumer(node, "monitor")
+            append(node, "monitor", 1)
+            caught_up(node, "monitor")
+        with closing(apsw.Connection(str(node.home / "node.db"))) as database:
+            database.execute("DROP TABLE consumer_pending")
+        assert "damaged file" in str(node.must("fsck", "--repair"))
+        with monkeypatch.context() as patch:
+            patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
+            node.must("backup", str(directory / "backup"))
+            node.home.rename(directory / "old")
+            assert "handled again" in node.must("restore", str(directory / "backup")).err
+        with world.running(node):
+            append(node, "monitor", 2)
+            assert stored(node, "monitor") == [1]
+            node.must("schedule", "run", "monitor")
+            assert caught_up(node, "monitor") == [1, 2]
 
 
 @needs_broker
