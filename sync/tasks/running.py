@@ -180,10 +180,13 @@ class RunningTasks:
         """Pause a new task if `hold_sent_before` applies to it. Return whether it does."""
         if sent_ms >= self._restored_ms:
             return False
-        sql = "REPLACE INTO tasks_running VALUES (?, 0, 0, 0, ?)"
-        self._db.execute(sql, (task_id, MAY_REPEAT))
-        self._held[task_id] = MAY_REPEAT
+        self.hold(task_id, MAY_REPEAT)
         return True
+
+    def hold(self, task_id: bytes, why: str) -> None:
+        """Pause a task that is not running, in the open transaction."""
+        self._db.execute("REPLACE INTO tasks_running VALUES (?, 0, 0, 0, ?)", (task_id, why))
+        self._held[task_id] = why
 
     @cached_property
     def _restored_ms(self) -> int:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
 from akshi_mesh.features.schedule.moments import Once
@@ -71,7 +71,7 @@ class ScheduleListing:
             timezone=schedule.timezone or "",
         )
 
-    def _last_task(self, task_id: bytes | None) -> dict[str, str]:
+    def _last_task(self, task_id: bytes | None) -> dict[str, Any]:
         """Return the fields of `ScheduleInfo` that describe the last task."""
         task = self.stored.runs.task(task_id)
         return {

@@ -58,6 +58,10 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 ERROR_PAUSE_S = 1.0  # delay between commit retries
+_IN_DOUBT = (
+    "the agent's database could not be read at startup, and may already have these entries;"
+    " restart the node to check again"
+)
 _UNREAD = "the agent ended without reading `task.entries`, so the entries were not handled"
 
 
@@ -213,6 +217,11 @@ class Attempts:
                 await self.databases.forget(agent, ended)
             except ActFailed as error:
                 log.error("task.end_unknown", agent=agent, why=error.why)
+                for task_id in filter(self.mesh.journals.consumers.of_task, unfinished):
+                    with self.mesh.transaction():
+                        self.running.hold(task_id, _IN_DOUBT)
+                        # If the task expires or fails, the consumer must not retry by itself.
+                        self.mesh.journals.consumers.note_effect(task_id, changes=1)
 
     def _recover_result(self, agent: str, task_id: bytes, result: bytes) -> None:
         """Complete a task with a result that was found in the agent's database after a crash.

@@ -97,6 +97,14 @@ def base():
             yield node
 
 
+def start_without_the_agents_database(node):
+    """The node cannot tell whether the task has committed, so it must not run it again."""
+    (node.home / "unreadable").touch()
+    node.start()
+    assert "could not be read" in info(node, "monitor").problem
+    (node.home / "unreadable").unlink()
+
+
 def test_kill_at_each_step_neither_repeats_nor_loses_an_entry():
     # "before _end" is between the commit of the agent's database and that of node.db.
     steps = ("after begin", "after page", "before commit", "before _end", "before finish")
@@ -110,6 +118,8 @@ def test_kill_at_each_step_neither_repeats_nor_loses_an_entry():
                 (node.home / "die").write_text(step)
                 node.type("journal", "append", "monitor-in", str(number))
                 wait_until(lambda: node.process.process.poll() is not None, f"a kill {step}")
+                if step == "before _end":
+                    start_without_the_agents_database(node)
                 node.start()
                 assert caught_up(node, "monitor") == list(range(number + 1)), step
                 assert entry_count(node, "monitor") == number + 1, step
@@ -243,7 +253,8 @@ def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
             patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
             node.must("backup", str(directory / "backup"))
             node.home.rename(directory / "old")
-            assert "handled again" in node.must("restore", str(directory / "backup")).err
+            notes = node.must("restore", str(directory / "backup")).err
+        assert "handled again" in " ".join(notes.split())
         with world.running(node):
             append(node, "monitor", 2)
             assert stored(node, "monitor") == [1]
