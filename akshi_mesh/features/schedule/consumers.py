@@ -23,6 +23,8 @@ from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import Consumer, count_of
 from sync.tasks.states import TaskState
 
+# A row means that node.db has lost consumers, so those that seem new at the next start are not.
+SCHEMA: Final = ("CREATE TABLE IF NOT EXISTS consumers_lost (id INTEGER PRIMARY KEY) STRICT",)
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
 FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a keeper open
@@ -100,7 +102,13 @@ class ConsumerRunner:
         with suppress(StorageUnavailable):  # `poll` tries again
             for schedule_id in self._journals():
                 self._pace_of(self._load(schedule_id)).retry_at_s = -math.inf
+            if self._has_lost_consumers():
+                with self._mesh.transaction():
+                    self._runs.database.execute("DELETE FROM consumers_lost")
         self.wake()
+
+    def _has_lost_consumers(self) -> bool:
+        return bool(self._runs.database.value("SELECT 1 FROM consumers_lost"))
 
     def poll(self) -> float:
         """Start the tasks that can start. Return the seconds until the next poll."""
@@ -126,6 +134,8 @@ class ConsumerRunner:
                 self._paces.pop(name, None)
                 author = self.configured.author_of(agent_of(schedule_id))
                 new = Consumer(name, schedule.on_journal or "", author, schedule_id)
+                if self._has_lost_consumers():
+                    return self._consumers.add(replace(new, is_restored=True))
                 return self._consumers.add(new, from_now=schedule.from_now)
             if consumer.schedule != schedule_id:
                 consumer = self._consumers.save(replace(consumer, schedule=schedule_id))

@@ -22,8 +22,10 @@ def _pass_over_due_tasks(database: Database) -> list[str]:
 
 
 def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
-    from akshi_mesh.features.schedule.restore import hold_consumers
+    from akshi_mesh.features.schedule.restore import hold_consumers, note_lost_consumers
 
+    if "consumers" in incomplete:
+        note_lost_consumers(database)
     # Without its task, a batch that the agent's database has committed cannot be recovered.
     is_in_doubt = incomplete & {"consumer_handled", "tasks_received"}
     return "; ".join(hold_consumers(database)) if is_in_doubt else ""

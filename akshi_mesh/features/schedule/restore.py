@@ -45,6 +45,12 @@ def hold_consumers(database: Database) -> list[str]:
     return list(map(describe_restored, held))
 
 
+def note_lost_consumers(database: Database) -> None:
+    """Make the consumers that the node's start creates wait, as they may have run before."""
+    with database.transaction():
+        database.execute("REPLACE INTO consumers_lost VALUES (1)")
+
+
 def describe_restored(consumer: Consumer) -> str:
     return (
         f"consumer {consumer.schedule} waits after a restore or repair, because entries of journal "

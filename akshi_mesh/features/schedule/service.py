@@ -29,6 +29,7 @@ from akshi_mesh.features.schedule.configured import SCHEMA as CONFIGURED_SCHEMA
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
 from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
 from akshi_mesh.features.schedule.consumer_reports import ConsumerReports
+from akshi_mesh.features.schedule.consumers import SCHEMA as CONSUMERS_SCHEMA
 from akshi_mesh.features.schedule.consumers import ConsumerRunner
 from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
@@ -36,6 +37,7 @@ from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.options import AddOptions
+from akshi_mesh.features.schedule.restore import note_lost_consumers
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, StoredSchedule
 from akshi_mesh.features.schedule.rows import SCHEMA as STORED_SCHEMA
 from akshi_mesh.features.schedule.runs import SCHEMA as RUNS_SCHEMA
@@ -56,7 +58,7 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
-TABLES: Final = (*CLOCK_SCHEMA, *CONFIGURED_SCHEMA, *RUNS_SCHEMA, *STORED_SCHEMA)
+TABLES: Final = (*CLOCK_SCHEMA, *CONFIGURED_SCHEMA, *CONSUMERS_SCHEMA, *RUNS_SCHEMA, *STORED_SCHEMA)
 POLL_S_MAX: Final = 30.0  # to notice clock jumps, and entries that become visible over time
 BURST_S: Final = 0.2  # entries that arrive together start one task
 NAMING_CHARS_MAX: Final = 40  # enough of a schedule's text to recognize it
@@ -423,6 +425,8 @@ def build(node: NodeContext) -> ScheduleService:
     labels = node.ports.labels
     assert labels is not None, "a running node has labels"
     node.database.create(TABLES)
+    if node.home.has_lost_database:
+        note_lost_consumers(node.database)
     clock = ScheduleClock(node.database, now_with_sleep)
     runs = RunTracker(
         node.database,

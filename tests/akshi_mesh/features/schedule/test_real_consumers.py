@@ -8,11 +8,11 @@ import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-import apsw
 import pytest
 
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
+from sync.storage.database import Database
 from tests.brokers import needs_broker
 from tests.forks import running_fleet
 from tests.promises import world
@@ -246,7 +246,10 @@ def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
             add_consumer(node, "monitor")
             append(node, "monitor", 1)
             caught_up(node, "monitor")
-        with closing(apsw.Connection(str(node.home / "node.db"))) as database:
+        with (
+            closing(Database.open(str(node.home / "node.db"), schemas=())) as database,
+            database.transaction(),
+        ):
             database.execute("DROP TABLE consumer_pending")
         assert "damaged file" in str(node.must("fsck", "--repair"))
         with monkeypatch.context() as patch:
@@ -260,6 +263,13 @@ def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
             assert stored(node, "monitor") == [1]
             node.must("schedule", "run", "monitor")
             assert caught_up(node, "monitor") == [1, 2]
+        (node.home / "node.db").write_bytes(b"all progress is lost" * 1_000)
+        node.must("fsck", "--repair")
+        with world.running(node):
+            assert "handled again" in problem(node, "monitor")
+        (node.home / "node.db").unlink()
+        with world.running(node):
+            assert "handled again" in problem(node, "monitor")
 
 
 @needs_broker
