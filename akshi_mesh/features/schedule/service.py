@@ -419,6 +419,10 @@ def _check_grants(spec: AgentSpec, journal: str) -> str:
     return note if rules else ""
 
 
+def _code_of(node: NodeContext, agent: str) -> str:
+    return next((info["wasm_cid"] for info in node.agent_host.infos() if info["name"] == agent), "")
+
+
 def build(node: NodeContext) -> ScheduleService:
     """Create the schedule service, and register its hooks and background task with `node`."""
     schedules = schedules_of(node.config)
@@ -466,9 +470,7 @@ def build(node: NodeContext) -> ScheduleService:
         adder=ScheduleAdder(node, stored),
         spec_of=lambda name: node.agents.get(name),
         fetch=lambda journal: node.journal.fetch_from_keepers(journal),
-        code_of=lambda name: next(
-            (info["wasm_cid"] for info in node.agent_host.infos() if info["name"] == name), ""
-        ),
+        code_of=partial(_code_of, node),
     )
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
