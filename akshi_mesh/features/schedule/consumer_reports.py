@@ -82,7 +82,8 @@ class ConsumerReports:
             task = self._configured.runs.task(consumer.failed_task)
             why = f"task {task.id.hex()[:8]} {task.state.word}" if task else "its task failed"
             if with_reason and task and task.reason:
-                why += f": {truncate(' '.join(task.reason.split()), REASON_CHARS_MAX)}"
+                last_line = task.reason.strip().rpartition("\n")[2]  # the point of a traceback
+                why += f": {truncate(last_line, REASON_CHARS_MAX)}"
             command = f"akshi-node schedule run {consumer.schedule}"
             outlook = f"{_OUTLOOKS[consumer.halt]}; to retry now: {command}"
             if count_of(consumer.suspects) == 1:

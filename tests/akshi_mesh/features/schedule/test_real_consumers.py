@@ -147,7 +147,7 @@ def test_thirty_days_reach_a_base_that_keeps_seven_despite_a_malformed_entry(bas
             node.trust(other, "journal:gauge-in")
         message = problem(base, "gauge")
     assert f"entry {ids[5]} by north in journal gauge-in (backlog 25)" in message
-    assert "ValueError" in message
+    assert "failed: ValueError" in message
     for command in (["status"], ["schedule", "list"]):
         assert ids[5] in str(base.type(*command))
     wait_until(lambda: entry_count(base, "gauge-in") == 25, "removal of the handled entries")
