@@ -62,7 +62,9 @@ class SimulatedConsumer:
     def _poll(self) -> None:
         world = self._process.world
         if world.agenda.now_s < world.plan.faults_s and world.dice.random() < 0.4:
-            self._write(f"reading {world.trace.steps}")
+            self._write(
+                f"reading {world.trace.steps} of {self._site.name}, run {self._site.epochs}"
+            )
         before = stored.readings(self._site)
         with self._mesh.transaction():
             now_ms = self._process.now().wall_ms
