@@ -41,6 +41,6 @@ def _reopen(vault: Vault) -> Vault:
     with suppress(ImportError, AttributeError, KeyError, RuntimeError):
         from keyring import backend, core
 
-        backend.get_all_keyring.reset()  # type: ignore[attr-defined]
+        backend.get_all_keyring.reset()
         core.init_backend()
     return vault.reopened()
