@@ -92,10 +92,10 @@ class Task:
         return [TaskMessage(**message) for message in _request("/task/history", self.id)]
 
     @cached_property
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[JournalEntry]:
         """The journal entries to handle, if a schedule with `--entries` started this task."""
         name = self.metadata.get("entries_of")
-        entries: list[Entry] = []
+        entries: list[JournalEntry] = []
         start = 0 if name else None
         while start is not None:
             body = {"journal": name, "start": start}
@@ -103,7 +103,7 @@ class Task:
             columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
             for entry_id, tag, text, at_ms, writer in zip(*columns):  # noqa: B905 - for Python 3.8
                 author, originator = page["writers"][writer]
-                entries.append(Entry(entry_id, tag, text, originator, author, at_ms))
+                entries.append(JournalEntry(entry_id, tag, text, originator, author, at_ms))
             start = page["next"]
         return entries
 
@@ -147,7 +147,7 @@ class Task:
 
 
 @dataclass
-class Entry:
+class JournalEntry:
     """A journal entry. `author` and `at_ms` are None until it is committed."""
 
     id: str
@@ -169,18 +169,18 @@ class Journal:
         """Append an entry, and return its ID. It is only committed if the task succeeds."""
         return str(self._ask("/append", tag=tag, text=text)["id"])
 
-    def read(self, after: str = "", limit: int = 100) -> tuple[list[Entry], str | None]:
+    def read(self, after: str = "", limit: int = 100) -> tuple[list[JournalEntry], str | None]:
         """Return a page of entries, and the `after` cursor for the next page (None at the end)."""
         page = self._ask("/read", after=after, limit=limit)
         return _entries_of(page), page["next"]
 
-    def find(self, query: str, *, mode: str = "hybrid", limit: int = 10) -> list[Entry]:
+    def find(self, query: str, *, mode: str = "hybrid", limit: int = 10) -> list[JournalEntry]:
         """Search the journal. `mode` is "keyword", "vector" (semantic) or "hybrid" (both)."""
         return _entries_of(self._ask("/find", query=query, mode=mode, limit=limit))
 
-    def latest(self, tag: str = "*") -> dict[str, Entry]:
+    def latest(self, tag: str = "*") -> dict[str, JournalEntry]:
         """Return the last committed entry of each tag that matches `tag`, where `*` is any text."""
-        found: dict[str, Entry] = {}
+        found: dict[str, JournalEntry] = {}
         after: str | None = ""
         while after is not None:
             page = self._ask("/latest", tag=tag, after=after)
@@ -199,8 +199,11 @@ class journal:
     open = Journal
 
 
-def _entries_of(page: dict[str, Any]) -> list[Entry]:
-    return [Entry(*(entry.get(key.name) for key in fields(Entry))) for entry in page["entries"]]
+def _entries_of(page: dict[str, Any]) -> list[JournalEntry]:
+    return [
+        JournalEntry(*(entry.get(key.name) for key in fields(JournalEntry)))
+        for entry in page["entries"]
+    ]
 
 
 def current_task() -> Task:
