@@ -54,7 +54,7 @@ def docstring(node: ast.AST) -> str:
 
 
 def signature(name: str, function: Function) -> str:
-    returns = ast.unparse(function.returns).strip("'")
+    returns = ast.unparse(function.returns).replace("'", "")
     if any("property" in ast.unparse(decorator) for decorator in function.decorator_list):
         return f"{name}: {returns}"
     parameters = []
