@@ -85,6 +85,7 @@ nav:
           - Deployments: docs/howto/deploy.md
       - Build:
           - Python agents: docs/howto/python-agents.md
+          - Shared journals: docs/howto/journals.md
           - Capabilities: docs/howto/capabilities.md
           - Long-running tasks: docs/howto/waiting.md
           - Other languages: docs/howto/other-languages.md
