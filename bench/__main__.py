@@ -21,6 +21,7 @@ from bench import (
     assistant_cost,
     assistant_tools,
     chat_wait,
+    consumers,
     copies,
     distance,
     documents,
@@ -115,7 +116,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.peers:
             rig = real_work.Rig(running, options.long or 1.0, options.only or ())
             beside_hypercore = journals.promises(options.long or 1.0, options.rounds)
-            promises = (*real_work.promises(rig, options.rounds), *beside_hypercore)
+            beside_jetstream = consumers.promises(options.long or 1.0, options.rounds)
+            promises = (
+                *real_work.promises(rig, options.rounds),
+                *beside_hypercore,
+                *beside_jetstream,
+            )
         elif options.long:
             promises = _long_promises(options)
         wanted = set(options.only or [promise.key for promise in promises])
