@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -84,7 +85,7 @@ async def test_mark_counts_only_from_this_node_or_an_unrestricted_device(
         return AttemptCancelled()
 
     attempts = Attempts(
-        SimpleNamespace(on_start=Hook(), me=ME.public_key),
+        SimpleNamespace(on_start=Hook(), me=ME.public_key, journals=Mock()),
         SimpleNamespace(run_task=run_task),
         UNUSED,
         UNUSED,
