@@ -1,10 +1,14 @@
 """A whole node connects the parts that other tests connect by hand."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from akshi_mesh.features.task.operations import send
 from akshi_mesh.transport.link import Link
 from bench.local_node import add_trust, local_node, wait_linked, wait_until
+from sandbox.errors import PortRefused
+from sync.errors import StoreUnreadable
 from testnet.processes import NodeProcess
 
 pytestmark = pytest.mark.slow("processes")
@@ -33,3 +37,31 @@ async def test_node_asks_the_link_before_it_repeats_a_task(tmp_path, monkeypatch
         await a.call(send, f"{b.did}/echo", "hello")
         await wait_until(lambda: bool(answers) or len(arrivals) > 1, poll_s=0.05)
     assert answers[:1] == [True]
+
+
+async def test_unreadable_schedule_run_refuses_the_agents_call(tmp_path, monkeypatch):
+    async with local_node(NodeProcess.create("a", tmp_path / "a", "")) as node:
+        assert node.ports.run_terms(b"task") is None
+        with monkeypatch.context() as patch:
+            failure = StoreUnreadable("node.db", "I/O error")
+            patch.setattr(type(node.database), "rows", Mock(side_effect=failure))
+            with pytest.raises(PortRefused, match="disk"):
+                node.ports.run_terms(b"task")
+
+
+async def test_attended_tasks_need_an_unrestricted_device(tmp_path, monkeypatch):
+    async with local_node(NodeProcess.create("a", tmp_path / "a", "")) as node:
+        monkeypatch.setattr(node.devices, "role_of", lambda _key: "full")
+        monkeypatch.setattr(node.devices, "is_unrestricted", lambda key: key == b"laptop")
+        assert node.agent_host.attempts.is_unrestricted_device(b"laptop")
+        assert not node.agent_host.attempts.is_unrestricted_device(b"restricted")
+
+
+async def test_new_messenger_is_advertised_to_its_agents_node(tmp_path, monkeypatch):
+    async with local_node(NodeProcess.create("a", tmp_path / "a", "")) as node:
+        told = []
+        monkeypatch.setattr(node.mesh, "announce_for", told.extend)
+        node.hooks.notice_sinks.append(Mock(agent_nodes=lambda: [b"server"]))
+        node.notify.sinks_changed()
+        node.hooks.notice_sinks.pop()
+        assert told == [b"server"]

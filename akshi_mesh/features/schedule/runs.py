@@ -19,6 +19,7 @@ import structlog
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.context.posts import NewPost, Posts, Reason
 from akshi_mesh.features.schedule.config import agent_of
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Scope
 from sandbox.capabilities.labels import LabelPort, LabelStep, TaskLabel
 from sandbox.formats.plain_text import replace_unprintable, truncate
@@ -237,6 +238,7 @@ class RunTracker:
         found = _PAGE_DIGEST.search(_answer_of(task))
         return found[1] if found else ""
 
+    @refuse_without_storage()
     def terms_of(self, task_id: bytes) -> RunTerms | None:
         row = next(iter(self._rows("task = ?", task_id)), None)
         return None if row is None else RunTerms(row.timezone, row.wait_until_ms, row.typed_urls)

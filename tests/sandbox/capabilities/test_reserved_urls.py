@@ -3,17 +3,21 @@
 import json
 import re
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from identity import cbor
 from sandbox import capabilities
+from sandbox.agents.replay import Rerun
+from sandbox.agents.trace import AnsweredCall
 from sandbox.assistant.calls.history import SaveNotes
 from sandbox.assistant.calls.routes import ROUTES
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.base import Deny, Unreadable
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Audit, Recall, Remember, decide, keep, whole
+from sandbox.hostcall import Call
 from sandbox.ports import RememberedAnswer
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.labels import LabelRules
@@ -126,3 +130,12 @@ def test_only_the_url_of_a_request_selects_a_function():
     assert ROUTES.function_at(cbor.dumps({"url": url})) is SaveNotes
     assert ROUTES.function_at(cbor.dumps({"uri": url})) is None
     assert ROUTES.function_at(7) is None
+
+
+async def test_task_replay_recognizes_the_assistants_calls():
+    request = fetch(ASSISTANT + "date")
+    trace = Mock(calls=[AnsweredCall.of(request.function.name, request.hash, "today")])
+    context = Mock(**{"host_context.ports.routes": ROUTES})
+    context.spec = spec()
+    call = Call.of_guest(0, "http-fetch.fetch", (json.dumps({"url": ASSISTANT + "date"}),))
+    assert await Rerun(context, trace).answer(call) == "today"

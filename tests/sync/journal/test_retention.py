@@ -336,3 +336,16 @@ def test_removed_entries_of_many_logs_return_without_waiting_for_a_timer(seed: i
     link(mesh, bob, eve)
     assert_has(mesh, eve, texts)
     assert later_message_types(mesh) == {messages.Digest}
+
+
+def test_peer_that_may_not_add_to_a_log_cannot_fill_its_gap(monkeypatch) -> None:
+    mesh = Mesh(3)
+    ann, bob, eve = mesh.nodes
+    link(mesh, ann, bob)
+    _, new = write(mesh, ann, "old", 4), write(mesh, ann, "new", 3)
+    trim(mesh, ann)
+    link(mesh, ann, eve)
+    # As for a former fleet member, the log is still passed on, but no entries are accepted.
+    monkeypatch.setattr(eve.engine._sharing.admission, "takes", lambda *_: False)
+    link(mesh, bob, eve)
+    assert_has(mesh, eve, new)
