@@ -68,7 +68,8 @@ def _right(capability: str, target: str) -> str:
     word = target.rpartition(" ")[2]
     if capability == Capability.HTTP_FETCH and target:
         return f"{capability}:{endpoint_rule(target)}"
-    if capability in (Capability.A2A, Capability.JOURNAL) and word:
+    names_journal = capability == Capability.JOURNAL and NAME_PATTERN.fullmatch(word)
+    if names_journal or (capability == Capability.A2A and word):
         return f"{capability}:{word}"
     if capability == Capability.FILESYSTEM and word.startswith("/"):
         # The agent knows only the last part of the directory's path.

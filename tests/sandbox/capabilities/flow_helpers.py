@@ -36,7 +36,7 @@ def context(*, entries=CLEAN, secrets=None, sent=None):
         name_of=lambda did: {ME: "self", BOB: "bob"}.get(did, did),
     )
     tools = SimpleNamespace(is_reading=lambda *_: False, argument_names=lambda *_: {"to", "body"})
-    ports = SimpleNamespace(labels=labels, secrets=secrets, tools=tools, blobs=None)
+    ports = SimpleNamespace(labels=labels, secrets=secrets, tools=tools, blobs=None, offers=None)
     task = SimpleNamespace(is_attended=False)
     return SimpleNamespace(ports=ports, me=ME, resolve={"bob": BOB}.get, sent=sent or {}, task=task)
 
