@@ -85,6 +85,9 @@ class ApprovalsProvider(Protocol):
     def has_open_request_from(self, peer: bytes) -> bool:
         """Return whether `peer` has a pending request that this node may answer."""
 
+    def is_awaited_by(self, task_id: bytes) -> bool:
+        """Return whether a task on this node has a pending request."""
+
     def waiting(self) -> AsyncGenerator[Waiting]:
         """Yield the requests that need the user's attention, and then each change."""
 

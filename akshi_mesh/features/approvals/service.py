@@ -170,6 +170,9 @@ class ApprovalService:
     def has_open_request_from(self, peer: bytes) -> bool:
         return self.remote.has_open_request_from(peer)
 
+    def is_awaited_by(self, task_id: bytes) -> bool:
+        return task_id in self.local.table.pending_tasks()
+
     def public_fact(self, task_id: bytes, number: int) -> str | None:
         return public_fact(self.local.table, task_id, number)
 

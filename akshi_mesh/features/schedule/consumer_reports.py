@@ -78,6 +78,10 @@ class ConsumerReports:
         if consumer.task and (why := self.why_held(consumer)):
             consumer = replace(consumer, suspects=consumer.batch)
             outlook = f"to continue: akshi-node task resume {(consumer.task or b'').hex()[:8]}"
+        elif consumer.task and consumer.batch and self.listing.awaits_approval(consumer.task):
+            consumer = replace(consumer, suspects=consumer.batch)
+            why = "its task waits for approval"
+            outlook = "to answer: akshi-node approvals list"
         elif consumer.halt:
             task = self._configured.runs.task(consumer.failed_task)
             why = f"task {task.id.hex()[:8]} {task.state.word}" if task else "its task failed"

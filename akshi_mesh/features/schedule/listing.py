@@ -22,6 +22,7 @@ class ScheduleListing:
     stored: StoredSchedules
     name_of: Callable[[bytes], str]
     why_held: Callable[[bytes], str]  # returns why a task waits for `task resume`, or ""
+    awaits_approval: Callable[[bytes], bool] = lambda _task_id: False
 
     def of_stored(self, schedule: StoredSchedule) -> ScheduleInfo:
         rule = str(schedule.rule)

@@ -463,7 +463,13 @@ def build(node: NodeContext) -> ScheduleService:
     )
     service = ScheduleService(
         node.database,
-        ScheduleListing(configured, stored, node.name_of, node.tasks.running.why_held),
+        ScheduleListing(
+            configured,
+            stored,
+            node.name_of,
+            node.tasks.running.why_held,
+            node.approvals.is_awaited_by,
+        ),
         find_device=node.trust.find,
         wait_grown=node.router.wait_changed,
         editor=editor,

@@ -195,6 +195,17 @@ def test_only_a_request_that_was_sent_ends_the_retries(base):
         wait_until(lambda: "does not retry" in info(base, "alarm").problem, "the end of retries")
 
 
+def test_consumer_that_waits_for_approval_says_so(base):
+    source = MONITOR.replace('"stored"', 'akshi.journal.open("levels").append("", "1")')
+    add_consumer(base, "asker", source, "--labels")
+    base.must("agents", "allow", "asker", "journal:levels", "--write")
+    base.must("journal", "share", "levels", "--devices")
+    append(base, "asker", 1)
+    wait_until(lambda: base.must("approvals", "list", "--json").objects, "an approval request")
+    assert "waits for approval" in info(base, "asker").problem
+    base.must("schedule", "remove", "asker")
+
+
 def test_python_agent_gets_each_field_of_all_pages(base):
     texts = ["", "a\nb\r\n", '\x00"\\', "é🌊"] * 100
     for _ in range(3):
