@@ -43,6 +43,11 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 
 
 def register(app: CommandGroup) -> None:
+    app.headings = {
+        "Entries": "append read follow search list writers",
+        "Sharing": "share accept unshare",
+        "Maintenance": "verify refetch proof remove",
+    }
     command(app, "append")(append)
     command(app, "read")(read)
     command(app, "follow")(follow)
