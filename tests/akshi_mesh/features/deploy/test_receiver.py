@@ -202,6 +202,7 @@ def installer_of(bob, answer):
     node = Mock(trust=bob.trust, home=Home(bob.home), cleaned=str, cleaned_for_others=str)
     node.call, node.agents = AsyncMock(return_value=answer), {"clerk": Mock(path="/x")}
     node.config.journals, node.agent_host.infos = [], list
+    node.config.agents = ()
     approvals = Mock(ask=AsyncMock(return_value=ApprovalDenied()))
     return OrderInstaller(node, bob.orders, bob.rights, AsyncMock(), approvals, Mock())
 

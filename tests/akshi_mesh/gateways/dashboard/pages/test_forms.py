@@ -228,7 +228,9 @@ async def test_allow_form_redirects_only_to_local_path(back, to):
         await browser.log_in()
         form = {"csrf": await browser.csrf("/tasks"), "capability": "journal", "back": back}
         assert (await browser.ask("/agents/clerk/allow", form=form)).headers["location"] == to
-    assert calls(api, agents.allow) == [{"agent": "clerk", "rights": ["journal"], "budget": None}]
+    assert calls(api, agents.allow) == [
+        {"agent": "clerk", "rights": ["journal"], "budget": None, "write": False}
+    ]
 
 
 @pytest.mark.parametrize(
