@@ -110,12 +110,13 @@ class NotCompleted(CommandFailed):
 
 
 class InputRequired(NotCompleted):
-    """The agent asked `question`. Continue the task with `reply(task["id"], text)`."""
+    """The agent asked `question`. Call `reply(task["id"], text, question_id=question_id)`."""
 
     def __init__(self, task: Mapping[str, Any], question: str) -> None:
         super().__init__({**task, "why": f"it asks {question[:200]!r}"})
         self.task = task
         self.question = question
+        self.question_id: str | None = (task.get("question") or {}).get("id")
 
 
 def connect(
@@ -216,9 +217,11 @@ class Client(JournalMixin):
         *,
         wait_s: float = math.inf,
         on_question: OnQuestion | None = None,
+        question_id: str | None = None,
     ) -> str:
         """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
-        return _run(_TaskSession(self._requests, wait_s, on_question).reply(task_id, text))
+        session = _TaskSession(self._requests, wait_s, on_question)
+        return _run(session.reply(task_id, text, question_id))
 
     def stream(
         self,
@@ -324,9 +327,14 @@ class AsyncClient(AsyncJournalMixin):
         *,
         wait_s: float = math.inf,
         on_question: OnQuestion | None = None,
+        question_id: str | None = None,
     ) -> str:
-        """Reply to an agent's question exactly once, then wait for the result as `ask` does."""
-        return await _TaskSession(self._requests, wait_s, on_question).reply(task_id, text)
+        """Reply to an agent's question exactly once, then wait for the result as `ask` does.
+
+        With `question_id`, from `InputRequired`, the reply is refused unless that question is open.
+        """
+        session = _TaskSession(self._requests, wait_s, on_question)
+        return await session.reply(task_id, text, question_id)
 
     def stream(
         self,
@@ -661,8 +669,8 @@ class _TaskSession:
     async def ask(self, agent: str, text: str, about: Mapping[str, Any]) -> str:
         return await self._answer(await self._send(agent, text, about, self._left_s(BRIEF_WAIT_S)))
 
-    async def reply(self, task_id: str, text: str) -> str:
-        return await self._answer(await self._reply(task_id, text, None))
+    async def reply(self, task_id: str, text: str, question_id: str | None) -> str:
+        return await self._answer(await self._reply(task_id, text, question_id))
 
     async def stream(self, agent: str, text: str, about: Mapping[str, Any]) -> AsyncIterator[str]:
         task = await self._send(agent, text, about, 0.0)

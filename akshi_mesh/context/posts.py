@@ -58,6 +58,9 @@ class Posts(Protocol):
     def add(self, post: NewPost) -> bytes:
         """Add a post to its conversation, on all of the owner's devices, and return its ID."""
 
+    def id_of(self, key: bytes) -> bytes:
+        """Return the ID that `add` gives to a post with this key."""
+
     def get(self, post_id: bytes) -> StoredPost | None:
         """Return a post, or None if it is no longer part of its conversation."""
 

@@ -205,7 +205,8 @@ class McpServer:
     async def _reply_to_agent(self, caller: Caller, given: Json) -> object:
         call = self.api.call
         before = await call(caller, task_operations.wait, given["task"], wait_s=0, shown=0)
-        task = await call(caller, task_operations.reply, given["task"], given["text"])
+        reply = {"text": given["text"], "question_id": given.get("question_id") or None}
+        task = await call(caller, task_operations.reply, given["task"], **reply)
         return await self._follow(caller, task["id"], given, shown=len(before["piece"]))
 
     async def _get_task(self, caller: Caller, given: Json) -> object:
@@ -232,7 +233,11 @@ class McpServer:
             return _WholeResult(tool_result(encode(summary), is_error=True))
         if (question := task["question"]) is None:
             return {**summary, "next": "call get_task with this task"}
-        asked = {"question": question["text"], "next": "call reply_to_agent with this task"}
+        asked = {
+            "question": question["text"],
+            "question_id": question["id"],
+            "next": "call reply_to_agent with this task and question_id",
+        }
         others = [part for part in question["message"]["parts"] if "text" not in part]
         result = result_of_parts(await self._with_images(caller, task["id"], others))
         result["content"].insert(0, content_of({"text": encode(summary | asked)}))
@@ -401,6 +406,7 @@ TOOLS: Final = {
         " Ask the person if you do not know.",
         {
             "task": _text("The id that came with the question."),
+            "question_id": _text("Always pass this, so that no other question gets the reply."),
             "text": _text("The reply."),
             "seconds": _SECONDS,
         },

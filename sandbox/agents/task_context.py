@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 MS_PER_MIB = 5.0
 LOG_LINE_CHARS = 200  # length of a log line without the agent's text
 AnswerT = TypeVar("AnswerT")
+QUESTION_CHARS_MAX = 1_000  # leaves room for the answer in an approval request on a phone
 SUMMARY_CHARS_MAX: Final = 200
 _NOTHING_SPENT: Final = Account()
 EXPIRY_GRACE_S: Final = 5.0  # lets a wait report the task's expiry before the guest is killed
@@ -230,6 +231,7 @@ class TaskContext:
         if objection and tracker is not None:
             tracker.note_question(request.call, state.exit)
             objection = replace(objection, stores=tracker.lasting_stores)
+        is_private = tracker.label.private if tracker else self.agent.reaches_private_data
         return Question(
             subject=self.subject(request, state, verdict.target, shown),
             request=shown,
@@ -241,7 +243,7 @@ class TaskContext:
             task_id=self.task.id,
             number=request.number,
             objection=objection,
-            is_public=not (tracker.label.private if tracker else self.agent.reaches_private_data),
+            is_public=not (is_private or request.call.shown_question),
         )
 
     def subject(
@@ -494,7 +496,10 @@ def canonical(request: Request, target: str) -> bytes:
         guest_json.write(json_cbor.loads(argument)) if isinstance(argument, bytes) else argument
         for argument in request.arguments
     ]
-    return guest_json.write([request.function.name, *arguments, {"at": target}]).encode()
+    resolved = {"at": target}
+    if question := request.call.shown_question:
+        resolved["question"] = truncate(question, QUESTION_CHARS_MAX)
+    return guest_json.write([request.function.name, *arguments, resolved]).encode()
 
 
 def summary(request: Request) -> str:

@@ -12,9 +12,9 @@ chain, which would deadlock until the task expires.
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Final, Protocol, Self, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self, cast
 
 from identity.blobs import SCHEME, blobs_in
 from identity.errors import IdentityError
@@ -39,7 +39,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.conversation import conversations_of
 from sandbox.capabilities.labels import labels_of
-from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight
+from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight, PortRefused
 from sandbox.formats import guest_json
 from sandbox.formats.a2a import protocol
 from sandbox.rules import own_documents
@@ -48,7 +48,7 @@ from sandbox.rules.names import CLIENT, NAME_PATTERN
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
-    from sandbox.ports import EndedTask, TaskRun
+    from sandbox.ports import EndedTask, Ports, TaskRun
 
 
 SELF = "self"
@@ -219,6 +219,14 @@ class TaskPort(Protocol):
         """Report progress to the sender of `task_id`, in the open transaction."""
 
 
+class PostedQuestion(NamedTuple):
+    """A subtask's question, and the text of the post that showed it to the owner."""
+
+    subtask: str
+    id: str
+    text: str
+
+
 class DelegationPort(Protocol):
     """Tracks subtasks sent with `continue`. `number` is the index of a host call within its task.
 
@@ -233,12 +241,21 @@ class DelegationPort(Protocol):
         target: str,
         parts_json: str,
         start: Callable[[str | None], str],
+        question: PostedQuestion | None,
     ) -> str:
         """Send a message in the task's conversation with `target`, and return the subtask's ID.
 
-        If a subtask of an earlier turn waits for a reply, the message is that reply. Otherwise,
-        `start` is called with the context ID to create a subtask. This writes in the open
-        transaction.
+        The message is the reply to `question`, if given. Otherwise, `start` is called with the
+        context ID to create a subtask. This writes in the open transaction.
+        """
+
+    def late_questions(self, task: "TaskRun", target: str | None = None) -> dict[bytes, str]:
+        """Return the IDs of the open questions of earlier turns' subtasks, by subtask."""
+
+    def question_for(self, task: "TaskRun", target: str) -> PostedQuestion | None:
+        """Return the late question of `target` that the task's message quotes or follows.
+
+        Raises PortRefused if only other questions are open.
         """
 
     def conversation_of(self, subtask: str) -> Mapping[str, str] | None:
@@ -278,6 +295,9 @@ class SendTask(HostCall):
     to: AgentAddress
     parts_json: str
     continues: bool = False  # the subtask continues this conversation's earlier ones with `to`
+    is_new_job: bool = False  # it is not the reply to a question of those subtasks
+    question: PostedQuestion | None = None
+    refusal: Fault | None = None
 
     @classmethod
     def read(cls, to: str, parts: object) -> Self:
@@ -285,7 +305,25 @@ class SendTask(HostCall):
             return cast(Self, ReplyToTask(to, guest_json.check_parts(parts)))
         if isinstance(parts, dict) and parts.keys() == {"continue"}:
             return cls(address_of(to), guest_json.check_parts(parts["continue"]), continues=True)
+        if isinstance(parts, dict) and parts.keys() == {"new_job"}:
+            return replace(cls.read(to, {"continue": parts["new_job"]}), is_new_job=True)
         return cls(address_of(to), guest_json.check_parts(parts))
+
+    def completed(self, context: CallContext) -> Self:
+        if not self.continues or self.is_new_job or (port := context.ports.delegations) is None:
+            return self
+        target = f"{self.to.did(me=context.me, resolve=context.resolve)}/{self.to.agent}"
+        try:
+            return replace(self, question=port.question_for(context.task, target))
+        except PortRefused as refusal:
+            return replace(self, refusal=refusal.fault)
+
+    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+        return self.refusal
+
+    @property
+    def shown_question(self) -> str:
+        return self.question.text if self.question else ""
 
     @property
     def target(self) -> str:
@@ -373,6 +411,7 @@ class SendTask(HostCall):
                 target=target,
                 parts_json=self.parts_json,
                 start=lambda context_id: send(context_id=context_id),
+                question=self.question,
             )
         else:
             subtask_id = send()

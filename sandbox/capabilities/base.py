@@ -518,6 +518,11 @@ class HostCall:
         return None
 
     @property
+    def shown_question(self) -> str:
+        """The question that the call answers, if an approval request must show one."""
+        return ""
+
+    @property
     def decoded_texts(self) -> tuple[str, ...]:
         """The texts that the arguments hold in an encoded form, to be checked if `is_kept`."""
         return ()

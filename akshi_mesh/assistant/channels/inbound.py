@@ -7,7 +7,12 @@ import trio
 
 from akshi_mesh.assistant.channels.approvals import ChatApprovals
 from akshi_mesh.assistant.channels.chat_commands import ChatCommands
-from akshi_mesh.assistant.channels.keys import MessageKind, question_key
+from akshi_mesh.assistant.channels.keys import (
+    MessageKey,
+    MessageKind,
+    question_key,
+    route_to_question,
+)
 from akshi_mesh.assistant.channels.message_queue import (
     ALBUM_MAX,
     ALBUM_S,
@@ -80,8 +85,14 @@ class InboxHandler:
         return reply or await self.approvals.answer(event, route)
 
     async def _choose_route(self, event: ChatEvent) -> ChatRoute:
+        if route := route_to_question(self.store, event.reply_to):
+            return route
         row = self.store.row
         quoted = self.store.by_message_id(event.reply_to)
+        if quoted and (key := MessageKey.parse(quoted.key)).kind == MessageKind.POST:
+            post = self.node.posts.get(bytes.fromhex(key.subject))
+            if post and post.reason == "result":  # it may be a delegated agent's question
+                return ChatRoute(quoted.context_id)
         quoted_context = quoted.context_id if quoted else ""
         context_id = quoted_context or row.context_id
         for task in self.store.tasks():

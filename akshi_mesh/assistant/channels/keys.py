@@ -8,6 +8,8 @@ appends a number to the later keys.
 from enum import StrEnum
 from typing import Final, NamedTuple, Self
 
+from akshi_mesh.assistant.channels.store import ChannelStore, ChatRoute
+
 _UNDOABLE: Final = "undoable"
 _DETACHED: Final = "detached"
 
@@ -44,6 +46,15 @@ class MessageKey(NamedTuple):
 
 def question_key(task_id: str, question_id: str) -> str:
     return f"{MessageKind.QUESTION} {task_id} {question_id}"
+
+
+def route_to_question(store: ChannelStore, message_id: int | None) -> ChatRoute | None:
+    """Return the route of a reply to a message, if that message shows a task's question."""
+    if known := store.by_message_id(message_id):
+        match known.key.split(" "):
+            case [MessageKind.QUESTION, task_id, question_id, *_]:
+                return ChatRoute(known.context_id, task_id, question_id)
+    return None
 
 
 def changes_key(task_id: str, last_number: int, *, is_undoable: bool) -> str:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from akshi_mesh.assistant.channels.approvals import ChatApprovals
+from akshi_mesh.assistant.channels.keys import route_to_question
 from akshi_mesh.assistant.channels.messenger import (
     ChatEvent,
     ContentRejected,
@@ -158,10 +159,12 @@ class MessageQueue:
             # Each conversation waits only for its own tasks.
             for context_id in dict.fromkeys(queued.route.context_id for queued in queue):
                 batch = _first_batch(queue, context_id)
+                if any(route_to_question(self.store, queued.event.reply_to) for queued in batch):
+                    return batch  # the task refuses it if the question has been closed
                 if await self._open_tasks.is_asking(batch[0].route):
                     return batch
                 if not await self._open_tasks.is_busy(context_id):
-                    # Even a reply starts a new task now, because its question has been closed.
+                    # Any question that these messages followed has been closed.
                     as_task = ChatRoute(context_id, is_waiting=True)
                     return [queued._replace(route=as_task) for queued in batch]
             with trio.move_on_after(RECHECK_S if queue else math.inf):
@@ -259,6 +262,7 @@ def _first_batch(queue: Sequence[_Queued], context_id: str) -> list[_Queued]:
         file_count = sum(len(queued.event.files) for queued in (*batch, later))
         if (
             later.route.is_switch
+            or later.route.task_id != earlier.route.task_id
             or later.route.question_id != earlier.route.question_id
             or later.event.at_ms - earlier.event.at_ms > PAUSE_MS
             or file_count > ALBUM_MAX

@@ -9,7 +9,7 @@ private or untrusted. Spec: docs/spec/channels.md.
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from akshi_mesh.assistant.channels.keys import MessageKey, MessageKind
+from akshi_mesh.assistant.channels.keys import MessageKey, MessageKind, route_to_question
 from akshi_mesh.assistant.channels.messenger import (
     ChatEvent,
     ChatReference,
@@ -62,7 +62,9 @@ class ReferenceFinder:
             self._album_start = event if event.album else None
         if not self.store.row.is_conversational:
             return replace(event, author="", quoted=None, location="")
-        if event.quoted is None:
+        if route_to_question(self.store, event.reply_to):  # the agent expects only the answer
+            references: list[ChatReference] = []
+        elif event.quoted is None:
             references = self._recent_posts(event, seen_context_id)
         elif is_same_album:  # every message of an album quotes the same message
             references = []
@@ -136,7 +138,7 @@ def _attribute(text: str, key: MessageKey, *, is_location: bool) -> _Quote:
             return _Quote("this transcript of their voice note", transcript, VOICE)
         case MessageKind.CHANGES if is_from_node:
             return _Quote(notice, _without_private_lines(unmarked), key.subject)
-        case MessageKind.ANSWER | MessageKind.QUESTION | MessageKind.POST:
+        case MessageKind.ANSWER | MessageKind.POST:
             description = notice if is_from_node else "this message from you"
             return _Quote(description, unmarked, key.subject)
     return _Quote(notice, unmarked)

@@ -36,6 +36,7 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
 from akshi_mesh.presentation.diff import is_patch, read_diff
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
+from akshi_mesh.presentation.questions import reply_command
 from identity.blobs import kind_of
 
 if TYPE_CHECKING:
@@ -126,7 +127,8 @@ class TerminalChat:
             raise
         if self._turn is not None:
             task_id = self._turn.task["id"]
-            hint = f"akshi-node task reply {task_id[:8]} TEXT"
+            question = self._turn.task["question"]
+            hint = reply_command(task_id, question["id"]) if question else ""
             raise Unreachable(f"task {task_id} is waiting for your reply", hint=hint)
 
     def _handling_errors(self, act: Callable[[], None]) -> None:

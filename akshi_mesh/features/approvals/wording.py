@@ -109,6 +109,8 @@ def describe_request(info: ApprovalInfo) -> Wording:
         return _wording(info, phrase._replace(parts=(("", exact(info["request"], lines=True)),)))
     if kind.target and target and target not in _texts(value for _, value in found):
         found.append((kind.target, target))
+    if "question" in checked:
+        found.append(("in reply to", checked["question"]))
     parts = tuple(
         (exact(name), exact(text, lines=True))
         for argument, value in found

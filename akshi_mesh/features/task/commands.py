@@ -25,6 +25,8 @@ from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
+from akshi_mesh.presentation.exact import exact
+from akshi_mesh.presentation.questions import reply_command, short_question_id
 from identity.blobs import fits_inline
 from sandbox.formats.plain_text import truncate
 from sync.tasks.states import TaskState
@@ -194,6 +196,9 @@ def reply(
     task_id: TaskId,
     text: Annotated[str, Argument("TEXT", help="Text of the reply, or - for standard input.")],
     *,
+    question: Annotated[
+        str | None, Option(metavar="ID", help="Refuse the reply unless this question is open.")
+    ] = None,
     wait: Wait = True,
     timeout: Timeout = "30s",
     file: Files = None,
@@ -210,8 +215,15 @@ def reply(
     answers.require_folder(save)
     saving = answers.save_options(save, if_exists)
     parts = [*_message(session, text, file or ()), *map(_data_part, data or ())]
-    earlier = session.call(operations.wait, task_id, wait_s=0.0, shown=0).get("piece", "")
-    task = session.call(operations.reply, task_id, parts=parts)
+    before = session.call(operations.wait, task_id, wait_s=0.0, shown=0)
+    earlier = before.get("piece", "")
+    asked = before.get("question")
+    question_id = question
+    if asked and question in {None, short_question_id(asked["id"])}:
+        question_id = asked["id"]
+    task = session.call(operations.reply, task_id, parts=parts, question_id=question_id)
+    if asked and question is None and not session.as_json:
+        output.note(f"replied to the question: {exact(truncate(asked['text'], 200))}")
     if wait:
         follow(session, task, timeout, saving, stream=stream, skipped=len(earlier), is_reply=True)
     else:
@@ -535,8 +547,8 @@ def watch(session: Session, task_id: TaskId) -> None:
             session.answer(
                 event, text=f"{TaskState(event['state']).word}  {event['text']}".rstrip()
             )
-            if event.get("question"):
-                output.hint(f"akshi-node task reply {event['id'][:8]} TEXT")
+            if question := event.get("question"):
+                output.hint(reply_command(event["id"], question["id"]))
     except Unreachable:
         if not has_events:
             raise

@@ -20,6 +20,7 @@ from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
+from akshi_mesh.presentation.questions import reply_command
 from sync.tasks.states import TaskState
 
 PROGRESS_S = 6.0  # interval between progress notes while an agent compiles
@@ -121,12 +122,11 @@ def _prompt_for_reply(
 ) -> TaskInfo:
     """Print a task's question, and send the user's reply. Raises Unreachable if not interactive."""
     question = task["question"]
-    short = task["id"][:8]
     assert question is not None, "the task asks"
     if not session.as_json:
         answers.print_text_or_data(session, task)
     answers.save_and_report(session, task, save)
-    hint = f"akshi-node task reply {short} TEXT"
+    hint = reply_command(task["id"], question["id"])
     until = f"until {output.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
     waits = Unreachable(f"task {answers.shown_id(task)} waits for your reply {until}", hint=hint)
     if session.as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):

@@ -18,6 +18,7 @@ from akshi_mesh.features.task.operations import (
     Why,
 )
 from akshi_mesh.presentation.escape import TRACEBACK, escape_text
+from akshi_mesh.presentation.questions import reply_command
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
 from identity.envelope import Kind
@@ -330,8 +331,8 @@ class Explainer:
             return "", ""
         if view.is_placing:
             return self.providers.pool.explain(view)
-        if self.mesh.tasks.views.question(view) is not None and not view.is_cancel_asked:
-            reply = f"akshi-node task reply {view.id.hex()[:8]} TEXT"
+        if (question := self.mesh.tasks.views.question(view)) and not view.is_cancel_asked:
+            reply = reply_command(view.id.hex(), question.id)
             may_reply = view.role == "sent" or self.mesh.tasks.views.of_own_device(view.id)
             return "it waits for a reply to its question", reply if may_reply else ""
         waits, remedy = self._waits_for_agent(view)

@@ -62,6 +62,7 @@ class SentMessage:
     waits: bool  # whether the client wants to wait for the task to finish
     push: Json | None  # the unvalidated push notification config
     traceparent: object  # the unvalidated trace context, or None
+    question_id: str | None  # the message ID of the question that this answers
 
 
 def read_sent(params: Json) -> SentMessage:
@@ -80,6 +81,7 @@ def read_sent(params: Json) -> SentMessage:
     context_id = _field(message, "contextId", str, "") or None
     metadata = _field(params, "metadata", dict, {}) | _field(message, "metadata", dict, {})
     traceparent = metadata.pop("traceparent", None)
+    question_id = _field(metadata, "akshi.questionId", str, None)
     if metadata and not fits_inline([parts, metadata]):
         metadata = {}  # drop the metadata rather than overflow the envelope
     references = _field(message, "referenceTaskIds", list, [])
@@ -97,6 +99,7 @@ def read_sent(params: Json) -> SentMessage:
         not _field(config, "returnImmediately", bool, default=False),
         _field(config, "taskPushNotificationConfig", dict, {}) or None,
         traceparent,
+        question_id,
     )
 
 

@@ -238,6 +238,7 @@ class A2AServer:
                 task["id"],
                 parts=sent.parts,
                 message_id=sent.message_id,
+                question_id=sent.question_id,
                 metadata=sent.metadata,
                 wait_s=wait_s,
             )

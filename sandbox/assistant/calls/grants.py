@@ -56,6 +56,8 @@ class ReadGrants(AssistantCall):
             "has_documents_rules": documents.have_rules(context, own_documents),
             "may_get_documents": documents.may_get_files(context),
         }
+        if agents and (port := context.ports.delegations) and port.late_questions(context.task):
+            grants["has_late_question"] = True
         return json_response(grants)
 
 

@@ -710,17 +710,21 @@ class a2a:
     """Delegate tasks to agents on this node or others. This needs the `a2a` capability."""
 
     @staticmethod
-    def send(target: str, message: str | Parts, *, continues: bool = False) -> str:
+    def send(
+        target: str, message: str | Parts, *, continues: bool = False, is_new_job: bool = False
+    ) -> str:
         """Send a task to another agent, and return the task's ID without waiting for it.
 
         `target` is `self/agent`, `petname/agent`, `did:key:…/agent`, or `@tag/agent` for a pool.
 
         With `continues`, all such tasks from this conversation to `target` form one conversation,
         and the task's sender sees their progress. If the other node is offline, `wait` soon returns
-        None, and the node posts the result into the owner's conversation when it arrives.
+        None, and the node posts the result into the owner's conversation when it arrives. If it
+        posts a question instead, the next such message is the reply, unless `is_new_job` is set.
         """
         parts = _written(_parts(message))
-        return _call(_a2a.send, target, f'{{"continue":{parts}}}' if continues else parts)
+        key = "new_job" if is_new_job else "continue"
+        return _call(_a2a.send, target, f'{{"{key}":{parts}}}' if continues else parts)
 
     @staticmethod
     def is_at_work(task_id: str) -> bool:

@@ -297,7 +297,7 @@ ELSEWHERE = {  # other tests run these as printed
     "peers ping NAME": "tests/promises/test_peer_states.py",
     "peers ping X": "tests/promises/test_peer_states.py",
     "--peer X@HOST:PORT": "tests/promises/test_wait_reasons.py",
-    "task reply X TEXT": "tests/promises/test_conversations.py",
+    "task reply X TEXT --question X": "tests/akshi_mesh/gateways/test_dialogues.py",
     "task checkout X --conversation X": "tests/stories/test_coding_agent.py",
     "task push X --conversation X": "tests/stories/test_coding_agent.py",
     "fsck --compact": "tests/akshi_mesh/features/node/test_compact.py",

@@ -16,10 +16,13 @@ import pytest
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.tasks import TaskUpdater
 from a2a.types import a2a_pb2 as a2a
+from a2a.utils.errors import A2AError
 from google.protobuf.json_format import MessageToDict
 from mcp import Client
 from mcp.client.streamable_http import streamable_http_client
 
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.client import InputRequired
 from akshi_mesh.features.task import operations
 from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.a2a.external_server import python_server, server_agent
@@ -41,6 +44,8 @@ def answer(task):
         city = task.ask("Which city?").text
         task.write("Sunny in ")
         return f"One moment. Sunny in {city}"
+    if task.text == "tidy":
+        return task.ask("Archive?").text + " " + task.ask("Delete?").text
     if task.text == "wait":
         akshi.task.progress("Thinking")
         task.write("Hm")
@@ -295,6 +300,60 @@ def test_mcp_client_replies_to_question_and_gets_text_as_progress(mesh, mode):
 
     asyncio.run(use())
     assert "".join(step for step in steps if step not in {"submitted", "working"}) == ANSWER[:-5]
+
+
+# --- replies that name their question -------------------------------------------------------------
+
+
+def test_mcp_reply_to_an_earlier_question_is_refused(mesh):
+    async def use():
+        async with assistant(mesh, "legacy") as mcp:
+
+            async def reply(asked, text):
+                shown = json.loads(asked.content[0].text)
+                ids = {key: shown[key] for key in shown.keys() & {"task", "question_id"}}
+                return await mcp.call_tool("reply_to_agent", ids | {"text": text})
+
+            first = await mcp.call_tool("ask_agent", {"agent": "ada/python", "text": "tidy"})
+            second = await reply(first, "yes")
+            assert "another question" in (await reply(first, "yes")).content[0].text
+            assert (await reply(second, "no")).content[0].text == "yes no"
+
+    asyncio.run(use())
+
+
+def test_a2a_reply_to_an_earlier_question_is_refused(mesh):
+    def reply(task, text):
+        metadata = {"akshi.questionId": task.status.message.message_id}
+        return send(mesh, "python", text, task_id=task.id, metadata=metadata)[-1].task
+
+    first = send(mesh, "python", "tidy")[-1].task
+    second = reply(first, "yes")
+    with pytest.raises(A2AError, match="another question"):
+        reply(first, "sure")
+    assert reply(second, "no").artifacts[0].parts[0].text == "yes no"
+
+
+def test_printed_command_answers_only_its_question(mesh):
+    asked = mesh.bob.type("task", "send", "ada/python", "tidy", "--timeout", "5m")
+    command = asked.err.split("akshi-node ")[-1].replace("TEXT", "yes").split()
+    assert mesh.bob.type(*command, "--timeout", "5m").out == "Delete?\n"
+    late = mesh.bob.type(*command)
+    assert (late.out, late.code, "another question" in late.err) == ("", 3, True)
+    plain = mesh.bob.must(*command[:3], "no", "--timeout", "5m")
+    assert (plain.out, "Delete?" in plain.err) == ("yes no\n", True)
+
+
+def test_python_reply_to_an_earlier_question_is_refused(mesh):
+    node = mesh.bob.process.client
+    with pytest.raises(InputRequired) as first:
+        node.ask("ada/python", "tidy")
+    task_id = first.value.task["id"]
+    with pytest.raises(InputRequired) as second:
+        node.reply(task_id, "yes")
+    with pytest.raises(ControlError, match="another question"):
+        node.reply(task_id, "yes", question_id=first.value.question_id)
+    assert node.reply(task_id, "no", question_id=second.value.question_id) == "yes no"
 
 
 # --- chat programs --------------------------------------------------------------------------------

@@ -12,11 +12,14 @@ from typing import Any, Final, NamedTuple
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.task.forgetting import ForgetService
 from akshi_mesh.storage.audit_log import refuse_without_storage
+from sandbox.capabilities.a2a import PostedQuestion
 from sandbox.capabilities.conversation import ConversationPort
+from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
+from sandbox.rules.origins import origin_of
 from sync.support import Feature
-from sync.tasks.conversations import sent_conversation
+from sync.tasks.conversations import POST, sent_conversation
 from sync.tasks.delegated import delegated_name, is_delegated_name
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.dialogue import compact
@@ -24,6 +27,7 @@ from sync.tasks.pools import key_of, node_of
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.sender import Origin
 
+LATE_POST: Final = b"late "  # a post's key is this, the subtask's ID and any question's ID
 SCHEMA: Final = (
     """
     CREATE TABLE IF NOT EXISTS delegations (
@@ -83,22 +87,22 @@ class Delegations:
         target: str,
         parts_json: str,
         start: Callable[[str | None], str],
+        question: PostedQuestion | None,
     ) -> str:
         parent = self._tasks.received.get(task.id)
         assert parent is not None, "only a task that runs here sends"
-        permissions = self._node.ports.permissions
-        is_owner = permissions is not None and permissions.is_owner(task)
+        is_owner = self._is_owner(task)
         context = str(parent.context) if is_owner else ""
         if not is_owner:
             subtask = start(_private_name(parent))
+        elif question is None:
+            subtask = start(self._name_for(parent, number, target))
         else:
-            name = self._name_for(parent, number, target)
-            if (asking := self._asking_in(name)) is None:
-                subtask = start(name)
-            else:
-                subtask = asking.hex()
-                self._talk.reply(task.id, number, to=subtask, parts_json=parts_json)
-                self._tasks.sent.set_origin(asking, task.id, number)
+            subtask = question.subtask
+            self._talk.reply(
+                task.id, number, to=subtask, parts_json=parts_json, question_id=question.id
+            )
+            self._tasks.sent.set_origin(bytes.fromhex(subtask), task.id, number)
         subtask_id = bytes.fromhex(subtask)
         steps = self._tasks.steps.count(subtask_id)
         self.update(Delegation(subtask_id, task.id, task.agent, context, relayed_step=steps))
@@ -119,18 +123,45 @@ class Delegations:
         self._db.execute("REPLACE INTO delegated_conversations VALUES (?, ?, ?)", row)
         return name
 
-    def _asking_in(self, name: str) -> bytes | None:
-        """Return the conversation's subtask that has outlasted its turn and waits for a reply."""
+    def _is_owner(self, task: TaskRun) -> bool:
+        permissions = self._node.ports.permissions
+        return permissions is not None and permissions.is_owner(task)
+
+    @refuse_without_storage()
+    def late_questions(self, task: TaskRun, target: str | None = None) -> dict[bytes, str]:
+        parent = self._tasks.received.get(task.id)
+        if parent is None or not self._is_owner(task):
+            return {}
         rows = self._db.rows(
             "SELECT subtask, parent FROM delegations JOIN tasks_sent ON id = subtask"
-            " WHERE context_id = ? AND ended_ms IS NULL ORDER BY number",
-            (name,),
+            " WHERE ended_ms IS NULL AND context_id IN ("
+            "  SELECT context_id FROM delegated_conversations JOIN conversations USING (key)"
+            "  WHERE parent = ? AND target = coalesce(?, target)) ORDER BY number",
+            (parent.conversation_key, target),
         )
-        for subtask, parent in rows:
-            is_orphan = self._tasks.received.sender_of_unfinished(parent) is None
-            if is_orphan and self._tasks.questions.open(subtask) is not None:
-                return bytes(subtask)
-        return None
+        return {
+            subtask: question.id
+            for subtask, turn in rows
+            if self._tasks.received.sender_of_unfinished(turn) is None
+            and (question := self._tasks.questions.open(subtask))
+        }
+
+    @refuse_without_storage()
+    def question_for(self, task: TaskRun, target: str) -> PostedQuestion | None:
+        questions = self.late_questions(task, target)
+        if not questions or (parent := self._tasks.received.get(task.id)) is None:
+            return None
+        origins = set(map(origin_of, json.loads(parent.message)["parts"]))
+        sql = "SELECT task_id FROM conversation_messages WHERE key = ? AND kind = ?"
+        post_ids = self._db.rows(sql, (parent.conversation_key, POST))
+        quoted = {post_id for (post_id,) in post_ids if post_id.hex() in origins}
+        posts = self._node.posts
+        for subtask, question_id in questions.items():
+            post = posts.get(posts.id_of(LATE_POST + subtask + question_id.encode()))
+            if post and (post.id in quoted if quoted else post.at_ms <= parent.created_ms):
+                return PostedQuestion(subtask.hex(), question_id, post.text)
+        why = "nothing was sent: the agent is now asking another question; ask the user about it"
+        raise PortRefused(FaultCode.INVALID, why)
 
     @refuse_without_storage()
     def conversation_of(self, subtask: str) -> Mapping[str, str] | None:

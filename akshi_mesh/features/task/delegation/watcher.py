@@ -16,7 +16,7 @@ import trio
 
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.posts import NewPost, Reason
-from akshi_mesh.features.task.delegation.subtasks import Delegation, Delegations
+from akshi_mesh.features.task.delegation.subtasks import LATE_POST, Delegation, Delegations
 from akshi_mesh.presentation.delegated import checkout_commands
 from akshi_mesh.presentation.diff import is_patch
 from akshi_mesh.process.containment import contained
@@ -218,7 +218,7 @@ class DelegationWatcher:
         if spec.labels and (asked := labels.of_task(delegation.parent)):
             label = asked.label | labels.of_subtask(subtask.report, spec.labels)
         post = NewPost(
-            key=b"late " + subtask.id + key,
+            key=LATE_POST + subtask.id + key,
             agent=delegation.agent,
             context=context,
             text=self._text_of(subtask),

@@ -128,8 +128,11 @@ class PostStore:
     outbox_grown: Signal = field(default_factory=Signal, init=False)
     _grown: Signal = field(default_factory=Signal, init=False)
 
+    def id_of(self, key: bytes) -> bytes:
+        return hashlib.sha256(b"akshi-mesh/post" + self.mesh.me + key).digest()
+
     def add(self, post: NewPost) -> bytes:
-        post_id = hashlib.sha256(b"akshi-mesh/post" + self.mesh.me + post.key).digest()
+        post_id = self.id_of(post.key)
         if self._has(post_id):
             return post_id
         devices = self.mesh.tasks.receiver.devices

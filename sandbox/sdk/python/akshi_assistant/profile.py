@@ -21,6 +21,7 @@ class Profile:
         asks_for_retry: After a call with invalid arguments, the model is told to correct it.
         names_tools: After an empty reply, the model is told the names of its tools.
         orders_parameters: The model sees a tool's parameters in the order of their declaration.
+        marks_new_jobs: While an agent waits for a reply, `ask_agent` has `is_new_job`.
         max_empty_replies: The number of empty replies that ends a run, or None for no limit.
     """
 
@@ -32,6 +33,7 @@ class Profile:
     asks_for_retry: bool = False
     names_tools: bool = False
     orders_parameters: bool = False
+    marks_new_jobs: bool = False
     max_empty_replies: int | None = None
 
 
@@ -45,6 +47,7 @@ _EDITION_0_7 = Profile(
     asks_for_retry=True,
     names_tools=True,
     orders_parameters=True,
+    marks_new_jobs=True,
     max_empty_replies=2,  # a model that ignores one reminder ignores the later ones too
 )
 

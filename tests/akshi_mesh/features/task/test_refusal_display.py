@@ -104,7 +104,7 @@ def mesh_with(views: object) -> SimpleNamespace:
 
 
 def test_task_being_cancelled_gets_no_reply_hint() -> None:
-    views = SimpleNamespace(held_back=lambda _: "", question=lambda _: "which?")
+    views = SimpleNamespace(held_back=lambda _: "", question=lambda _: SimpleNamespace(id="q1"))
     explainer: Any = object.__new__(Explainer)
     explainer.mesh, explainer.did = mesh_with(views), ME
     explainer._hint = explainer._link_problem = lambda _: ""

@@ -19,11 +19,12 @@ if TYPE_CHECKING:
 AGENTS_SHOWN_MAX = 40  # in the prompt
 _FOREVER_MS = 30 * 24 * 3_600_000  # the node ends the wait when the other node is offline
 _DESCRIPTION = "Ask an agent. It sees only your messages to it."
-_SCHEMA = {
+_SCHEMA: Json = {
     "type": "object",
     "required": ["agent", "message"],
     "properties": {"agent": {"type": "string"}, "message": {"type": "string"}},
 }
+_NEW_JOB = {"type": "boolean", "description": "True unless this answers the agent's question."}
 _OFFLINE = "{agent} is offline."
 _LATER = "The job is queued, and its result will arrive in this conversation."
 
@@ -38,12 +39,15 @@ def tools(grants: "Grants") -> list[Tool]:
     ]
     if len(lines) > AGENTS_SHOWN_MAX:
         lines[AGENTS_SHOWN_MAX:] = [f"and {len(lines) - AGENTS_SHOWN_MAX} more, by their address"]
+    schema = _SCHEMA
+    if grants.has_late_question and grants.profile.marks_new_jobs:
+        schema = _SCHEMA | {"properties": _SCHEMA["properties"] | {"is_new_job": _NEW_JOB}}
     return [
         Tool(
             "ask_agent",
             _DESCRIPTION,
-            _SCHEMA,
-            partial(_ask_agent, grants),
+            schema,
+            partial(_ask_agent, grants, schema),
             title=lambda arguments: f"asked {_address(grants, arguments['agent'])}",
             instructions="\n".join(["Agents:", *lines]),
         )
@@ -57,13 +61,14 @@ def _address(grants: "Grants", typed: str) -> str:
     return matches[0] if len(matches) == 1 else typed
 
 
-def _ask_agent(grants: "Grants", arguments: Json) -> Result:
-    if problem := problem_in(arguments, _SCHEMA, "ask_agent"):
+def _ask_agent(grants: "Grants", schema: Json, arguments: Json) -> Result:
+    if problem := problem_in(arguments, schema, "ask_agent"):
         raise NotCalled(problem)
     address = _address(grants, arguments["agent"])
     if "/" not in address:
         raise NotCalled(f"agent must be one of {', '.join(grants.agents)}")
-    task_id = akshi.a2a.send(address, arguments["message"], continues=True)
+    is_new_job = bool(arguments.get("is_new_job"))
+    task_id = akshi.a2a.send(address, arguments["message"], continues=True, is_new_job=is_new_job)
     return partial(_result, grants, address, task_id)
 
 

@@ -41,6 +41,7 @@ class Grants:
         documents: The addresses of the owner's documents agents among `agents`.
         has_documents_rules: Whether each of those may be asked without approval after private data.
         has_offers: Whether the node may offer a call that needs no approval; see `offers.py`.
+        has_late_question: Whether an agent that an earlier turn asked is waiting for a reply.
         edition: The release whose tools the agent has asked for, or None for release 0.6.
     """
 
@@ -60,6 +61,7 @@ class Grants:
     has_memory: bool = False
     has_documents_rules: bool = False
     has_offers: bool = False
+    has_late_question: bool = False
 
     @classmethod
     def of_task(cls, edition: str | None = None) -> "Grants":
