@@ -187,6 +187,7 @@ class NodeServices(NodeContext):
         self._policy = PeerPolicy(
             self.agents, journals=self.config.journals, me=self.me, trust=self.trust
         )
+        self._policy.is_barred_device = lambda key: self.devices.is_barred(key)
         self._keepers = KeeperPolicy(self.trust, network=self.network)
         self.mesh = self._engine(receipts)
         self.links = Links(

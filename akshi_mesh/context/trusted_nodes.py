@@ -79,8 +79,6 @@ class TrustedNodes(Protocol):
 
     # The names of the full devices in the owner's group that are no longer trusted, by key.
     former_devices: Hook[[], Mapping[bytes, str]]
-    # Whether a device of that group is blocked here, or was removed as lost.
-    is_barred_device: Hook[[bytes], bool]
     # The restricted devices whose budgets and quotas a device shares, nearest sponsor first.
     limiting_devices: Hook[[bytes], Sequence[bytes]]
 

@@ -63,6 +63,9 @@ class DevicesProvider(Protocol):
     def is_unrestricted(self, key: bytes) -> bool:
         """Return whether a peer is a full device, and has all the rights of that role here."""
 
+    def is_barred(self, key: bytes) -> bool:
+        """Return whether a device is blocked here, or was removed as lost."""
+
     def is_retired(self, key: bytes) -> bool:
         """Return whether the owner removed a device, and said that it was not lost."""
 

@@ -115,6 +115,9 @@ class DevicesService:
         is_full = self.role_of(key) == "full" and self._node.trust.is_own_device(key)
         return is_full and not self.entries.limits.applies_to(key)
 
+    def is_barred(self, key: bytes) -> bool:
+        return self.entries.is_barred(key)
+
     def is_retired(self, key: bytes) -> bool:
         return self._state.group is not None and self._state.group.is_retired(key)
 
@@ -405,7 +408,6 @@ def build(node: NodeContext) -> DevicesService:
     node.trust.add_check(service.entries.refuse_removed)
     node.trust.listen(service.trust_changed)
     node.trust.former_devices.fill(service.entries.former_devices)
-    node.trust.is_barred_device.fill(service.entries.is_barred)
     node.trust.limiting_devices.fill(service.entries.limits.chain)
     node.links.authenticator.is_owed_farewell.fill(service.dropped.is_owed)
     node.links.authenticator.farewell.fill(service.dropped.messages_for)

@@ -110,8 +110,6 @@ class TrustManager(TrustFile):
         self.grants = grants
         # Returns the key and name of each device that was removed from the owner's group.
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
-        # Returns whether a device of that group is blocked here, or was removed as lost.
-        self.is_barred_device: Hook[[bytes], bool] = Hook(lambda _key: False)
         # Returns the restricted devices through which a device joined the owner's group.
         self.limiting_devices: Hook[[bytes], Sequence[bytes]] = Hook(lambda _key: ())
 

@@ -37,6 +37,7 @@ class PeerPolicy:
         self._agents = agents
         # Returns how many tasks an agent can run at once. The node sets it to ask its supervisor.
         self.task_slots: Callable[[str], int] = lambda _agent: 0
+        self.is_barred_device: Callable[[bytes], bool] = lambda _key: False  # see `DevicesProvider`
         self.share(journals)
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
@@ -100,7 +101,7 @@ class PeerPolicy:
         return (
             trust.store.is_revoked(node)
             or (bool(trust.store.fleets) and trust.members.is_revoked(node))
-            or trust.is_barred_device(node)
+            or self.is_barred_device(node)
             or (entry is not None and Right("reader", journal) in entry.rights)
             or self._has_permission(node, "reader", journal)
         )

@@ -162,7 +162,7 @@ def test_local_decision_against_a_node_wins_also_for_its_agent(star, reason, is_
     if reason == "revoked":
         star.change(star.station, trust.store.revoke(star.writer.id))
     elif reason == "device":
-        trust.is_barred_device.fill(lambda key: key == star.writer.id)
+        star.station.policy.is_barred_device = lambda key: key == star.writer.id
     else:
         until_ms = None if reason == "reader" else 1
         rights = [Right("reader", "notes")]
