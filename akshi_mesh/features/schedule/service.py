@@ -478,6 +478,12 @@ def build(node: NodeContext) -> ScheduleService:
         fetch=lambda journal: node.journal.fetch_from_keepers(journal),
         code_of=partial(_code_of, node),
     )
+    _register(node, service)
+    return service
+
+
+def _register(node: NodeContext, service: ScheduleService) -> None:
+    stored = service.stored
     node.hooks.on_device_removed.append(stored.device_removed)
     node.hooks.device_changes.append(stored.changes_by)
     node.trust.listen(lambda _before, _after: stored.resume_paused())
@@ -489,7 +495,6 @@ def build(node: NodeContext) -> ScheduleService:
     node.trust.listen(lambda _before, _after: service.consumers.wake())
     node.runs += service.run, service.consumers.run
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
-    return service
 
 
 def build_offline(node: "StoppedNode") -> StoppedSchedules:
