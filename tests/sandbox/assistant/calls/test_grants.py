@@ -187,3 +187,10 @@ def test_strangers_task_is_told_of_no_documents_agent():
 def test_every_documents_agent_must_have_an_allow_rule(labels, expected):
     context = context_of(replace(ASSISTANT, memory=False, labels=labels))
     assert documents.have_rules(context, ["self/a", "self/b"]) is expected
+
+
+@pytest.mark.parametrize("questions", [{}, {b"subtask": "question"}])
+async def test_late_question_is_reported_only_while_one_is_open(questions):
+    ports = {"delegations": Mock(late_questions=lambda _task: questions)}
+    told = await grants(peers_allowed=("self/clerk",), ports=ports)
+    assert told.get("has_late_question", False) is bool(questions)
