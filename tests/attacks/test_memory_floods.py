@@ -38,7 +38,7 @@ def allocated() -> Iterator[None]:
 class Endless(FakeNode):
     """A journal whose reads always return a megabyte."""
 
-    async def read(self, *, agent: str, task_id: bytes, after: str, limit: int) -> str:
+    async def read(self, *, journal: str, task_id: bytes, after: str, limit: int) -> str:
         return f"{after:>{TEXT_BYTES_MAX - 100}}"
 
 

@@ -228,6 +228,7 @@ def test_store_from_before_retention_is_migrated() -> None:
     write(mesh, ann, "old", 3)
     new = write(mesh, ann, "new", 3)
     with ann.database.transaction():
+        ann.database.execute("DROP TRIGGER consumer_log_grew")
         ann.database.execute("DROP TABLE journal_holes")
         for column in ("missing", "whole_from", "removed", "removed_bytes", "filled"):
             ann.database.execute(f"ALTER TABLE journal_logs DROP COLUMN {column}")
