@@ -182,6 +182,7 @@ def test_add_refuses_name_of_journal_with_other_writers() -> None:
     def refuse(*writers: str, allow: Sequence[str] = ("journal",)) -> None:
         found = [{"writer": writer} for writer in writers]
         session: Any = SimpleNamespace(call=lambda _, journal: found if journal == "diary" else [])
+        session.last_config = lambda: SimpleNamespace(agents=())
         refuse_journal_of_others(session, "diary", read_allowed(allow))
 
     for writers in (["self"], ["self/diary", "self/other"], ["ben/diary"]):
