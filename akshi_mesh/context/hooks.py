@@ -38,7 +38,7 @@ class NodeHooks:
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
         # Each returns notes for the owner about a reload, given the old and the new configuration.
         self.reload_notes: list[Callable[[Config, Config], Iterable[str]]] = []
-        # Further destinations for notices; see `NotifyProvider.sinks_changed`.
+        # More destinations for notices; see `NotifyProvider.sinks_changed`.
         self.notice_sinks: list[NoticeSink] = []
         # Called with the ID of an attended task and the number of its new confirmation.
         self.on_confirmation: list[Callable[[bytes, int], None]] = []
