@@ -202,10 +202,10 @@ async def share(
     if read_only and (peer is None or peer.startswith("@")):
         raise BadRequest("--read-only applies to a single node: use it with --with NAME")
     if peer is None:
-        return journals.share_with_devices(journal)
+        return journals.sharing.share_with_devices(journal)
     if peer.startswith("@"):
-        return await journals.share_with_keepers(journal, peer[1:])
-    return journals.share(journal, peer, read_only=read_only)
+        return await journals.sharing.share_with_keepers(journal, peer[1:])
+    return journals.sharing.share(journal, peer, read_only=read_only)
 
 
 def _check_one_target(peer: str | None, *, devices: bool) -> None:
@@ -235,7 +235,7 @@ async def accept(
 
     Example: akshi-node journal accept diary --from bob
     """
-    return await journals.accept(journal, peer, index=index, all_writers=all_writers)
+    return await journals.sharing.accept(journal, peer, index=index, all_writers=all_writers)
 
 
 @operations.changes(urgent=True)
@@ -248,10 +248,10 @@ async def unshare(
     """
     _check_one_target(peer, devices=devices)
     if peer is None:
-        return {"note": journals.unshare_with_devices(journal)}
+        return {"note": journals.sharing.unshare_with_devices(journal)}
     if peer.startswith("@"):
-        return {"note": journals.unshare_with_keepers(journal, peer[1:])}
-    return {"note": journals.unshare(journal, peer)}
+        return {"note": journals.sharing.unshare_with_keepers(journal, peer[1:])}
+    return {"note": journals.sharing.unshare(journal, peer)}
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)

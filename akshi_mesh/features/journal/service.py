@@ -1,23 +1,22 @@
-"""The service for journals: it shares and writes them, and runs readers and searches."""
+"""The service for journals: it lists and writes them, and runs readers and searches."""
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
-from itertools import islice
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.shapes import JournalGap, JournalInfo, JournalShare
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
-from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.index_setting import turn_index_off
+from akshi_mesh.features.journal.limits import old_peer_warnings, quota_warnings
 from akshi_mesh.features.journal.notes import SHOWN_MAX, refusal_notes, shared_notes
 from akshi_mesh.features.journal.operations import (
     DroppedJournal,
@@ -25,22 +24,19 @@ from akshi_mesh.features.journal.operations import (
     EntryPage,
     Note,
     RefetchedJournal,
-    SharedJournal,
 )
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
-from akshi_mesh.features.journal.shares import OWN_DEVICES, shares_by_journal
+from akshi_mesh.features.journal.shares import shares_by_journal
+from akshi_mesh.features.journal.sharing import JournalSharing
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.files import load_trust
 from identity.keys import Did
-from identity.permissions import JOURNAL_ACTS
-from identity.trust import Fleet, Right, TrustStore, check_tags
+from identity.trust import TrustStore
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
-from sync.journal.entry import check_name
-from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import WHOLE, HashingEmbedder, Part, SearchIndex
@@ -59,7 +55,6 @@ if TYPE_CHECKING:
 
 SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
 
-QUOTA_WARNED: Final = 0.8
 _HANDED_OVER: Final = """CREATE TABLE IF NOT EXISTS journal_handed_over (
     journal TEXT PRIMARY KEY,
     entries INTEGER NOT NULL    -- of this node and its agents that a keeper has (`keepers.py`)
@@ -91,9 +86,8 @@ class JournalService:
     trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
     gaps: "JournalGaps | None" = None  # None if the node is stopped
     followers: "JournalFollowers | None" = None  # None if the node is stopped
-    has_agent: Callable[[str], bool] = lambda _journal: False  # whether an agent here may write it
-    turn_index_off: Callable[[str], Awaitable[None]] | None = None  # None if the node is stopped
     encoder: Encoder | None = None
+    sharing: JournalSharing = field(init=False)  # only set on a running node
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -102,8 +96,7 @@ class JournalService:
     def __post_init__(self) -> None:
         self.journal_search.configure(self.journals)
 
-    @property
-    def _scopes(self) -> Mapping[str, Scope | None]:
+    def scopes(self) -> Mapping[str, Scope | None]:
         return {journal.name: journal.scope for journal in self.journals}
 
     def reader(self) -> JournalReader:
@@ -114,7 +107,7 @@ class JournalService:
         return JournalReader(
             database,
             network=self.network,
-            scopes=self._scopes,
+            scopes=self.scopes(),
             now_ms=now_ms,
             name_of=self.name_of,
             fleets=self.trusted().fleets,
@@ -144,7 +137,7 @@ class JournalService:
     def listed(self) -> list[JournalInfo]:
         """Return the journals of this node, and those that connected peers offer."""
         found = {info["name"]: info for info in self.reader().journals()}
-        for name, shares in self._shares().items():
+        for name, shares in self.shares().items():
             found.setdefault(name, self._empty(name))["shares"] = shares
         announced = self.mesh.journals.peers.announced() if self.mesh else {}
         for peer, (mine, theirs) in sorted(announced.items()):
@@ -158,13 +151,13 @@ class JournalService:
 
     def is_shared(self, journal: str) -> bool:
         """Return whether `journal` is meant to reach other nodes, connected or not."""
-        return self._scopes.get(journal) == "mesh" or journal in self._shares()
+        return self.scopes().get(journal) == "mesh" or journal in self.shares()
 
-    def _shares(self) -> dict[str, list[JournalShare]]:
+    def shares(self) -> dict[str, list[JournalShare]]:
         return shares_by_journal(
             self.trusted(),
             self.trust.honoured_grants() if self.trust else (),
-            scopes=self._scopes,
+            scopes=self.scopes(),
             now_ms=self.trust.now_ms() if self.trust else self.clock().wall_ms,
             name_of=self._peer_name,
         )
@@ -172,7 +165,7 @@ class JournalService:
     def _empty(self, name: str) -> JournalInfo:
         return {
             "name": name,
-            "scope": self._scopes.get(name) or "local",
+            "scope": self.scopes().get(name) or "local",
             "shares": [],
             "shared_with": [],
             "offered_by": [],
@@ -190,218 +183,7 @@ class JournalService:
         return self.gaps.with_peer(peer) if self.gaps else []
 
     def may_share(self, journal: str) -> bool:
-        """Return whether an invitation may share `journal` with the other node automatically.
-
-        Users cannot see the journal names inside an invitation, so only a journal that does not
-        exist here yet qualifies. An existing journal needs an explicit `journal share`.
-        """
-        assert self.trust is not None, "the node runs"
-        store = self.trust.store
-        rights = {Right(act, journal) for act in JOURNAL_ACTS}
-        is_shared = journal in store.device_journals or any(
-            rights & entry.rights for entry in store
-        )
-        return not (journal in self._scopes or is_shared or self.why_private(journal))
-
-    def may_join(self, journal: str) -> bool:
-        """Return whether another own device may make this node share `journal` with all of them."""
-        return self.may_share(journal) and journal not in self._shares()
-
-    def share_with_devices(self, journal: str) -> SharedJournal:
-        """Share `journal` with all present and future own devices. Raises like `share`."""
-        trust = self.trust
-        assert trust is not None, "the node runs"
-        self._check_not_local(check_name(journal))
-        trust.replace(trust.store.with_device_journal(journal, is_shared=True))
-        names = sorted(map(trust.name_of, filter(trust.is_own_device, trust.store.own_devices())))
-        entries = JournalView(self.database).counts(journal)["entries"]
-        return SharedJournal(journal, OWN_DEVICES, entries, "offered", devices=tuple(names))
-
-    def unshare_with_devices(self, journal: str) -> str:
-        """Undo `share_with_devices` on this node, and return a message. Raises NotFound."""
-        assert self.trust is not None, "the node runs"
-        if journal not in self.trust.store.shared_with_devices():
-            why = f"the journal {journal[:64]!r} is not shared with all your devices"
-            raise NotFound(why, hint="akshi-node journal list")
-        self.trust.replace(self.trust.store.with_device_journal(journal, is_shared=False))
-        return f"{journal!r} is no longer shared with all your devices; they keep their entries"
-
-    def share(self, journal: str, who: str, *, read_only: bool = False) -> SharedJournal:
-        """Give a trusted node access to `journal`, and offer the journal to it.
-
-        Raises:
-            JournalError: the journal name is invalid.
-            NotFound: no node is named `who`.
-            Denied: the node is not trusted, the journal is configured as local, or `read_only` is
-                set but another permission lets the node write.
-        """
-        trust = self.trust
-        mesh = self.mesh
-        assert trust is not None, "the node runs"
-        assert mesh is not None, "the node runs"
-        check_name(journal)
-        peer = trust.find(who)
-        if trust.lookup(peer) is None:
-            raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
-        self._check_not_local(journal)
-        before = trust.store
-        given = Right("reader" if read_only else "journal", journal)
-        replaced = Right("journal" if read_only else "reader", journal)
-        give_right(trust, peer, given)
-        if (entry := trust.store.get(peer)) and replaced in entry.rights:
-            trust.replace(trust.store.without_right(peer, replaced))
-        if read_only and mesh.journals.peers.may_write(peer, journal):
-            trust.replace(before)
-            raise Denied(
-                f"could not share {journal!r} read-only: {who} may write to it as an own device, "
-                "or through a wildcard, tag or grant",
-                hint="akshi-node journal list",
-            )
-        return replace(self._shared(journal, peer), read_only=read_only)
-
-    def _shared(self, journal: str, peer: bytes) -> SharedJournal:
-        assert self.mesh is not None, "the node runs"
-        announced = self.mesh.journals.peers.announced().get(peer)
-        state: Literal["shared", "offered", "away"] = "away"
-        if announced is not None:
-            state = "shared" if journal in announced[1] else "offered"
-        entries = JournalView(self.database).counts(journal)["entries"]
-        return SharedJournal(journal, self._peer_name(peer), entries, state)
-
-    async def share_with_keepers(self, journal: str, tag: str) -> SharedJournal:
-        """Make the fleet members with `tag` keepers, which store and forward `journal`.
-
-        Raises:
-            JournalError, Malformed: the journal name or tag is invalid.
-            BadRequest: this node is not in a fleet.
-            Denied: the journal is configured as local.
-        """
-        assert self.trust is not None, "the node runs"
-        assert self.keepers is not None, "the node runs"
-        rights = [f"{act}:{check_name(journal)}" for act in ("journal", "keeper")]
-        self._check_not_local(journal)
-        fleet = self._own_fleet()
-        tags = sorted(check_tags([tag]))
-        self.trust.add(str(fleet.did), tags=tags, allow=rights)
-        self.keepers.reset(journal)
-        names = ["self"] if self.keepers.policy.keeps(journal) else []
-        names += sorted(keeper.name for keeper in await self.keepers.others(journal))
-        entries = JournalView(self.database).counts(journal)["entries"]
-        return SharedJournal(journal, f"@{tag}", entries, "kept", tuple(names))
-
-    def unshare_with_keepers(self, journal: str, tag: str) -> str:
-        """Undo `share_with_keepers`, and return a message for the user. Raises NotFound."""
-        assert self.trust is not None, "the node runs"
-        fleet = self._own_fleet()
-        line = fleet.line(tag)
-        keeps = Right("keeper", journal)
-        self.trust.remove_tag(str(fleet.did), tag, f"journal:{journal}")
-        if line is not None and keeps in line.rights:
-            self.trust.remove_tag(str(fleet.did), tag, str(keeps))
-        return f"@{tag} gets no more entries of {journal!r}, and keeps those that it has"
-
-    def _own_fleet(self) -> Fleet:
-        own = self.trust.members.own if self.trust else None
-        fleet = self.trusted().fleets.get(own.fleet) if own else None
-        if fleet is None:
-            why = "this node is not in a fleet, so it cannot share a journal with a tag"
-            raise BadRequest(why, hint="akshi-node join")
-        return fleet
-
-    def _check_not_local(self, journal: str) -> None:
-        if self._scopes.get(journal) == "local":
-            why = (
-                f"cannot share: runtime.toml keeps the journal {journal!r} on this node: scope = "
-                '"local"'
-            )
-            raise Denied(why, hint="akshi-node reload")
-
-    async def accept(
-        self, journal: str, who: str | None, *, index: bool = True, all_writers: bool = False
-    ) -> SharedJournal:
-        """Accept the offer from the peer `who` to share `journal` in both directions.
-
-        If `index` is false, the journal's search index is turned off before any entry arrives.
-        `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
-
-        Raises:
-            NotFound: no matching offer from a connected peer exists.
-            BadRequest: several peers offer the journal, and `who` is None.
-            Denied: the peer is not trusted, or the journal is configured as local, belongs to an
-                agent, or already has entries here.
-            PeerTooOld: `all_writers` is set, and the peer does not support it.
-        """
-        assert self.trust is not None, "the node runs"
-        assert self.mesh is not None, "the node runs"
-        wanted = None if who is None else self.trust.find(who)
-        engine = self.mesh.journals
-        peer = choose_peer(self.trust, self.mesh, journal, wanted, all_writers=all_writers)
-        name = self._peer_name(peer)
-        is_offer = journal in engine.peers.offers_of(peer)
-        if is_offer and (why := self.why_private(journal)):
-            is_for_devices = (
-                self.trust.is_own_device(peer)
-                and journal in engine.peers.offered_to_devices()[peer]
-            )
-            raise Denied(
-                f"cannot accept the offer: the journal {journal!r} {why}, and {name} would read it",
-                hint=f"akshi-node journal share {journal} --devices"
-                if is_for_devices
-                else f"akshi-node journal share {journal} --with {name}",
-            )
-        if not index:
-            assert self.turn_index_off is not None, "the node runs"
-            self._check_not_local(journal)
-            await self.turn_index_off(journal)
-            # Check again after the wait.
-            return await self.accept(journal, str(Did(peer)), all_writers=all_writers)
-        if is_offer:
-            self.share(journal, str(Did(peer)))
-        if all_writers:
-            give_right(self.trust, peer, Right("writers", journal))
-        return replace(self._shared(journal, peer), all_writers=all_writers)
-
-    def why_private(self, journal: str) -> str:
-        """Return why sharing `journal` could expose private data, or "" if it would not."""
-        if self.has_agent(journal):
-            return "belongs to an agent here"
-        has_entries = JournalView(self.database).counts(journal)["entries"]
-        return "has entries here already" if has_entries else ""
-
-    def unshare(self, journal: str, who: str) -> str:
-        """Revoke a node's access to `journal`, and return a message for the user.
-
-        Raises:
-            TrustRefused: the node has no permission for exactly this journal.
-            NotFound: no node is named `who`.
-        """
-        assert self.trust is not None, "the node runs"
-        peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
-        entry = self.trust.store.get(peer) if peer else None
-        acts = ("writers", *JOURNAL_ACTS)
-        held = [act for act in acts if entry and Right(act, journal) in entry.rights]
-        is_device = (
-            entry is not None
-            and entry.approves
-            and journal in self.trust.store.shared_with_devices()
-        )
-        if is_device and not held:
-            raise Denied(
-                f"could not unshare {journal!r} with only {who}: all your devices share it",
-                hint=f"akshi-node journal unshare {journal} --devices",
-            )
-        for act in held or ["journal"]:  # without a permission, this raises the explanation
-            self.trust.remove_right(who, f"{act}:{journal}")
-        if is_device:
-            return f"{who} still has access, because all your devices share {journal!r}"
-        if peer and any(self.trust.covers(peer, act, journal) for act in JOURNAL_ACTS):
-            return (
-                f"{who} still has access through a broader permission: akshi-node trust show {who}"
-            )
-        note = f"{who} gets no more entries of {journal!r}, and keeps those that it has"
-        if peer and self.mesh:
-            note += still_relayed(self.trust, self.mesh, journal, peer)
-        return note
+        return self.sharing.may_share(journal)
 
     async def drop(self, journal: str) -> DroppedJournal:
         """Remove all entries of `journal` from this node. Raises NotFound if it is unknown."""
@@ -564,7 +346,7 @@ class JournalService:
             + read_only
             + shared_notes(
                 journal,
-                is_mesh=self._scopes.get(journal) == "mesh"
+                is_mesh=self.scopes().get(journal) == "mesh"
                 or any(
                     journal in mine for mine, _ in self.mesh.journals.peers.announced().values()
                 ),
@@ -589,34 +371,6 @@ class JournalService:
         """
         trust = self.trust
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
-
-
-def quota_warnings(
-    database: Database, quota_mb: int, name_of: Callable[[bytes], str]
-) -> Iterator[str]:
-    """Yield a warning for each node whose journal entries have nearly filled its quota."""
-    for node, count in database.rows(
-        "SELECT sponsor, bytes FROM journal_received WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?",
-        (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX),
-    ):
-        yield (
-            f"{describe_quota(node, name_of)} take {count / (quota_mb << 20):.0%} of its"
-            f" {quota_mb} MiB here; set keep in [[journals]], or {RAISE_QUOTA}"
-        )
-
-
-def _old_peer_warnings(node: "NodeContext") -> Iterator[str]:
-    """Yield a warning for each peer whose release will soon refuse this node's new logs."""
-    mesh = node.mesh
-    peers = {*(entry.public_key for entry in node.trust.store), *mesh.journals.peers.announced()}
-    older = (peer for peer in sorted(peers) if mesh.support.lacks(peer, Feature.JOURNAL_RANGES))
-    for peer in islice(filter(mesh.journals.peers.nears_old_limits, older), SHOWN_MAX):
-        name = node.name_of(peer)
-        yield (
-            f"{name} runs release {mesh.support.release_of(peer)}, which refuses journal entries "
-            "after 4,096 runs of an author or 16,384 logs of a node, and this node is near or past "
-            f"that limit; upgrade {name}"
-        )
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
@@ -652,8 +406,8 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
-    node.warnings += gaps.status_lines, partial(_old_peer_warnings, node)
-    reload = partial(node.call, node_operations.reload)
+    node.warnings += gaps.status_lines, partial(old_peer_warnings, node)
+    keepers = _build_keepers(node, policy)
     service: JournalService = JournalService(
         node.database,
         search,
@@ -662,19 +416,15 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         clock=now,
         name_of=author_name,
         trusted=lambda: node.trust.store,
-        keepers=_build_keepers(node, policy),
+        keepers=keepers,
         mesh=node.mesh,
         trust=node.trust,
         trimmer=trimmer,
         gaps=gaps,
         encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
-        has_agent=lambda name: any(
-            name in (spec.name, *spec.journals_writable) for spec in node.agents.values()
-        ),
-        turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
     )
     _build_followers(node, service)
-    _build_device_shares(node, service)
+    _build_sharing(node, service, keepers)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
     node.runs += search.run, trimmer.run
@@ -691,10 +441,23 @@ def _build_followers(node: "NodeContext", service: JournalService) -> None:
     node.mesh.journals.store.arrivals.on_arrival.fill(node.router.changed)
 
 
-def _build_device_shares(node: "NodeContext", service: JournalService) -> None:
+def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
     from akshi_mesh.features.journal.device_shares import DeviceShares  # loads the engines
 
-    shares = DeviceShares(node.trust, node.mesh.journals, service.may_join)
+    reload = partial(node.call, node_operations.reload)
+    service.sharing = JournalSharing(
+        database=node.database,
+        mesh=node.mesh,
+        trust=node.trust,
+        keepers=keepers,
+        scopes=service.scopes,
+        shares=service.shares,
+        has_agent=lambda name: any(
+            name in (spec.name, *spec.journals_writable) for spec in node.agents.values()
+        ),
+        turn_index_off=partial(turn_index_off, config_file(node.config, node.home), reload),
+    )
+    shares = DeviceShares(node.trust, node.mesh.journals, service.sharing.may_join)
     node.mesh.journals.device_journals.fill(shares.announced_to)
     node.mesh.journals.on_device_offer.fill(shares.changed.notify)
     node.trust.listen(lambda _before, _after: shares.changed.notify())

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from akshi_mesh.features.journal.service import quota_warnings
+from akshi_mesh.features.journal.limits import quota_warnings
 from identity.envelope import Author
 from identity.errors import Malformed
 from identity.trust import Right

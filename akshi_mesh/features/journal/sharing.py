@@ -1,0 +1,239 @@
+"""Share journals with nodes, own devices and keepers, and accept the offers of peers."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Literal
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.api.shapes import JournalShare
+from akshi_mesh.config.model import Scope
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
+from akshi_mesh.features.journal.operations import (
+    SharedJournal,
+)
+from akshi_mesh.features.journal.shares import OWN_DEVICES
+from identity.keys import Did
+from identity.permissions import JOURNAL_ACTS
+from identity.trust import Fleet, Right, check_tags
+from sync.journal.entry import check_name
+from sync.journal.view import JournalView
+from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.keepers import Keepers
+    from sync.engine import SyncEngine
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class JournalSharing:
+    """Changes who may read and write the journals of a running node."""
+
+    database: Database
+    mesh: "SyncEngine"
+    trust: TrustedNodes
+    keepers: "Keepers"
+    scopes: Callable[[], Mapping[str, Scope | None]]
+    shares: Callable[[], Mapping[str, list[JournalShare]]]
+    has_agent: Callable[[str], bool]  # whether an agent here may write the journal
+    turn_index_off: Callable[[str], Awaitable[None]]
+
+    def may_share(self, journal: str) -> bool:
+        """Return whether an invitation may share `journal` with the other node automatically.
+
+        Users cannot see the journal names inside an invitation, so only a journal that does not
+        exist here yet qualifies. An existing journal needs an explicit `journal share`.
+        """
+        store = self.trust.store
+        rights = {Right(act, journal) for act in JOURNAL_ACTS}
+        is_shared = journal in store.device_journals or any(
+            rights & entry.rights for entry in store
+        )
+        return not (journal in self.scopes() or is_shared or self.why_private(journal))
+
+    def may_join(self, journal: str) -> bool:
+        """Return whether another own device may make this node share `journal` with all of them."""
+        return self.may_share(journal) and journal not in self.shares()
+
+    def share_with_devices(self, journal: str) -> SharedJournal:
+        """Share `journal` with all present and future own devices. Raises like `share`."""
+        trust = self.trust
+        self._check_not_local(check_name(journal))
+        trust.replace(trust.store.with_device_journal(journal, is_shared=True))
+        names = sorted(map(trust.name_of, filter(trust.is_own_device, trust.store.own_devices())))
+        entries = JournalView(self.database).counts(journal)["entries"]
+        return SharedJournal(journal, OWN_DEVICES, entries, "offered", devices=tuple(names))
+
+    def unshare_with_devices(self, journal: str) -> str:
+        """Undo `share_with_devices` on this node, and return a message. Raises NotFound."""
+        if journal not in self.trust.store.shared_with_devices():
+            why = f"the journal {journal[:64]!r} is not shared with all your devices"
+            raise NotFound(why, hint="akshi-node journal list")
+        self.trust.replace(self.trust.store.with_device_journal(journal, is_shared=False))
+        return f"{journal!r} is no longer shared with all your devices; they keep their entries"
+
+    def share(self, journal: str, who: str, *, read_only: bool = False) -> SharedJournal:
+        """Give a trusted node access to `journal`, and offer the journal to it.
+
+        Raises:
+            JournalError: the journal name is invalid.
+            NotFound: no node is named `who`.
+            Denied: the node is not trusted, the journal is configured as local, or `read_only` is
+                set but another permission lets the node write.
+        """
+        trust = self.trust
+        check_name(journal)
+        peer = trust.find(who)
+        if trust.lookup(peer) is None:
+            raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
+        self._check_not_local(journal)
+        before = trust.store
+        given = Right("reader" if read_only else "journal", journal)
+        replaced = Right("journal" if read_only else "reader", journal)
+        give_right(trust, peer, given)
+        if (entry := trust.store.get(peer)) and replaced in entry.rights:
+            trust.replace(trust.store.without_right(peer, replaced))
+        if read_only and self.mesh.journals.peers.may_write(peer, journal):
+            trust.replace(before)
+            raise Denied(
+                f"could not share {journal!r} read-only: {who} may write to it as an own device, "
+                "or through a wildcard, tag or grant",
+                hint="akshi-node journal list",
+            )
+        return replace(self._shared(journal, peer), read_only=read_only)
+
+    def _shared(self, journal: str, peer: bytes) -> SharedJournal:
+        announced = self.mesh.journals.peers.announced().get(peer)
+        state: Literal["shared", "offered", "away"] = "away"
+        if announced is not None:
+            state = "shared" if journal in announced[1] else "offered"
+        entries = JournalView(self.database).counts(journal)["entries"]
+        return SharedJournal(journal, self.trust.name_of(peer), entries, state)
+
+    async def share_with_keepers(self, journal: str, tag: str) -> SharedJournal:
+        """Make the fleet members with `tag` keepers, which store and forward `journal`.
+
+        Raises:
+            JournalError, Malformed: the journal name or tag is invalid.
+            BadRequest: this node is not in a fleet.
+            Denied: the journal is configured as local.
+        """
+        rights = [f"{act}:{check_name(journal)}" for act in ("journal", "keeper")]
+        self._check_not_local(journal)
+        fleet = self._own_fleet()
+        tags = sorted(check_tags([tag]))
+        self.trust.add(str(fleet.did), tags=tags, allow=rights)
+        self.keepers.reset(journal)
+        names = ["self"] if self.keepers.policy.keeps(journal) else []
+        names += sorted(keeper.name for keeper in await self.keepers.others(journal))
+        entries = JournalView(self.database).counts(journal)["entries"]
+        return SharedJournal(journal, f"@{tag}", entries, "kept", tuple(names))
+
+    def unshare_with_keepers(self, journal: str, tag: str) -> str:
+        """Undo `share_with_keepers`, and return a message for the user. Raises NotFound."""
+        fleet = self._own_fleet()
+        line = fleet.line(tag)
+        keeps = Right("keeper", journal)
+        self.trust.remove_tag(str(fleet.did), tag, f"journal:{journal}")
+        if line is not None and keeps in line.rights:
+            self.trust.remove_tag(str(fleet.did), tag, str(keeps))
+        return f"@{tag} gets no more entries of {journal!r}, and keeps those that it has"
+
+    def _own_fleet(self) -> Fleet:
+        own = self.trust.members.own
+        fleet = self.trust.store.fleets.get(own.fleet) if own else None
+        if fleet is None:
+            why = "this node is not in a fleet, so it cannot share a journal with a tag"
+            raise BadRequest(why, hint="akshi-node join")
+        return fleet
+
+    def _check_not_local(self, journal: str) -> None:
+        if self.scopes().get(journal) == "local":
+            why = (
+                f"cannot share: runtime.toml keeps the journal {journal!r} on this node: scope = "
+                '"local"'
+            )
+            raise Denied(why, hint="akshi-node reload")
+
+    async def accept(
+        self, journal: str, who: str | None, *, index: bool = True, all_writers: bool = False
+    ) -> SharedJournal:
+        """Accept the offer from the peer `who` to share `journal` in both directions.
+
+        If `index` is false, the journal's search index is turned off before any entry arrives.
+        `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
+
+        Raises:
+            NotFound: no matching offer from a connected peer exists.
+            BadRequest: several peers offer the journal, and `who` is None.
+            Denied: the peer is not trusted, or the journal is configured as local, belongs to an
+                agent, or already has entries here.
+            PeerTooOld: `all_writers` is set, and the peer does not support it.
+        """
+        wanted = None if who is None else self.trust.find(who)
+        engine = self.mesh.journals
+        peer = choose_peer(self.trust, self.mesh, journal, wanted, all_writers=all_writers)
+        name = self.trust.name_of(peer)
+        is_offer = journal in engine.peers.offers_of(peer)
+        if is_offer and (why := self.why_private(journal)):
+            is_for_devices = (
+                self.trust.is_own_device(peer)
+                and journal in engine.peers.offered_to_devices()[peer]
+            )
+            raise Denied(
+                f"cannot accept the offer: the journal {journal!r} {why}, and {name} would read it",
+                hint=f"akshi-node journal share {journal} --devices"
+                if is_for_devices
+                else f"akshi-node journal share {journal} --with {name}",
+            )
+        if not index:
+            self._check_not_local(journal)
+            await self.turn_index_off(journal)
+            # Check again after the wait.
+            return await self.accept(journal, str(Did(peer)), all_writers=all_writers)
+        if is_offer:
+            self.share(journal, str(Did(peer)))
+        if all_writers:
+            give_right(self.trust, peer, Right("writers", journal))
+        return replace(self._shared(journal, peer), all_writers=all_writers)
+
+    def why_private(self, journal: str) -> str:
+        """Return why sharing `journal` could expose private data, or "" if it would not."""
+        if self.has_agent(journal):
+            return "belongs to an agent here"
+        has_entries = JournalView(self.database).counts(journal)["entries"]
+        return "has entries here already" if has_entries else ""
+
+    def unshare(self, journal: str, who: str) -> str:
+        """Revoke a node's access to `journal`, and return a message for the user.
+
+        Raises:
+            TrustRefused: the node has no permission for exactly this journal.
+            NotFound: no node is named `who`.
+        """
+        peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
+        entry = self.trust.store.get(peer) if peer else None
+        acts = ("writers", *JOURNAL_ACTS)
+        held = [act for act in acts if entry and Right(act, journal) in entry.rights]
+        is_device = (
+            entry is not None
+            and entry.approves
+            and journal in self.trust.store.shared_with_devices()
+        )
+        if is_device and not held:
+            raise Denied(
+                f"could not unshare {journal!r} with only {who}: all your devices share it",
+                hint=f"akshi-node journal unshare {journal} --devices",
+            )
+        for act in held or ["journal"]:  # without a permission, this raises the explanation
+            self.trust.remove_right(who, f"{act}:{journal}")
+        if is_device:
+            return f"{who} still has access, because all your devices share {journal!r}"
+        if peer and any(self.trust.covers(peer, act, journal) for act in JOURNAL_ACTS):
+            return (
+                f"{who} still has access through a broader permission: akshi-node trust show {who}"
+            )
+        note = f"{who} gets no more entries of {journal!r}, and keeps those that it has"
+        if peer:
+            note += still_relayed(self.trust, self.mesh, journal, peer)
+        return note
