@@ -25,11 +25,11 @@ transaction. Each caller sees only the failure of its own change.
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import NoReturn, Protocol, TypeVar, cast
+from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 import structlog
 import trio
@@ -66,6 +66,7 @@ LINES_PER_S = 0.5
 REFUSALS_KEPT = 256  # distinct reasons that `status` shows; further ones are only logged
 
 ResultT = TypeVar("ResultT")
+SubjectT = TypeVar("SubjectT", bound=bytes | str)
 
 
 class TaskRunner(Protocol):
@@ -117,7 +118,7 @@ class MessageRouter:
         self._local: deque[bytes] = deque()
         self._work = Signal()
         self._timer = trio.CancelScope()  # at its deadline, `run` wakes up
-        self._waiting: dict[bytes | str, set[trio.Event]] = {}
+        self._waiting: dict[bytes | str, set[Callable[[Any], None]]] = {}
         self._forgeries: dict[bytes, int] = {}
         self._bans: dict[bytes, float] = {}  # the length of each peer's last ban
         self._log_limits: dict[bytes | None, TokenBucket] = {}  # None: all unknown callers
@@ -380,8 +381,8 @@ class MessageRouter:
         self._attempts.cancel(task_id)
 
     def changed(self, what: bytes | str) -> None:
-        for event in self._waiting.pop(what, ()):
-            event.set()
+        for on_change in self._waiting.get(what, ()):
+            on_change(what)
 
     async def wait_changed(self, subjects: Iterable[bytes | str]) -> None:
         """Wait until any of `subjects`, which are task IDs or journal names, next changes.
@@ -389,15 +390,23 @@ class MessageRouter:
         Earlier changes are not reported, so check the current state first.
         """
         event = trio.Event()
+        with self.watching(subjects, lambda _subject: event.set()):
+            await event.wait()
+
+    @contextmanager
+    def watching(
+        self, subjects: Iterable[SubjectT], on_change: Callable[[SubjectT], None]
+    ) -> Iterator[None]:
+        """Call `on_change` with each of `subjects` that changes during the block."""
         subjects = set(subjects)
         for subject in subjects:
-            self._waiting.setdefault(subject, set()).add(event)
+            self._waiting.setdefault(subject, set()).add(on_change)
         try:
-            await event.wait()
+            yield
         finally:
             for subject in subjects:
                 if waiting := self._waiting.get(subject):
-                    waiting.discard(event)
+                    waiting.discard(on_change)
                     if not waiting:
                         del self._waiting[subject]
 

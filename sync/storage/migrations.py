@@ -341,6 +341,10 @@ def _journal_feed(database: "Database") -> None:
     )
 
 
+def _erasures_and_batches(_database: "Database") -> None:
+    """Format 18: add `tasks_mark`, which the schema creates."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -380,6 +384,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _erasing,
     _release_0_9,
     _journal_applications,
+    _erasures_and_batches,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

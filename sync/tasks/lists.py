@@ -5,7 +5,8 @@ number of rows, and the caller yields to the event loop between pages.
 """
 # ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
-from collections.abc import Collection
+import json
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -248,6 +249,18 @@ def _page(
     found = database.rows(sql, (*wanted.params(below, limit), *more))
     last = found[-1][0] if len(found) == limit else below - WINDOW_ROWS
     return Page([rows.read(row[1:]) for row in found], max(0, last))
+
+
+def ended_by_id(
+    database: SqlConnection, task_ids: Iterable[bytes], client: str | None
+) -> dict[bytes, bool]:
+    """Return whether each sent task has ended. Omit unknown ones, and those not of `client`."""
+    rows = database.rows(
+        "SELECT sent.id, ended_ms IS NOT NULL FROM json_each(?1) CROSS JOIN tasks_sent AS sent"
+        " ON sent.id = unhex(value) WHERE ?2 IS NULL OR client = ?2",
+        (json.dumps([task_id.hex() for task_id in task_ids]), client),
+    )
+    return dict(rows)
 
 
 def find_tasks(database: SqlConnection, prefix: str, *, limit: int = 2) -> list[bytes]:

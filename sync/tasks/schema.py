@@ -13,7 +13,7 @@ none. A task writes 5 pages on each side when it is submitted, 4 on each side wh
 3 when the result is acknowledged. Tasks that share a commit write fewer.
 """
 
-from sync.tasks import conversations, dropped_turns, moving, parked, pools, running, steps
+from sync.tasks import conversations, dropped_turns, marks, moving, parked, pools, running, steps
 
 SCHEMA = (
     """
@@ -171,4 +171,5 @@ SCHEMA = (
     *pools.SCHEMA,
     *moving.SCHEMA,
     *steps.SCHEMA,
+    *marks.SCHEMA,
 )

@@ -174,7 +174,7 @@ class TaskSender:
         origin = order.origin
         message_id = order.sent_message_id or self._author.nonce().hex()
         self._require_own_conversation(order)
-        _require_movable(order)
+        require_movable(order)
         if origin is not None:
             message_id = origin.message_id
             for same in self._store.sent.by_message_id(message_id):
@@ -632,7 +632,7 @@ class TaskSender:
         return phase
 
 
-def _require_movable(order: NewTask) -> None:
+def require_movable(order: NewTask) -> None:
     """Refuse `at_least_once` for a task that cannot be retried on another node."""
     if order.at_least_once and not tag_of(order.peer):
         why = "only a task sent to a pool can be retried on another node"

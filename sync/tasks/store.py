@@ -20,6 +20,7 @@ from typing import Any, Generic
 from sync.sql import SqlConnection
 from sync.tasks import conversations, parked, pools, progress, running, steps
 from sync.tasks.dialogue import BUILTIN, OURS
+from sync.tasks.marks import LAST_NUMBER
 from sync.tasks.rows import (
     RECEIVED,
     SENT,
@@ -232,7 +233,8 @@ class SentTable:
         return list(map(SENT.read, self._db.rows(sql, params)))
 
     def add(self, task: SentTask) -> None:
-        self._db.execute(f"INSERT INTO tasks_sent ({SENT.columns}) VALUES ({SENT.marks})", task)
+        values = f"({LAST_NUMBER}) + 1, {SENT.marks}"
+        self._db.execute(f"INSERT INTO tasks_sent (number, {SENT.columns}) VALUES ({values})", task)
         self._new.add(task.id, task)
 
     def get(self, task_id: bytes) -> SentTask | None:

@@ -1,4 +1,4 @@
-"""End queued pool tasks after `restore`, because they may have run since the backup."""
+"""After `restore`, keep pools and batches from repeating tasks that ran since the backup."""
 
 from typing import TYPE_CHECKING
 
@@ -13,8 +13,10 @@ def fill(hooks: "HomeHooks") -> None:
 
 def _place_nothing_again(database: "Database") -> None:
     from akshi_mesh.process.machine_clock import wall_ms
+    from sync.tasks.marks import invalidate_marks
     from sync.tasks.placing import end_restored_orders
     from sync.tasks.store import TaskStore
 
     with database.transaction():
         end_restored_orders(TaskStore(database), wall_ms())
+        invalidate_marks(database)

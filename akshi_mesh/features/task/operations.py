@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.task.service import TaskService
 
 PATIENT_S = 3_600.0  # the timeout for long operations such as a replay
+BULK_MAX = 2_000  # tasks per bulk call; looking them all up takes a few milliseconds
 _VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already verbs
 
 
@@ -336,6 +337,52 @@ class Why(TypedDict):
     hint: str
 
 
+@dataclass(frozen=True, slots=True)
+class BulkMessage:
+    """A message for `send_many`. If it may have been sent before, `since` is an earlier `mark`."""
+
+    message_id: str
+    parts: list[dict[str, Any]]
+    since: str = ""
+
+
+class Submission(TypedDict):
+    """What became of a message. Only a stored one has an `id`. After "full", try again later."""
+
+    status: Literal["stored", "unknown", "full", "refused"]
+    id: str
+    why: str
+    hint: str
+
+
+class SentTasks(TypedDict):
+    """The result of `send_many`. `target` names its node by DID, or its pool."""
+
+    tasks: list[Submission]
+    mark: str
+    node: str
+    client: str
+    target: str
+
+
+class EndedTask(TypedDict):
+    """A finished task. "failed" was reported by the agent's node, and "unsent" never ran."""
+
+    task: TaskInfo
+    outcome: Literal["completed", "failed", "unsent", "unknown"]
+    code: str
+
+
+class EndedTasks(TypedDict):
+    """The result of `wait_many`. `missing` has the IDs that the node does not know."""
+
+    ended: list[EndedTask]
+    missing: list[str]
+    for_person: int
+    why: str
+    hint: str
+
+
 TaskId = Annotated[str, "Id of the task, or its first 8 digits."]
 
 operations = Operations("task")
@@ -408,6 +455,50 @@ async def send(
         interrupt=interrupt,
         is_attended=is_attended,
         wait_s=wait_s,
+    )
+
+
+@operations.changes(for_clients=True, timeout_s=60.0)
+async def send_many(
+    tasks: "TaskService",
+    caller: Caller,
+    target: str,
+    messages: list[BulkMessage],
+    *,
+    expires_s: float | None = None,
+    at_least_once: bool = False,
+    only_known: bool = False,
+) -> SentTasks:
+    """Store up to 2,000 tasks for one target, as `send` does, and report on each in order.
+
+    The node forgets old message IDs. To repeat a message safely, set its `since` to a `mark` that
+    you received before you first sent it. The node then returns the task with that message ID. If
+    it has none, it stores the task, or answers "unknown" if it may have lost the first one.
+    With `only_known`, it stores nothing.
+    """
+    template = await tasks.addressed(caller, target, scope=None, expires_s=expires_s)
+    template = template._replace(at_least_once=at_least_once)
+    return await tasks.bulk.send(template, messages, only_known=only_known)
+
+
+@operations.reads(for_clients=True)
+async def wait_many(
+    tasks: "TaskService",
+    caller: Caller,
+    task_ids: list[str],
+    *,
+    wait_s: float = 0.0,
+    count: int = 1,
+    gather_s: float = 0.0,
+    explain: bool = False,
+) -> EndedTasks:
+    """Return those of up to 2,000 sent tasks that have ended, or about 512 KB of their results.
+
+    Wait until `count` have ended, but at most `gather_s` after the first, and `wait_s` in all.
+    With `explain`, also count the open tasks that wait for a person, and say why one task waits.
+    """
+    return await tasks.bulk.collect(
+        task_ids, caller.client, wait_s=wait_s, count=count, gather_s=gather_s, explain=explain
     )
 
 

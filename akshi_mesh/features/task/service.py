@@ -27,6 +27,7 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
+from akshi_mesh.features.task.bulk import BulkTasks
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.confirmations import TaskConfirmations
 from akshi_mesh.features.task.conversations import OwnConversations
@@ -123,6 +124,7 @@ class TaskService:
     tracer: Tracer = OFF
     flushed: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint_if_cancelled  # `Flusher.wait`
     delegations: Delegations = field(init=False)  # set by `build`
+    bulk: BulkTasks = field(init=False)  # set by `build`
     kept: OwnConversations = field(init=False)  # set by `build`
     confirmations: TaskConfirmations = field(init=False)  # set by `build`
 
@@ -139,7 +141,7 @@ class TaskService:
         self.watcher = TaskWatcher(
             self.mesh,
             wait_changed=self.wait_changed,
-            info=self._shown,
+            info=self.shown,
             question=self._question,
             placed=self.explainer.placed,
             flushed=self.flushed,
@@ -170,27 +172,20 @@ class TaskService:
     ) -> TaskInfo:
         if is_attended and caller.client is not None:
             raise Denied("only the owner's own chats may set `is_attended`")
-        bounds = self._bounds(caller, scope)
-        await self._look_up(target)
-        peer, agent = self._target(caller, target)
-        self._require_available(peer, agent)
+        template = await self.addressed(caller, target, scope=scope, expires_s=expires_s)
+        peer = template.peer
+        agent = template.agent
         if context_id is not None and caller.client is None:
             await self.kept.require_usable(peer, agent, context_id)
         turns = await self._turns_to_correct(caller, target, context_id) if interrupt else ()
         correction = plan_correction(turns, parts, message_id)
         now = self.clock()
         with self.tracer.span(f"send {agent}", SpanKind.PRODUCER, peer=node_of(peer)) as span:
-            new_task = NewTask(
-                peer=peer,
-                agent=agent,
+            new_task = template._replace(
                 parts=_COMPACT.encode(correction.parts),
-                chain=() if caller.client is None else self._client_chain(caller.client),
                 context_id=context_id,
                 message_id=message_id,
-                expires_ms=None if expires_s is None else now.wall_ms + int(expires_s * 1000),
                 is_lasting=is_lasting,
-                scope=bounds and bounds.resolve_self(str(self.did)),
-                client=caller.client,
                 traceparent=current_traceparent(),
                 metadata=metadata,
                 history=history,
@@ -199,7 +194,7 @@ class TaskService:
                 at_least_once=at_least_once,
                 is_attended=is_attended and (peer == self._me or self.trust.is_own_device(peer)),
             )
-            task_id = await self.commit(partial(self._submit, new_task, now))
+            task_id = await self.commit(partial(self.submit, new_task, now))
             if not isinstance(task_id, bytes):
                 raise task_id
             if span is not None:
@@ -207,6 +202,24 @@ class TaskService:
                 self._remember_trace(task_id, str(span.context))
         self._cancel_unfinished(caller, correction.interrupted)  # not if the task was refused
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
+
+    async def addressed(
+        self, caller: Caller, target: str, *, scope: Sequence[str] | None, expires_s: float | None
+    ) -> NewTask:
+        """Check that `caller` may send to `target`, and return a task without a message."""
+        bounds = self._bounds(caller, scope)
+        await self._look_up(target)
+        peer, agent = self._target(caller, target)
+        self._require_available(peer, agent)
+        return NewTask(
+            peer=peer,
+            agent=agent,
+            parts="",
+            chain=() if caller.client is None else self._client_chain(caller.client),
+            expires_ms=None if expires_s is None else self.clock().wall_ms + int(expires_s * 1000),
+            scope=bounds and bounds.resolve_self(str(self.did)),
+            client=caller.client,
+        )
 
     def _bounds(self, caller: Caller, scope: Sequence[str] | None) -> Scope | None:
         """Return what a task may use: the requested `scope`, within the caller's own limit."""
@@ -242,7 +255,7 @@ class TaskService:
             if not self.view(caller, task_id).is_ended:
                 self.cancel(caller, task_id)
 
-    def _submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
+    def submit(self, new_task: NewTask, now: Moment) -> bytes | Exception:
         """Store a new task and return its id, or return the exception if it is refused.
 
         Raising would roll back the other changes in the shared transaction.
@@ -389,9 +402,9 @@ class TaskService:
             raise Denied(f"agent {name} does not run: {problem.why}", hint=problem.hint)
 
     def get(self, caller: Caller, task_id: str) -> TaskInfo:
-        return self._shown(self.view(caller, task_id))
+        return self.shown(self.view(caller, task_id))
 
-    def _shown(self, view: TaskView) -> TaskInfo:
+    def shown(self, view: TaskView) -> TaskInfo:
         """Convert a task to its API form, and record that the caller has seen any failure.
 
         A failure that was seen does not trigger a notification.
@@ -442,7 +455,7 @@ class TaskService:
         if wait_s <= 0:
             return self._info(view)
         if view.is_ended:
-            return self._shown(view)
+            return self.shown(view)
         traceparent = self._traced.get(view.id)
         tracer = self.tracer if traceparent else OFF
         with continuing(traceparent), tracer.span(f"wait {view.agent}"):
@@ -452,7 +465,7 @@ class TaskService:
                     view = self.mesh.tasks.views.get(view.id)
         if waited.cancelled_caught and wait_s >= LONG_WAIT_S:
             await self.explainer.renew(view)
-        return self._shown(view)
+        return self.shown(view)
 
     async def own(
         self,
@@ -751,6 +764,7 @@ def build(
     )
     node.mesh.tasks.receiver.devices.is_own.fill(node.trust.is_own_device)
     node.mesh.tasks.receiver.devices.former.fill(node.trust.former_devices)
+    service.bulk = BulkTasks(node, submit=service.submit, info=service.shown, approvals=questions)
     service.kept = _own_conversations(node, service.find)
     service.confirmations = _confirmations(node)
     _set_ports(node, service)
