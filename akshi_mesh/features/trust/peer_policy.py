@@ -96,14 +96,32 @@ class PeerPolicy:
         return self._has_permission(peer, "writers", journal) and self._may_write(peer, journal)
 
     def is_barred(self, journal: str, node: bytes) -> bool:
+        entry = self._trust.store.get(node)  # a reader must not become a writer on expiry
+        return (
+            self._is_revoked(node)
+            or (entry is not None and Right("reader", journal) in entry.rights)
+            or self._has_permission(node, "reader", journal)
+        )
+
+    def may_erase(self, journal: str, node: bytes) -> bool:
+        """Return whether the erasures of `node` delete its entries from this node's `journal`."""
+        if node == self._me:
+            return True
+        if self._is_revoked(node) or node in self._trust.former_devices():
+            return False
+        # `trust remove` leaves no record, so a removed node looks like a stranger. Strangers may
+        # erase only if the owner lets a relay or a keeper decide who writes.
+        return self._trust.lookup(node) is not None or any(
+            right.covers("writers", journal) or right.covers("keeper", journal)
+            for right in self._trust.named_rights()
+        )
+
+    def _is_revoked(self, node: bytes) -> bool:
         trust = self._trust
-        entry = trust.store.get(node)  # a reader must not become a writer when its trust expires
         return (
             trust.store.is_revoked(node)
             or (bool(trust.store.fleets) and trust.members.is_revoked(node))
             or self.is_barred_device(node)
-            or (entry is not None and Right("reader", journal) in entry.rights)
-            or self._has_permission(node, "reader", journal)
         )
 
     def _may_write(self, node: bytes, journal: str) -> bool:
