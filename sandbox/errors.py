@@ -35,6 +35,8 @@ from identity.errors import AkshiError
 
 MEMORY_REMEDY: Final = "close other programs, or add memory or swap"
 LACK_OF_MEMORY: Final = f"the machine is out of memory; {MEMORY_REMEDY}"
+INVALID_INPUT: Final = "invalid-input"  # the code of a task that failed by its sender's mistake
+BAD_INPUT_PREFIX: Final = f"akshi:{INVALID_INPUT}: "  # starts a guest's error for such a task
 
 
 class SandboxError(AkshiError):

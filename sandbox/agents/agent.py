@@ -37,6 +37,7 @@ from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSessio
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.audit import AuditEvent
 from sandbox.errors import (
+    INVALID_INPUT,
     MEMORY_REMEDY,
     AgentBusy,
     AgentUnavailable,
@@ -312,7 +313,7 @@ class Agent:
                 self._turn.give_back(task.id)
         if isinstance(outcome, AttemptFailed):
             self.usage.failed += 1
-            if outcome.code != "agent-stopped":
+            if outcome.code not in ("agent-stopped", INVALID_INPUT):
                 self.usage.failed_in_row += 1
                 self.usage.failed_s = trio.current_time()
         elif not isinstance(outcome, AttemptParked):

@@ -23,7 +23,14 @@ from sandbox.agents.agent_context import AgentContext
 from sandbox.capabilities.base import Effect
 from sandbox.capabilities.http_fetch import body_sink
 from sandbox.capabilities.inference.ask_model import on_text
-from sandbox.errors import MalformedInput, Nondeterministic, ProtocolBroken, WorkerLost
+from sandbox.errors import (
+    BAD_INPUT_PREFIX,
+    INVALID_INPUT,
+    MalformedInput,
+    Nondeterministic,
+    ProtocolBroken,
+    WorkerLost,
+)
 from sandbox.formats import guest_json
 from sandbox.gate import Answer, function_of
 from sandbox.hostcall import (
@@ -247,7 +254,8 @@ class WorkerSession(Generic[AnswererT]):
                     return _completed(text)
                 if self.attempt.is_cancelled:
                     return AttemptCancelled()
-                return AttemptFailed("guest-error", text[:WHY_CHARS_MAX])
+                code = INVALID_INPUT if text.startswith(BAD_INPUT_PREFIX) else "guest-error"
+                return AttemptFailed(code, text.removeprefix(BAD_INPUT_PREFIX)[:WHY_CHARS_MAX])
             case Faulted(FaultKind.WORKER | FaultKind.REFUSED, why):
                 self.worker.kill()
                 return WorkerBroken(why)

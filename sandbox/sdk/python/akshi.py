@@ -28,10 +28,14 @@ import struct
 import sys
 import unicodedata
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from dataclasses import is_dataclass
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 from urllib.parse import unquote
 
 from akshi_values import (
+    BAD_INPUT_PREFIX,
+    BadInput,
     Charge,
     Document,
     Ended,
@@ -69,8 +73,13 @@ from wit_world.imports import task as _task
 if TYPE_CHECKING:
     from akshi_assistant import Assistant, Tool, ToolSource, Unfinished
 
+if sys.platform == "wasi" and "akshi_main" not in sys.modules:
+    # A standalone component can only use the modules that were imported while it was built.
+    import akshi_schema.convert  # noqa: F401
+
 __all__ = [
     "Assistant",
+    "BadInput",
     "Charge",
     "Document",
     "Ended",
@@ -107,6 +116,7 @@ __all__ = [
     "mcp",
     "spend",
     "task",
+    "typed",
 ]
 _PARTS_MAX = 64
 _PARTS_BYTES_MAX = 48 << 10  # as JSON; longer parts become blobs
@@ -132,6 +142,7 @@ _NOT_LETTERS = bytes(code for code in range(128) if not chr(code).isalnum())
 _THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
 _Parameters = ParamSpec("_Parameters")
 _ResultT = TypeVar("_ResultT")
+_SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
 
 
 def _async(
@@ -168,24 +179,52 @@ def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
     return [job() for job in jobs]
 
 
-def agent(answer: Callable[[Task], str | Parts | Message]) -> type:
+def typed(answer: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
+    """Decorate an `answer` function that takes and returns annotated values instead of a task.
+
+    The first parameter receives the task's validated JSON, and an optional second one receives the
+    `Task`. Input of the wrong type fails as `invalid-input`. The node publishes the schemas of the
+    input and the result. Tests can still call the function directly.
+
+    Raises:
+        TypeError: A type is not supported. See docs/reference/typed-agents.md.
+    """
+    from akshi_schema.typed_agent import TypedSignature
+
+    vars(answer)["_akshi_signature"] = TypedSignature(answer)
+    return answer
+
+
+def agent(answer: Callable[..., object]) -> type:
     """Wrap an `answer` function in the `WitWorld` class that componentize-py requires.
 
-    `answer` may return a string, bytes, a dict, a list of parts or a `Message`. An uncaught `Fault`
-    or `GiveUp` fails the task with its message. Any other exception is treated as a bug, and traps.
+    `answer` may return a string, bytes, a dict, a dataclass, a list of dataclasses, a list of parts
+    or a `Message`. An uncaught `Fault` or `GiveUp` fails the task with its message. Any other
+    exception is treated as a bug, and traps.
     """
+    signature = getattr(answer, "__dict__", {}).get("_akshi_signature")
 
     class WitWorld:
         def run(self, task: str) -> str:
+            if task == _SCHEMA_QUERY:
+                return _compact(signature and signature.schemas).decode()
             try:
                 given = Task.parse(task)
                 _loaded(given.parts)
                 _attached.clear()
                 _suspect_replies.clear()
-                value = answer(given)
+                value = answer(*signature.arguments(given)) if signature else answer(given)
+                if isinstance(value, CoroutineType):
+                    import asyncio
+
+                    value = asyncio.run(value)
+                if signature:
+                    value = signature.parts(value)
                 if isinstance(value, Message):
                     return f'{{"parts":{_written([*value.parts, *_attached])}}}'
                 return _written(_answered(value) + _attached)
+            except BadInput as failure:
+                raise Err(f"{BAD_INPUT_PREFIX}{failure}") from failure
             except (GiveUp, Fault) as failure:
                 raise Err(str(failure)) from failure
             except Err as refusal:
@@ -205,6 +244,12 @@ def _answered(value: object) -> Parts:
             return [{"data": value}]
         case [dict(), *_]:
             return list(value)
+    items = value if isinstance(value, list) else [value]
+    # A `Reply` is a mistake for its `text`, and would disclose the model's reasoning.
+    if all(is_dataclass(type(item)) and not isinstance(item, Reply) for item in items):
+        from akshi_schema.convert import to_json
+
+        return [{"data": to_json(value)}]
     raise TypeError(f"answer() returned {_named(value)}, expected str")
 
 
@@ -709,6 +754,53 @@ def _load_body(reference: str) -> bytes:
 class a2a:
     """Delegate tasks to agents on this node or others. This needs the `a2a` capability."""
 
+    if TYPE_CHECKING:
+
+        @overload
+        @staticmethod
+        def request(
+            target: str, data: object, *, returns: type[_ResultT], timeout: float | None = None
+        ) -> _ResultT: ...
+
+        @overload
+        @staticmethod
+        def request(
+            target: str, data: object, *, returns: object = None, timeout: float | None = None
+        ) -> Any: ...
+
+    @staticmethod
+    def request(
+        target: str, data: object, *, returns: object = None, timeout: float | None = None
+    ) -> Any:
+        """Send `data` to another agent as JSON, wait, and return the JSON of its result.
+
+        `data` may contain dataclasses, dates, decimals and enums. With `returns`, the result is
+        converted to that type, and unknown keys are ignored.
+
+        Raises:
+            Fault: The task did not complete. The code is the task's, such as "invalid-input", or
+                "input-required" if it asked a question, or "invalid-result" if its result does not
+                match `returns`.
+            TimeoutError: There was no result within `timeout` seconds. The task is cancelled.
+        """
+        from akshi_schema import convert
+
+        shape = convert.shape_of(Any if returns is None else returns)
+        task_id = a2a.send(target, [{"data": convert.to_json(data)}])
+        ended = a2a.wait([task_id], _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout))
+        if ended is None:
+            a2a.cancel(task_id)
+            raise TimeoutError(f"{target} did not answer in time")
+        if ended.question is not None:
+            a2a.cancel(task_id)
+            raise Fault("input-required", f"{target} asked a question; use a2a.send and a2a.reply")
+        if not ended.completed:
+            raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
+        try:
+            return shape.read(convert.data_in(ended.parts), convert.RESULT)
+        except convert.Mismatch as mismatch:
+            raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
+
     @staticmethod
     def send(
         target: str, message: str | Parts, *, continues: bool = False, is_new_job: bool = False
@@ -743,7 +835,8 @@ class a2a:
         ]
         status_parts = (status.get("message") or {}).get("parts", [])
         parts = status_parts if status["state"] == "TASK_STATE_INPUT_REQUIRED" else parts
-        return Ended(task["id"], status["state"], _loaded(parts), joined(status_parts))
+        code = str((task.get("metadata") or {}).get("code", ""))
+        return Ended(task["id"], status["state"], _loaded(parts), joined(status_parts), code)
 
     @staticmethod
     def reply(task_id: str, message: str | Parts) -> None:
@@ -769,6 +862,7 @@ class a2a:
         """Request cancellation of a task created by `send`. `wait` returns its final state."""
         _call(_a2a.cancel, task_id)
 
+    request_async: Callable[..., Coroutine[Any, Any, Any]] = staticmethod(_async(request))
     send_async = staticmethod(_async(send))
     wait_async = staticmethod(_async(wait))
     reply_async = staticmethod(_async(reply))
@@ -1028,8 +1122,7 @@ class task:
         """
         asked = _written(_parts(question))
         if timeout is not None:
-            timeout_ms = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
-            asked = f'{{"parts":{asked},"timeout_ms":{timeout_ms}}}'
+            asked = f'{{"parts":{asked},"timeout_ms":{_timeout_ms(timeout)}}}'
         found = json.loads(_call(_task.ask, asked))
         if found is None:
             raise TimeoutError(f"no reply within {timeout} s")
@@ -1109,6 +1202,10 @@ def _call(function: Callable[..., str], *arguments: object) -> str:
 def _fault(refusal: Err) -> Fault:
     fault = refusal.value
     return Fault(fault.code.name.lower().replace("_", "-"), fault.why)
+
+
+def _timeout_ms(timeout_s: float) -> int:
+    return round(min(max(timeout_s, 0) * 1_000, _TIMEOUT_MS_MAX))
 
 
 def _parts(message: str | Parts) -> Parts:

@@ -11,6 +11,7 @@ Json = dict[str, Any]
 Parts = list[Json]  # A2A 1.0 parts, such as [{"text": "hello"}]
 Value = None | bool | int | float | str | bytes  # a value in a database
 IMAGE_TYPES = ("image/png", "image/jpeg", "image/gif", "image/webp")  # accepted in prompts
+BAD_INPUT_PREFIX = "akshi:invalid-input: "  # starts an error that is the sender's mistake
 
 
 @cache
@@ -43,8 +44,29 @@ class GiveUp(Exception):
     """Raise this to fail the task. The sender receives the exception's message."""
 
 
+class BadInput(GiveUp):
+    """Raise this to fail the task as `invalid-input`, which is not the agent's failure."""
+
+
+def _data_in(parts: Parts) -> Any:
+    for part in parts:
+        if "data" in part:
+            return part["data"]
+    from akshi_schema.convert import Mismatch, data_in
+
+    try:
+        return data_in(parts)
+    except Mismatch:
+        return None
+
+
 class _WithParts:
     parts: Parts
+
+    @cached_property
+    def data(self) -> Any:
+        """The first data part's value, or else the text parsed as JSON, or else None."""
+        return _data_in(self.parts)
 
     @property
     def text(self) -> str:
@@ -109,7 +131,7 @@ class Task(_WithParts):
     Attributes:
         id: The task's ID.
         sender: The immediate sender, which may be an agent that forwards tasks for many callers.
-        parts: The message's content, as A2A parts. See also `text` and `files`.
+        parts: The message's content, as A2A parts. See also `text`, `data` and `files`.
         principal: Identifies the caller. Key any per-caller state on this, not on `sender`.
         context_id: Tasks from one principal with the same context ID form a conversation.
         message_id: The A2A message ID.
@@ -415,12 +437,19 @@ class Ended:
         state: The A2A state, such as "TASK_STATE_COMPLETED".
         parts: The result or the question, as A2A parts.
         why: The text of the status message, such as the reason for a failure.
+        code: The code of a failure, such as "invalid-input", or an empty string.
     """
 
     id: str
     state: str
     parts: Parts
     why: str
+    code: str = field(default="", compare=False, repr=False)
+
+    @property
+    def data(self) -> Any:
+        """The first data part's value, or else the text parsed as JSON, or else None."""
+        return _data_in(self.parts)
 
     @property
     def question(self) -> Message | None:

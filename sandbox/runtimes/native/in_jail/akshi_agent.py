@@ -53,6 +53,10 @@ class RefusedByNode(Exception):
     """The node rejected a request, for example because the task was cancelled."""
 
 
+class BadInput(Exception):
+    """Raise this to fail the task as `invalid-input`, which is not the agent's failure."""
+
+
 @dataclass
 class TaskMessage:
     """A message in a task's conversation: a reply to the agent's question, or an earlier turn.
@@ -85,6 +89,16 @@ class Task:
     message_id: str = ""
     metadata: dict[str, Any] = field(default_factory=dict)
     reference_task_ids: list[str] = field(default_factory=list)
+
+    @cached_property
+    def data(self) -> Any:
+        """The first data part's value, or else the text parsed as JSON, or else None."""
+        for part in self.parts:
+            if "data" in part:
+                return part["data"]
+        with suppress(ValueError, RecursionError):
+            return json.loads(self.text)
+        return None
 
     @property
     def history(self) -> list[TaskMessage]:
@@ -327,11 +341,13 @@ class _Failure:
     """Takes the place of the result when a task's handler raises an exception."""
 
     def __init__(self, failure: BaseException) -> None:
-        self.why = f"{type(failure).__name__}: {failure}"[:2_000].encode(errors="replace").decode()
+        kind = "akshi:invalid-input" if isinstance(failure, BadInput) else type(failure).__name__
+        self.why = f"{kind}: {failure}"[:2_000].encode(errors="replace").decode()
 
 
 def _logged(failure: BaseException) -> _Failure:
-    traceback.print_exc()
+    if not isinstance(failure, BadInput):
+        traceback.print_exc()
     return _Failure(failure)
 
 

@@ -9,7 +9,6 @@ import dataclasses
 import functools
 import gc
 import importlib
-import inspect
 import io
 import marshal
 import re
@@ -152,11 +151,7 @@ def _world_of(answer):
     """Return the class that runs `answer`, or None. The template does this once for all tasks."""
     import akshi
 
-    if not callable(answer):
-        return None
-    if inspect.iscoroutinefunction(answer):
-        return akshi.agent(lambda task: asyncio.run(answer(task)))
-    return akshi.agent(answer)
+    return akshi.agent(answer) if callable(answer) else None
 
 
 def _rehearse() -> None:

@@ -1,6 +1,7 @@
 """Derive JSON schemas from Python types, and validate and convert values against them.
 
 `schema_of` describes a type, for validation. `portable` writes the same constraint for a model.
+This module serves a model's tools. Typed agents support more types: start with `typed_agent.py`.
 """
 
 import json

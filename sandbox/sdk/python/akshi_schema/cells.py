@@ -1,0 +1,75 @@
+"""Convert the text cells of a CSV row to the JSON values that a schema expects.
+
+A cell that cannot be converted stays text, so that validation reports it.
+"""
+
+import re
+from contextlib import suppress
+from typing import Any
+
+from akshi_schema.convert import Json, Mismatch, data_in
+
+_BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+# pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
+_INTEGER = re.compile(r"([+-]?[0-9]{1,300})(?:[.,]00?)?")
+_NUMBER = re.compile(r"[+-]?[0-9]{1,200}(?:[.,][0-9]+)?(?:[eE][+-]?[0-9]{1,2})?")
+_MAYBE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
+
+
+def row_to_json(row: Json, schema: Json, delimiter: str) -> Json:
+    """Return the cells that are not empty, converted. Raises `Mismatch` for an ambiguous number."""
+    objects = [option for option in _options(schema) if option.get("type") == "object"]
+    converted = {}
+    for column, cell in row.items():
+        if not isinstance(cell, str):
+            converted[column] = cell
+        elif cell.strip():
+            members = [
+                option.get("properties", {}).get(column, option["additionalProperties"])
+                for option in objects
+            ]
+            options = _options({"anyOf": [member for member in members if member is not False]})
+            try:
+                converted[column] = _value(cell, options, delimiter)
+            except Mismatch as mismatch:
+                raise mismatch.under(column) from None
+    return converted
+
+
+def _options(schema: Json) -> list[Json]:
+    if "anyOf" not in schema:
+        return [schema]
+    return [option for member in schema["anyOf"] for option in _options(member)]
+
+
+def _value(cell: str, options: list[Json], delimiter: str) -> Any:
+    """Return `cell` as the first of the types in `options` that it can stand for."""
+    text = cell.strip()
+    for option in options:
+        match option:
+            case {"enum": choices}:
+                for choice in choices:
+                    if text in (str(choice), f"{choice}.0" if type(choice) is int else None):
+                        return choice
+            case {"type": "boolean"} if text.lower() in _BOOLEANS:
+                return _BOOLEANS[text.lower()]
+            case {"type": "integer"} if whole := _INTEGER.fullmatch(text):
+                return int(whole[1])
+            case {"type": "number"} if _NUMBER.fullmatch(text):
+                return float(_with_point(text, delimiter))
+            case {"type": ["string", "number"]} if _NUMBER.fullmatch(text):
+                return _with_point(text, delimiter)  # as text, a Decimal keeps every digit
+            case {"type": "array" | "object"} | {"$ref": _}:
+                with suppress(Mismatch):
+                    return data_in([{"text": text}])
+            case {"type": "string"} if not option.keys() & {"format", "pattern"}:
+                return cell
+    return text
+
+
+def _with_point(number: str, delimiter: str) -> str:
+    # Files with semicolons come from locales in which a point can separate thousands.
+    if _MAYBE_THOUSANDS.fullmatch(number) and ("," in number or delimiter == ";"):
+        whole = number[:-4] + number[-3:]
+        raise Mismatch(("", f'the number "{number}" is ambiguous; write {whole} or {number}0'))
+    return number.removeprefix("+").replace(",", ".")

@@ -1,0 +1,69 @@
+"""Validate the input and the result of a function that is decorated with `akshi.typed`.
+
+The node looks for this module's file name in a component, to learn that the agent may be typed.
+"""
+
+import inspect
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, get_type_hints
+
+from akshi_schema.cells import row_to_json
+from akshi_schema.convert import INPUT, OUTPUT, RESULT, Mismatch, data_in, shape_of, to_json
+from akshi_values import BadInput, GiveUp, Parts, Task
+
+
+class TypedSignature:
+    """The types of an agent's function. Raises TypeError if they are not supported."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        hints = get_type_hints(function, include_extras=True)
+        parameters = inspect.signature(function).parameters.values()
+        kinds = [hints.get(parameter.name, Task) for parameter in parameters]
+        is_positional = all(parameter.kind < parameter.VAR_POSITIONAL for parameter in parameters)
+        if not (is_positional and kinds and kinds[0] is not Task and kinds[1:] in ([], [Task])):
+            raise TypeError(
+                f"{function.__name__}() must take one annotated input, and optionally the task: "
+                "def answer(query: Query, task: akshi.Task) -> Result"
+            )
+        self._takes_task = len(kinds) == 2
+        self._input = shape_of(kinds[0])
+        self._output = shape_of(hints.get("return", Any), is_output=True)
+        self.schemas = {"input_schema": self._input.schema, "output_schema": self._output.schema}
+
+    def arguments(self, task: Task) -> tuple[object, ...]:
+        """Return the function's arguments for `task`, or raise `BadInput`."""
+        try:
+            value = self._read(task)
+        except Mismatch as mismatch:
+            raise BadInput(str(mismatch)) from None
+        except RecursionError:
+            raise BadInput("the input is nested too deeply") from None
+        return (value, task) if self._takes_task else (value,)
+
+    def _read(self, task: Task) -> Any:
+        for part in task.parts:
+            match part:
+                case {"data": dict(row), "metadata": {"akshi": {"csv": str(delimiter)}}}:
+                    return self._input.read(row_to_json(row, self._input.schema, delimiter), RESULT)
+                case {"data": value}:
+                    return self._input.read(value, INPUT)
+        try:
+            return self._input.read(self._parse(task), INPUT)
+        except Mismatch:
+            with suppress(Mismatch):  # a string, a date or a choice needs no quotes
+                return self._input.read(task.text, INPUT)
+            raise
+
+    def _parse(self, task: Task) -> Any:
+        try:
+            return data_in(task.parts)
+        except Mismatch as mismatch:
+            raise Mismatch(("", f"expected {self._input.expected}, but {mismatch}")) from None
+
+    def parts(self, result: object) -> Parts:
+        """Return the function's result as a data part, with only the declared fields."""
+        try:
+            return [{"data": self._output.read(to_json(result), OUTPUT)}]
+        except (Mismatch, TypeError) as error:
+            raise GiveUp(f"the agent's result does not match its return type: {error}") from error
