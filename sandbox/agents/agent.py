@@ -313,7 +313,8 @@ class Agent:
                 self._turn.give_back(task.id)
         if isinstance(outcome, AttemptFailed):
             self.usage.failed += 1
-            if outcome.code not in ("agent-stopped", INVALID_INPUT):
+            is_current = began_s >= self.usage.changed_s
+            if is_current and outcome.code not in ("agent-stopped", INVALID_INPUT):
                 self.usage.failed_in_row += 1
                 self.usage.failed_s = trio.current_time()
         elif not isinstance(outcome, AttemptParked):
@@ -477,6 +478,7 @@ class Agent:
         self._pool.close()  # the next tasks wait for workers with the new code and limits
         self._pool.change(spec)
         self._slots.resize(slots_of(spec))
+        self.usage.reset_failures(trio.current_time())
         self.try_again()
 
     def restart(self) -> None:
@@ -530,6 +532,7 @@ class Agent:
         except (ModuleRefused, AuditUnavailable):
             image.close()
             raise
+        self.usage.reset_failures(trio.current_time())
         if self._is_paused:
             image.close()
             self.start()

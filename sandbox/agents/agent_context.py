@@ -51,6 +51,12 @@ class Usage:
     unlogged: int = 0  # log lines dropped by the rate limit
     failed_in_row: int = 0
     failed_s: float = 0.0  # when the latest task failed
+    changed_s: float = 0.0  # tasks that began before this time do not count in `failed_in_row`
+
+    def reset_failures(self, now_s: float) -> None:
+        """Forget the consecutive failures, because the agent has new code or settings."""
+        self.failed_in_row = 0
+        self.changed_s = now_s
 
     def add_fuel(self, fuel: int) -> None:
         """Add a finished attempt's fuel, wasmtime's measure of executed instructions."""

@@ -489,7 +489,6 @@ class AgentService(StoppedAgents):
             elif spec != self.specs[spec.name]:
                 self.specs[spec.name] = spec
                 self.supervisor.agent(spec.name).change(spec)
-                self.supervisor.agent(spec.name).usage.failed_in_row = 0
             else:
                 self.supervisor.agent(spec.name).try_again()
         for spec in new:

@@ -145,8 +145,10 @@ async def test_reload_forgets_the_failures_of_the_old_file(start: ...) -> None:
     agent = world.supervisor.agent("echo")
     agent._pool.count_failure("its files have changed")
     assert agent.status.condition is Condition.BACKING_OFF
+    agent.usage.failed_in_row = 10
     await agent.reload()
     assert agent.status.why == ""
+    assert agent.usage.failed_in_row == 0
     await ready(world, "echo")
 
 
@@ -173,6 +175,7 @@ async def test_reload_lets_running_tasks_finish(start: ..., tmp_path: Path) -> N
         session.expire()  # as its time limit would
     assert isinstance(outcomes[0], AttemptFailed)
     assert outcomes[0].code == "timeout"
+    assert world.supervisor.agent("hostile").usage.failed_in_row == 0, "the old code failed"
     assert world.status().cid == cid
     assert isinstance(await world.run("hi", 2), AttemptCompleted)
 
