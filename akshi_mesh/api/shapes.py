@@ -266,6 +266,22 @@ class LastCopy(TypedDict):
     holders: list[str]
 
 
+class PoolInfo(TypedDict):
+    """The tasks that this node sent to a pool, such as ``@gpu``.
+
+    `waiting` tasks have no member yet, and `waiting_s` is the age of the oldest. `completed` and
+    `failed` count since the node started. `last_failed` is a task ID, or empty.
+    """
+
+    name: str
+    waiting: int
+    waiting_s: float
+    assigned: int
+    completed: int
+    failed: int
+    last_failed: str
+
+
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
@@ -301,6 +317,7 @@ class NodeStatus(TypedDict):
     schedules: NotRequired[int]
     last_crash: NotRequired[CrashInfo | None]
     last_copy: NotRequired[LastCopy | None]
+    pools: NotRequired[list[PoolInfo]]
     warnings: list[str]
 
 

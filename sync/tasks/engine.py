@@ -120,6 +120,7 @@ class TaskEngine:
             cancel_made_by=self._sender.cancel_made_by,
         )
         self.placing = self._sender.placing
+        self.abandon = self._sender.abandon
         self.views = TaskViews(store, outbox, clock, self.receiver, self._sender.previews)
         self.waits = WaitNotices(store, outbox)
         self._previews = self.receiver.previews

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from identity.envelope import ID_BYTES
+from identity.keys import PUBLIC_KEY_BYTES
 from sync.sql import SqlConnection
 from sync.tasks.rows import (
     FINISHED_STATE,
@@ -41,6 +42,7 @@ _RECEIVED_WANTED: Final = _WANTED.format(
 )
 # Must match the indexed expression.
 _UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"
+_OPEN_SENT: Final = "tasks_sent INDEXED BY tasks_sent_open WHERE ended_ms IS NULL"
 CLIENT_ROWS: Final = 64  # rows scanned per page; takes 5 ms with 46 KB results
 # Rows scanned per page, which takes about 1 ms.
 WINDOW_ROWS: Final = 250
@@ -160,6 +162,24 @@ class TaskLists:
         )
         found += [task_id for task_id, peer in rows if peer in devices]
         return found, (sent, received)
+
+    def awaited_peers(self) -> list[bytes]:
+        """Return the nodes to which this node has sent a task that is still unfinished."""
+        sql = f"SELECT DISTINCT peer FROM {_OPEN_SENT} AND length(peer) = ?"
+        return [peer for (peer,) in self._database.rows(sql, (PUBLIC_KEY_BYTES,))]
+
+    def awaited_from(self, peer: bytes, *, only_of_pools: bool) -> list[bytes]:
+        """Return the IDs of the unfinished tasks that were sent to the node `peer`."""
+        sql = f"SELECT id FROM {_OPEN_SENT} AND peer = ? AND (NOT ? OR pool IS NOT NULL)"
+        return [task_id for (task_id,) in self._database.rows(sql, (peer, only_of_pools))]
+
+    def pool_backlogs(self) -> dict[bytes, tuple[int, int, int | None]]:
+        """Return each pool's (assigned tasks, waiting tasks, time of the oldest waiting one)."""
+        rows = self._database.rows(
+            "SELECT pool, sum(peer <> pool), sum(peer = pool), min(created_ms) FILTER"
+            f" (WHERE peer = pool) FROM {_OPEN_SENT} AND pool IS NOT NULL GROUP BY pool"
+        )
+        return {row[0]: row[1:] for row in rows}
 
     def made_by(self, origin_task: bytes, limit: int) -> list[SentTask]:
         """Return the subtasks that `origin_task` sent, oldest first and without their results."""

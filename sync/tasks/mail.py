@@ -23,6 +23,7 @@ from sync.tasks.store import TaskStore
 
 # This text is stored and compared, so it must not be reworded.
 MAY_BE_DONE: Final = "no answer came before its expiry; it may have been done"
+ABANDONED: Final = "its node is no longer trusted; it may have been done"
 ENVELOPES_MAX: Final = 128  # per mail message
 ENVELOPE_COST_BYTES: Final = 3  # the length prefix in a mail message
 WINDOW_BYTES: Final = 2 << 20  # a week of resends still fits the broker's per-pair quota

@@ -24,6 +24,7 @@ from sync.tasks.events import Changed, Effect
 from sync.tasks.messages import CANCEL_BODY, Failed, Placement, TaskBody, result_task
 from sync.tasks.moving import MovableTable
 from sync.tasks.outbox import Outbox
+from sync.tasks.pool_outcomes import PoolOutcomes
 from sync.tasks.pools import Order, OrderQueue, tag_of
 from sync.tasks.rows import SentTask
 from sync.tasks.states import DeliveryStatus, SenderPhase
@@ -47,6 +48,7 @@ class Placing:
         self.on_answer: Hook[[bytes, bool], None] = Hook(lambda _member, _is_refusal: None)
         self.orders = store.orders
         self.movable = MovableTable(store.database)
+        self.outcomes = PoolOutcomes()
         self._store = store
         self._outbox = outbox
 

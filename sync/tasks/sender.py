@@ -21,7 +21,7 @@ from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.mail import MAY_BE_DONE
+from sync.tasks.mail import ABANDONED, MAY_BE_DONE
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -47,7 +47,13 @@ from sync.tasks.previews import IncomingPreviews
 from sync.tasks.progress import ProgressUpdate
 from sync.tasks.questions import Replying
 from sync.tasks.rows import Outgoing, SentTask
-from sync.tasks.states import SENDER_TRANSITIONS, DeliveryStatus, SenderEvent, SenderPhase
+from sync.tasks.states import (
+    SENDER_TRANSITIONS,
+    DeliveryStatus,
+    SenderEvent,
+    SenderPhase,
+    TaskState,
+)
 from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
 
@@ -316,6 +322,15 @@ class TaskSender:
             effects += self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
         return effects
 
+    def abandon(self, task_id: bytes, peer: bytes, now: Moment) -> list[Effect]:
+        """End a task that waits for `peer` as `unknown`, unless it can move to another node."""
+        task = self._store.sent.get_for(task_id, peer)
+        if task is None or task.ended_ms is not None or self.placing.movable.bound(only=task_id):
+            return []
+        if task.status is DeliveryStatus.ACKNOWLEDGED:
+            self._outbox.observer.result_missed(task)
+        return self._end(task, SenderEvent.TIMED_OUT, Failed("unknown", ABANDONED), now)
+
     def acknowledged(self, outgoing: Outgoing, line: Receipt, now: Moment) -> list[Effect]:
         """Handle the peer's receipt for a task or cancellation."""
         if outgoing.kind is Kind.CANCEL:
@@ -381,6 +396,7 @@ class TaskSender:
         if task.answered:
             return []
         phase = self._transition(task, SenderEvent.ANSWERED)
+        self.placing.outcomes.count(task, state)
         self._store.sent.end(task_id, phase, ended_ms=now.wall_ms, reason="", result=text)
         if task.context_id and (answer := dialogue.as_answer(text, task_id, task.context_id)):
             self.replying.keep(task, "answer", answer, now)
@@ -599,6 +615,8 @@ class TaskSender:
         """Finish a task with a locally generated result, because the peer sent none."""
         phase = self._transition(task, event)
         assert not isinstance(outcome, Completed), "only the peer can complete a task"
+        if not isinstance(outcome, Cancelled):
+            self.placing.outcomes.count(task, TaskState.FAILED)
         self._store.sent.end(
             task.id,
             phase,

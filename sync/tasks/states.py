@@ -172,7 +172,7 @@ class SenderEvent(enum.Enum):
     REFUSED = enum.auto()  # the peer refused the task permanently
     UNDELIVERABLE = enum.auto()  # it arrived too late, or our clock was ahead when it was signed
     CANCELLED = enum.auto()  # cancelled locally; the peer is always notified
-    TIMED_OUT = enum.auto()  # expired, plus the grace period if it was acknowledged
+    TIMED_OUT = enum.auto()  # expired, plus the grace period if it was acknowledged; or abandoned
     ANSWERED = enum.auto()  # the peer's result has arrived
 
 

@@ -10,7 +10,7 @@ from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
 from sync.tasks.label_bits import without_bits
 from sync.tasks.lists import Page, TaskLists, Wanted
-from sync.tasks.mail import MAY_BE_DONE
+from sync.tasks.mail import ABANDONED, MAY_BE_DONE
 from sync.tasks.messages import Disposition
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.previews import IncomingPreviews
@@ -179,7 +179,8 @@ class TaskViews:
             return "accepted"
         if view.delivery is DeliveryStatus.QUEUED and self.posted_ms(view):
             return "posted"
-        is_unknown = view.delivery is DeliveryStatus.EXPIRED and view.reason == MAY_BE_DONE
+        may_be_done = view.reason in (MAY_BE_DONE, ABANDONED)
+        is_unknown = view.delivery is DeliveryStatus.EXPIRED and may_be_done
         return "unknown" if is_unknown else view.delivery.name.lower()
 
     def posted_ms(self, view: TaskView) -> int:

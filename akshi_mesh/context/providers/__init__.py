@@ -32,6 +32,7 @@ class Providers:
     spend: agents.SpendProvider
     models: agents.ModelsProvider
     inference: agents.InferenceProvider
+    deploy: mesh.DeployProvider
     schedule: agents.ScheduleProvider
     workspace: agents.WorkspaceProvider
     documents: agents.DocumentsProvider

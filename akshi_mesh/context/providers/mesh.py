@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import JournalGap
+    from akshi_mesh.api.shapes import JournalGap, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
@@ -105,7 +105,15 @@ class ReceiptsProvider(Protocol):
         """Return whether a receipt proves that this node ran the task for `peer`."""
 
 
+class DeployProvider(Protocol):
+    def may_reach(self, peer: bytes, tags: Collection[str], agent: str) -> bool:
+        """Return whether this node's deployment may yet bring `agent` to a peer that has `tags`."""
+
+
 class PoolProvider(Protocol):
+    def infos(self) -> Iterable[PoolInfo]:
+        """Describe each pool for which this node has had tasks since it started."""
+
     def is_draining(self) -> bool:
         """Return whether this node has stopped accepting pool tasks."""
 

@@ -29,6 +29,7 @@ _MEANINGS: Final = {
     "absent": "deploys when the node is back online",
     "next": "deploys after the first nodes succeed",
     "waiting": "for its owner's approval",
+    "untrusted": "it was revoked or removed, and gets no updates",
 }
 
 

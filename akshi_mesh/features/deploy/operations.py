@@ -24,8 +24,8 @@ class DeployTarget:
     Attributes:
         state: `absent` (offline; deploys on reconnection), `next` (waits for the canary nodes),
             `sent`, `busy`, `fetching`, `waiting` (for approval), `installing`, `running`,
-            `stopped`, `removed`, `failed` (the version did not start), `refused`, or `untouched`
-            (the rollout left this node unchanged).
+            `stopped`, `removed`, `failed` (the version did not start), `refused`, `untouched`
+            (the rollout left this node unchanged), or `untrusted` (revoked or removed).
         version: the version that the node last reported; `wanted` is the one it should have.
         hint: a command to run on that node, for example to approve the deployment, to let this node
             use the agent, or to delete a removed agent's data.
@@ -128,7 +128,10 @@ async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> D
 
 @operations.changes(timeout_s=COMMAND_S)
 async def rollback(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
-    """Undo the last deployment of an agent on these nodes, or on all if none are given."""
+    """Undo the last deployment of an agent on these nodes, or on all if none are given.
+
+    Of a tag's nodes, or of all nodes, only those with the newest package go back.
+    """
     return await deploy.rollback(agent, to)
 
 

@@ -110,13 +110,18 @@ Changed = list[AgentRelease | RolloutTarget | RolloutTag]
 class Rollout:
     """The state of one agent's deployment to other nodes.
 
-    Methods return changed records, which the caller stores and then passes to `apply`.
+    Methods return changed records, which the caller stores and then passes to `apply`. A target for
+    which `is_gone` is true keeps its record, but nothing waits for it.
     """
 
     agent: str
     releases: dict[int, AgentRelease] = field(default_factory=dict)
     targets: dict[bytes, RolloutTarget] = field(default_factory=dict)
     tags: dict[str, RolloutTag] = field(default_factory=dict)  # only those with a history
+    is_gone: Callable[[bytes], bool] = lambda _peer: False
+
+    def remaining(self) -> list[RolloutTarget]:
+        return [target for target in self.targets.values() if not self.is_gone(target.peer)]
 
     def apply(self, changed: Changed) -> None:
         for record in changed:
@@ -164,6 +169,34 @@ class Rollout:
         release = self.releases[target.ordered]
         kind = OrderKind.INSTALL if release.digest else OrderKind.REMOVE
         return DeployOrder(self.agent, target.serial, kind, release.digest, release.size)
+
+    def is_pending(self, peer: bytes, tags: Collection[str]) -> bool:
+        """Return whether a package is still to be installed on `peer`, which has `tags`."""
+        if (target := self.targets.get(peer)) is None:
+            known = (self.tags[tag] for tag in tags if tag in self.tags)
+            return any(peer not in tag.forgotten and self._working(tag.history) for tag in known)
+        release = self.wanted(target)
+        if release is None or not release.digest:
+            return False
+        return release.number != target.ordered or not target.is_finished
+
+    def with_newest(
+        self, peers: Collection[bytes], tags: Collection[str]
+    ) -> tuple[list[bytes], list[str]]:
+        """Return those of `peers` and `tags` that were given the newest package among them all.
+
+        A package dates from its first deployment, so adding a node does not make it newer.
+        """
+        of_peers = {peer: t.history[-1] for peer, t in self.targets.items() if peer in peers}
+        of_tags = {tag: known.history[-1] for tag, known in self.tags.items() if tag in tags}
+        numbers = {number for peer, number in of_peers.items() if not self.is_gone(peer)}
+        numbers.update(of_tags.values())
+        digests = (self.releases[number].digest for number in sorted(numbers or of_peers.values()))
+        newest = list(dict.fromkeys(filter(None, digests)))[-1:]
+        return (
+            [peer for peer, number in of_peers.items() if self.releases[number].digest in newest],
+            [tag for tag, number in of_tags.items() if self.releases[number].digest in newest],
+        )
 
     def unused(self) -> list[AgentRelease]:
         """Return the agent releases that no target node or node tag refers to."""
@@ -293,7 +326,7 @@ class Rollout:
         """
         changed: Changed = []
         trying: dict[int, list[RolloutTarget]] = {}
-        for target in self.targets.values():
+        for target in self.remaining():
             due = self.due(target)
             if due in self.releases and self.releases[due].standing == ReleaseState.TRYING:
                 trying.setdefault(due, []).append(target)

@@ -2,7 +2,7 @@
 
 import math
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
@@ -50,6 +50,7 @@ class DeploySender:
         folder: the directory that stores the packages being deployed.
         is_there: returns whether a node is connected and supports deployments.
         need: asks for a connection to a node to be opened.
+        is_gone: returns whether a node was revoked or is no longer trusted.
         dialled: the nodes with unfinished deployments, whose connections should stay open.
     """
 
@@ -62,6 +63,7 @@ class DeploySender:
     is_there: Callable[[bytes], bool]
     need: Callable[[bytes], None]
     now_ms: Callable[[], int]
+    is_gone: Callable[[bytes], bool] = lambda _peer: False
 
     def __post_init__(self) -> None:
         self._releases = RecordTable(self.database, RELEASES, AgentRelease)
@@ -70,7 +72,8 @@ class DeploySender:
         self.rollouts: dict[str, Rollout] = {}
         records: Changed = [*self._releases, *self._targets, *self._tags]
         for record in records:
-            self.rollouts.setdefault(record.agent, Rollout(record.agent)).apply([record])
+            self.rollouts[record.agent] = self._rollout_or_new(record.agent)
+            self.rollouts[record.agent].apply([record])
         self.server = PackageServer(self.send, self._path_of)
         self.dialled: set[bytes] = set()
         self._repeat_at: dict[Place, float] = {}  # no entry means immediately
@@ -113,7 +116,7 @@ class DeploySender:
         """
         async with self._files:
             digest, size = await trio.to_thread.run_sync(self._keep, file)
-            rollout = self.rollouts.get(agent) or Rollout(agent)
+            rollout = self._rollout_or_new(agent)
             new = AgentRelease(
                 agent, rollout.next_number(), ReleaseState.TRYING, version, digest, size
             )
@@ -130,7 +133,7 @@ class DeploySender:
 
     async def remove(self, agent: str, names: dict[bytes, str], tags: Sequence[str] = ()) -> None:
         async with self._files:
-            rollout = self.rollouts.get(agent) or Rollout(agent)
+            rollout = self._rollout_or_new(agent)
             new = AgentRelease(agent, rollout.next_number(), ReleaseState.PROVEN)
             changed = rollout.deploy(new, names, now_ms=self.now_ms())
             changed += rollout.deploy_to_tags(new, tags)
@@ -139,18 +142,18 @@ class DeploySender:
     async def roll_back(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
         """Roll `agent` back to its previous release on `peers`.
 
-        Raises BadRequest if none of those nodes has an earlier release.
+        Raises BadRequest if none of those nodes and `tags` has an earlier release.
         """
         async with self._files:
             rollout = self.rollout(agent)
             known = [peer for peer in peers if peer in rollout.targets]
-            if not (changed := rollout.roll_back(known, now_ms=self.now_ms())):
+            changed = rollout.roll_back(known, now_ms=self.now_ms()) + rollout.roll_back_tags(tags)
+            if not changed:
                 raise BadRequest(
                     f"cannot roll back the selected nodes: no earlier version of {agent} was "
                     "deployed there",
                     hint=f"akshi-node deploy status {agent}",
                 )
-            changed += rollout.roll_back_tags(tags)
             await self._command(rollout, changed, "deploy-started", "rollback")
 
     async def forget(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
@@ -171,9 +174,9 @@ class DeploySender:
         """Ask the nodes for the status of their deployments, and wait briefly for replies."""
         rollouts = [self.rollouts[agent] for agent in agents]
         unheard = {
-            (rollout.agent, peer)
+            (rollout.agent, target.peer)
             for rollout in rollouts
-            for peer, target in rollout.targets.items()
+            for target in rollout.remaining()
             if rollout.order_of(target)
         }
         for peer in [peer for _, peer in unheard if not self.is_linked(peer)][:DIALS_MAX]:
@@ -194,6 +197,19 @@ class DeploySender:
             why = f"this node has not deployed {agent[:80]!r}"
             raise NotFound(why, hint="akshi-node deploy status")
         return self.rollouts[agent]
+
+    def may_reach(self, peer: bytes, tags: Collection[str], agent: str) -> bool:
+        """Return whether `agent` is on its way to `peer`, which has `tags`, or has just arrived."""
+        rollout = self._rollout_or_new(agent)
+        target = rollout.targets.get(peer)
+        report = target.report if target else None
+        is_usable = bool(report and report.state == OrderState.RUNNING and not report.is_closed)
+        # The caller may have heard "no such agent" just before a report of the last AGAIN_S.
+        is_recent = trio.current_time() < self._repeat_at.get((agent, peer), -math.inf)
+        return (is_usable and is_recent) or rollout.is_pending(peer, tags)
+
+    def _rollout_or_new(self, agent: str) -> Rollout:
+        return self.rollouts.get(agent) or Rollout(agent, is_gone=self.is_gone)
 
     async def _command(self, rollout: Rollout, changed: Changed, code: str, what: str) -> None:
         names = ", ".join(record.name for record in changed if isinstance(record, RolloutTarget))
@@ -284,7 +300,8 @@ class DeploySender:
         is_open = False
         for rollout in self.rollouts.values():
             self._advance(rollout, now_s)
-            for peer, target in rollout.targets.items():
+            for target in rollout.remaining():
+                peer = target.peer
                 place = (rollout.agent, peer)
                 lacks_order = rollout.due(target) != target.ordered
                 if not lacks_order and target.is_finished:

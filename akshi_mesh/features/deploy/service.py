@@ -87,9 +87,16 @@ class DeployService(StoppedDeploy):
         return self.views.of(self.sender.rollout(seen.name))
 
     async def rollback(self, agent: str, to: Sequence[str]) -> Deployment:
-        names = await self._targets(agent, to)
+        names: dict[bytes, str] = {}
+        tags: list[str] = []
+        # Each argument is a group of its own, so a node that is named always goes back.
+        for group in [[who] for who in to] or [[]]:
+            found = await self._targets(agent, group)
+            peers, more = self.sender.rollout(agent).with_newest(found, self._tags(agent, group))
+            names |= {peer: found[peer] for peer in peers}
+            tags += more
         await self._dial(names)
-        await self.sender.roll_back(agent, list(names), self._tags(agent, to))
+        await self.sender.roll_back(agent, list(names), tags)
         return self.views.of(self.sender.rollout(agent))
 
     async def remove(self, agent: str, to: Sequence[str]) -> Deployment:
@@ -264,7 +271,9 @@ def build(node: NodeContext) -> DeployService:
         is_there=lambda peer: is_linked(peer) and support.supports(peer, Feature.DEPLOY),
         need=node.links.need,
         now_ms=node.trust.now_ms,
+        is_gone=lambda peer: not node.trust.may_dial(peer),
     )
+    node.deploy = sender
     node.router.on_message[DEPLOY] = take
     node.observers.append(sender)
     node.links.demand.reasons.append(lambda peer: peer in sender.dialled)

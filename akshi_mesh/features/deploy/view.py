@@ -19,7 +19,9 @@ from identity.keys import Did
 from sync.errors import PeerTooOld
 
 _AT_WORK: Final = frozenset({"next", "sent", "fetching", "installing"})
-_OVER: Final = frozenset({"running", "stopped", "removed", "failed", "refused", "untouched"})
+_OVER: Final = frozenset(
+    {"running", "stopped", "removed", "failed", "refused", "untouched", "untrusted"}
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +41,8 @@ class DeploymentViews:
     state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
 
     def of(self, rollout: Rollout) -> Deployment:
-        last = rollout.releases[max(target.history[-1] for target in rollout.targets.values())]
+        remaining = rollout.remaining() or rollout.targets.values()
+        last = rollout.releases[max(target.history[-1] for target in remaining)]
         targets = tuple(self._target(rollout, target) for target in rollout.targets.values())
         states = {target.state for target in targets}
         state = str(last.standing)
@@ -68,9 +71,10 @@ class DeploymentViews:
         )
 
     def _target(self, rollout: Rollout, target: RolloutTarget) -> DeployTarget:
-        wanted = rollout.wanted(target)
+        is_gone = rollout.is_gone(target.peer)
+        wanted = None if is_gone else rollout.wanted(target)
         report = target.report
-        state, why, hint = self._state(rollout, target)
+        state, why, hint = ("untrusted", "", "") if is_gone else self._state(rollout, target)
         return DeployTarget(
             target.name,
             str(Did(target.peer)),

@@ -1,7 +1,7 @@
 """Render the node's status in the Prometheus text format.
 
-Labels only contain fixed strings and the names that the owner gave to agents and peers, never text
-controlled by an agent, task or peer.
+Labels only contain fixed strings and the names that the owner gave to agents, peers and pools,
+never text controlled by an agent, task or peer.
 
 Source: https://prometheus.io/docs/instrumenting/exposition_formats/
 """
@@ -65,6 +65,7 @@ class MetricsService:
         yield from _of_tasks(now)
         yield from _of_agents(now["agents"])
         yield from _of_peers(now["peers"])
+        yield from _of_pools(now.get("pools", ()))
         halted, spent = self._spent()
         yield _scalar("akshi_spend_halted", "1 while payments are stopped.", int(halted))
         rows = [
@@ -148,6 +149,21 @@ def _of_peers(peers: Sequence[Any]) -> Iterator[str]:
     yield _metric("akshi_peer_tasks_queued", "Tasks that the peer has not accepted yet.", queued)
     for metric, about, field in _OF_PEERS:
         yield _metric(metric, about, [(name, peer[field]) for name, peer in named])
+
+
+def _of_pools(pools: Sequence[Any]) -> Iterator[str]:
+    for name, about, states in (
+        ("akshi_pool_tasks", "Unfinished tasks sent to the pool.", ("waiting", "assigned")),
+        ("akshi_pool_tasks_total", "Finished tasks sent to the pool.", ("completed", "failed")),
+    ):
+        rows = [
+            ({"pool": pool["name"], "state": state}, pool[state])
+            for pool in pools
+            for state in states
+        ]
+        yield _metric(name, about, rows)
+    ages = [({"pool": pool["name"]}, pool["waiting_s"]) for pool in pools]
+    yield _metric("akshi_pool_waiting_seconds", "Age of the oldest task without a member.", ages)
 
 
 def _scalar(name: str, about: str, value: float) -> str:

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
         LoopInfo,
         NodeStatus,
         OwnMembership,
+        PoolInfo,
         TaskCounts,
     )
 
@@ -111,6 +112,7 @@ def status(
         )
         row = (agent["name"], state, waiting, _describe_usage(agent))
         output.print_table([row], indent="agent    ")
+    output.print_table(map(_pool_row, now.get("pools", ())), indent="pool     ")
     for journal in now["journals"]:
         entries = output.plural(journal["entries"], "entry")
         frozen = f", {journal['frozen']} frozen by a fork" if journal["frozen"] else ""
@@ -123,6 +125,16 @@ def status(
     if now["agents"]:
         _note_unready_agents(now["agents"])
         command_hooks().agents.note_changed(session, thorough=False)
+
+
+def _pool_row(pool: "PoolInfo") -> tuple[str, str, str]:
+    age = f" for up to {output.duration(pool['waiting_s'])}" if pool["waiting"] else ""
+    last = f" (akshi-node why {pool['last_failed'][:8]})" if pool["failed"] else ""
+    return (
+        pool["name"],
+        f"{pool['waiting']} waiting{age}, {pool['assigned']} assigned",
+        f"{pool['completed']} completed, {pool['failed']} failed{last}",
+    )
 
 
 def _note_unready_agents(agents: "list[AgentInfo]") -> None:

@@ -379,6 +379,7 @@ class NodeService:
             "schedules": self._node.schedule.count(),
             "last_crash": self._last_crash,
             "last_copy": self._node.backups.last_copy(),
+            "pools": list(self._node.pool.infos()),
             "warnings": list(self._warnings()),
         }
 

@@ -20,6 +20,7 @@ class NoResponseReason(enum.Enum):
     SILENT = enum.auto()
     OLD = enum.auto()
     ABSENT = enum.auto()
+    DEPLOYING = enum.auto()
 
 
 class NoCandidateReason(enum.Enum):
@@ -34,6 +35,7 @@ EMPTY: Final = "no node has the tag "
 # Ordered by relevance: the first entry that applies determines the hint.
 _WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
     Standing.OPEN: ("busy", ""),
+    NoResponseReason.DEPLOYING: ("waiting for the deployment", "akshi-node deploy status"),
     Standing.NO_RIGHT: (
         "without the right a2a:{agent} for this node",
         f"{RunOn.EACH_MEMBER} {{grant}}",

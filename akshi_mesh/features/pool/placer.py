@@ -62,6 +62,7 @@ class Placer:
         may_join: returns whether nodes that are still unknown could turn up with a tag.
         ask: sends a capacity query to a member.
         need: requests a link to a node.
+        is_deploying: returns whether this node's deployment may still bring an agent to a member.
     """
 
     mesh: SyncEngine
@@ -76,6 +77,7 @@ class Placer:
     search: MemberSearch
     clock: Callable[[], Moment]
     need: Callable[[bytes], None] = lambda _peer: None
+    is_deploying: Callable[[bytes, str], bool] = lambda _member, _agent: False
 
     def __post_init__(self) -> None:
         self._placing = self.mesh.tasks.placing
@@ -136,6 +138,8 @@ class Placer:
         for key in {*self._members(queue), *(search.member_list or ())}:
             standing = self._claims.standing_of(key, queue.agent)
             found[key] = self._unheard(key) if standing is None else standing
+            if standing in _NEVER and self.is_deploying(key, queue.agent):
+                found[key] = explanations.NoResponseReason.DEPLOYING
         return found
 
     def has_searched(self, queue: OrderQueue) -> bool:

@@ -7,9 +7,11 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.shapes import PoolInfo
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, hint_for_tag
 from akshi_mesh.features.pool import explanations
+from akshi_mesh.features.pool.departures import Departures
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
 from akshi_mesh.features.pool.messages import POOL, RoomMessage
 from akshi_mesh.features.pool.offers import Offers
@@ -22,7 +24,8 @@ from akshi_mesh.transport.errors import BrokerLost
 from identity.keys import Did
 from sync.support import Feature
 from sync.tasks.lists import count_unsettled
-from sync.tasks.pools import OrderQueue, OrderTable
+from sync.tasks.pool_outcomes import PoolTally
+from sync.tasks.pools import OrderQueue, OrderTable, node_of
 from sync.tasks.views import TaskView
 
 TABLES: Final = (DRAINED,)
@@ -72,6 +75,24 @@ class PoolService:
                 "this node is not accepting pool tasks; to accept them again: akshi-node fleet "
                 "resume"
             )
+
+    def infos(self) -> Iterator[PoolInfo]:
+        tasks = self.placer.mesh.tasks
+        backlogs = tasks.views.lists.pool_backlogs()
+        tallies = tasks.placing.outcomes.by_pool
+        now_ms = self.placer.clock().wall_ms
+        for pool in sorted({*backlogs, *tallies}):
+            assigned, waiting, oldest_ms = backlogs.get(pool, (0, 0, None))
+            tally = tallies.get(pool, PoolTally())
+            yield {
+                "name": node_of(pool),
+                "waiting": waiting,
+                "waiting_s": max(0, now_ms - (oldest_ms or now_ms)) / 1_000,
+                "assigned": assigned,
+                "completed": tally.completed,
+                "failed": tally.failed,
+                "last_failed": tally.last_failed.hex(),
+            }
 
     def require(self, tag: str) -> None:
         """Raise NotFound if no known node has `tag`.
@@ -155,10 +176,30 @@ def build(node: NodeContext) -> PoolService:
         lambda key: offers.regroup() if key == node.me else placer.members_changed()
     )
     node.observers.append(placer)
-    node.runs += member.run, placer.run
+    node.runs += member.run, placer.run, _build_departures(node).run
     node.warnings.append(service.warnings)
     node.pool = service
     return service
+
+
+def _build_departures(node: NodeContext) -> Departures:
+    trust = node.trust
+
+    def is_out(key: bytes) -> bool:
+        return key != node.me and not trust.is_trusted(key)
+
+    def is_revoked(key: bytes) -> bool:
+        return is_out(key) and (trust.store.is_revoked(key) or trust.members.is_revoked(key))
+
+    def is_removed(key: bytes) -> bool:
+        # An entry or a membership that has only expired can be renewed.
+        may_renew = trust.store.get(key) or (trust.members.last_of(key) and trust.may_dial(key))
+        return is_out(key) and not may_renew
+
+    departures = Departures(node.mesh, is_revoked, is_removed, now)
+    trust.listen(lambda _before, _after: departures.trust_changed.notify())
+    trust.members.listen(lambda _key: departures.trust_changed.notify())
+    return departures
 
 
 def _build_placer(
@@ -190,6 +231,7 @@ def _build_placer(
         search=search,
         clock=now,
         need=node.links.need,
+        is_deploying=lambda key, agent: node.deploy.may_reach(key, node.trust.tags_of(key), agent),
     )
     node.links.demand.reasons.append(placer.failover.is_watched)
     return placer

@@ -21,17 +21,20 @@ class Mesh:
     def __post_init__(self):
         self.peers = [bytes([number]) for number in range(self.count)]
 
-    def deploy(self, version):
+    def deploy(self, version, to=()):
+        """Deploy to the nodes `to`, or else to all nodes and their tag."""
         self.now_ms += 1_000
         number = self.rollout.next_number()
         release = AgentRelease("clerk", number, ReleaseState.TRYING, version, version.encode(), 1)
-        names = dict.fromkeys(self.peers, "")
+        names = dict.fromkeys(to or self.peers, "")
         changed = self.rollout.deploy(release, names, now_ms=self.now_ms)
-        self.apply(changed + self.rollout.deploy_to_tags(release, ["gpu"]))
+        self.apply(changed + self.rollout.deploy_to_tags(release, [] if to else ["gpu"]))
 
     def roll_back(self):
         self.now_ms += 1_000
-        self.apply(self.rollout.roll_back(self.rollout.targets, now_ms=self.now_ms))
+        rollout = self.rollout
+        peers, tags = rollout.with_newest(rollout.targets, rollout.tags)
+        self.apply(rollout.roll_back(peers, now_ms=self.now_ms) + rollout.roll_back_tags(tags))
 
     def apply(self, changed):
         self.rollout.apply(changed)

@@ -109,3 +109,54 @@ def test_new_tag_member_gets_current_version_until_tag_is_removed():
     removal = AgentRelease("clerk", rollout.next_number(), ReleaseState.PROVEN)
     mesh.apply(rollout.deploy_to_tags(removal, ["gpu"]))
     assert (comes(b"f"), rollout.tags) == (None, {})
+
+
+@pytest.mark.parametrize(
+    ("deployments", "expected"),
+    [
+        pytest.param([], "111", id="all have the newest"),
+        pytest.param([("3", 0)], "222", id="a trial"),
+        pytest.param([("bad", 0)], "222", id="a trial that did not start"),
+        pytest.param([("3", 0), ("3", 1)], "222", id="one package in two commands"),
+        pytest.param([("3", 0), ("4", 1)], "322", id="two trials"),
+        pytest.param([("3", 0), ("2", 3)], "2222", id="a node added after the trial"),
+        pytest.param([("3", 3)], "2223", id="a trial with no earlier version"),
+    ],
+)
+def test_rollback_affects_only_nodes_with_newest_package(deployments, expected):
+    mesh = Mesh(3)
+    for version, *nodes in [("1",), ("2",), *deployments]:
+        mesh.deploy(version, [bytes([node]) for node in nodes])
+        mesh.settle()
+    mesh.roll_back()
+    mesh.settle()
+    assert "".join(version for _, version in sorted(mesh.runs.items())) == expected
+    assert mesh.rollout.releases[mesh.rollout.tags["gpu"].history[-1]].version == expected[2]
+
+
+def test_departed_nodes_do_not_enlarge_the_canary_group():
+    mesh = Mesh(50)
+    mesh.away = set(mesh.peers[3:])
+    mesh.rollout.is_gone = mesh.away.__contains__
+    mesh.deploy("1")
+    assert len(mesh.open()) == 1
+
+
+def test_deployment_is_pending_until_it_ends_or_excludes_the_node():
+    def pending():
+        return [rollout.is_pending(peer, ["gpu"]) for peer in (*mesh.peers, b"new")]
+
+    mesh = Mesh(2)
+    rollout = mesh.rollout
+    mesh.deploy("bad")
+    assert pending() == [True, True, True]
+    mesh.settle()
+    assert pending() == [False, False, False]
+    mesh.deploy("1")
+    mesh.answer(b"\0")
+    assert pending() == [False, True, True]
+    assert not rollout.is_pending(b"new", ["cpu"])
+    mesh.apply(rollout.forget([b"new"], []))
+    removal = AgentRelease("clerk", rollout.next_number(), ReleaseState.PROVEN)
+    mesh.apply(rollout.deploy(removal, {b"\1": ""}, now_ms=mesh.now_ms))
+    assert pending() == [False, False, False]

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from akshi_mesh.features.pool.departures import Departures
 from akshi_mesh.features.pool.member import PoolMember
 from akshi_mesh.features.pool.messages import POOL, RoomMessage
 from akshi_mesh.features.pool.placer import Placer
@@ -51,6 +52,7 @@ class Site(Heard, Everything):
         self.agents, self.gives_right, self.is_in_fleet = {"clerk"}, True, False
         self.lacks, self.is_broken, self.failures = False, False, (0, 0.0)
         self.is_frozen, self.told = False, Counter()
+        self.revoked, self.removed, self.deploying = set(), set(), set()
         self.scope, self.held = trio.CancelScope(), []
 
     async def run(self, *, task_status):
@@ -77,6 +79,7 @@ class Site(Heard, Everything):
                 self.engine.handle_task_event(AgentReady("clerk"))
                 await self.nursery.start(self.member.run)
                 await self.nursery.start(self.placer.run)
+                await self.nursery.start(self.departures.run)
                 self.nursery.start_soon(self._receive, messages)
                 task_status.started()
                 while True:
@@ -119,6 +122,10 @@ class Site(Heard, Everything):
             ask=self.tell,
             search=search,
             clock=now,
+            is_deploying=lambda key, _agent: key in self.deploying,
+        )
+        self.departures = Departures(
+            self.engine, self.revoked.__contains__, self.removed.__contains__, now
         )
 
     async def find(self, _tag, _agent, _count):

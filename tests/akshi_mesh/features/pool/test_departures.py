@@ -1,0 +1,125 @@
+"""Pool members that leave for good, and their replacements. Runs on virtual time."""
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from akshi_mesh.features.pool.failover import LOST_S, POLL_S
+from sync.tasks.pool_outcomes import PoolTally
+from sync.tasks.states import TaskState
+from tests.akshi_mesh.features.pool.world import GPU, WORK_S, now, open_world
+
+
+async def depart(sender, member, into):
+    sender.world.absent.add(member.me)
+    await sender.world.kill(member)
+    into.add(member.me)
+    sender.departures.trust_changed.notify()
+
+
+def is_unknown(sender, task_id):
+    view = sender.view(task_id)
+    return view.state is TaskState.FAILED and '"unknown"' in view.result
+
+
+@pytest.mark.parametrize("has_right", [True, False])
+@pytest.mark.parametrize("end", [TaskState.COMPLETED, TaskState.REJECTED])
+async def test_backlog_waits_until_deployment_to_new_member_ends(autojump_clock, has_right, end):
+    async with open_world() as world:
+        ann, (new,) = await world.pool(1)
+        new.agents.clear()
+        new.gives_right = has_right
+        ann.deploying.add(new.me)
+        task_id = ann.submit()
+        await trio.sleep(5)
+        assert not ann.view(task_id).is_ended
+        if end is TaskState.COMPLETED:
+            new.agents.add("clerk")
+            new.gives_right = True
+        else:
+            ann.deploying.clear()
+        await ann.wait_ended(task_id)
+        assert ann.view(task_id).state is end
+
+
+@pytest.mark.parametrize(("after_s", "delivery"), [(0, "unknown"), (WORK_S / 2, "acknowledged")])
+async def test_tasks_of_revoked_member_end_or_move(autojump_clock, after_s, delivery):
+    async with open_world() as world:
+        ann, (first,) = await world.pool(1, capacity=3)
+        await trio.sleep(1)
+        ends, moves = ann.submit("a"), ann.submit("b", at_least_once=True)
+        while ann.view(moves).is_placing:
+            await trio.sleep(0.001)
+        direct = ann.submit("c", peer=first.me)
+        await trio.sleep(after_s)
+        await depart(ann, first, ann.revoked)
+        await trio.sleep(2 * POLL_S)
+        assert [is_unknown(ann, task) for task in (ends, direct, moves)] == [True, True, False]
+        assert ann.engine.tasks.views.delivery_status_text(ann.view(ends)) == delivery
+        await world.add("second", "gpu")
+        await ann.wait_ended(moves)
+        assert world.runs == [(moves, "second")]
+
+
+async def test_cancelling_ends_task_that_waits_to_leave_revoked_member(autojump_clock):
+    async with open_world() as world:
+        ann, (member,) = await world.pool(1)
+        task_id = ann.submit(at_least_once=True)
+        await trio.sleep(WORK_S / 2)
+        await depart(ann, member, ann.revoked)
+        await trio.sleep(5 * POLL_S)
+        ann.cancel_task(task_id)
+        await ann.wait_ended(task_id)
+        assert is_unknown(ann, task_id)
+
+
+async def test_starting_sender_ends_tasks_of_node_revoked_meanwhile(autojump_clock):
+    async with open_world() as world:
+        ann, (member,) = await world.pool(1)
+        await world.kill(member)
+        sent = [ann.submit(str(number), peer=member.me) for number in range(40)]
+        await world.kill(ann)
+        ann.revoked.add(member.me)
+        await world.nursery.start(ann.run)
+        await ann.wait_ended(*sent)
+        assert all(is_unknown(ann, task_id) for task_id in sent)
+
+
+async def test_removed_member_loses_only_pool_tasks_and_may_still_answer(autojump_clock):
+    async with open_world() as world:
+        ann, (member,) = await world.pool(1, capacity=2)
+        pooled, direct = ann.submit("a"), ann.submit("b", peer=member.me)
+        await trio.sleep(WORK_S / 2)
+        await depart(ann, member, ann.removed)
+        await trio.sleep(LOST_S - 1)
+        assert not ann.view(pooled).is_ended
+        await ann.wait_ended(pooled)
+        assert is_unknown(ann, pooled)
+        assert not ann.view(direct).is_ended
+        ann.removed.clear()
+        await world.nursery.start(member.run)
+        world.link(ann, member)
+        await trio.sleep(3 * WORK_S)
+        assert ann.view(pooled).state is ann.view(direct).state is TaskState.COMPLETED
+
+
+async def test_sender_counts_each_pool_task_once(autojump_clock):
+    async with open_world() as world:
+        ann, (member,) = await world.pool(1)
+        tasks = ann.engine.tasks
+        await ann.wait_ended(ann.submit("completes"), ann.submit("direct", peer=member.me))
+        member.is_broken = True
+        await ann.wait_ended(ann.submit("fails"))
+        member.is_broken = False
+        lost, waiting = ann.submit("lost"), ann.submit("waiting")
+        await trio.sleep(WORK_S / 2)
+        assert tasks.views.lists.pool_backlogs() == {GPU: (1, 1, ann.view(waiting).created_ms)}
+        ann.cancel_task(waiting)
+        with suppress(OSError), ann.engine.transaction():
+            tasks.abandon(lost, member.me, now())
+            raise OSError("the disk is full")
+        await depart(ann, member, ann.revoked)
+        await ann.wait_ended(lost)
+        assert tasks.placing.outcomes.by_pool == {GPU: PoolTally(1, 2, lost)}
+        assert tasks.views.lists.pool_backlogs() == {}

@@ -1,0 +1,72 @@
+"""A fleet with a real nats-server, whose registrar deploys `clerk` to replaceable workers."""
+
+from contextlib import ExitStack, contextmanager
+from itertools import count
+from pathlib import Path
+
+from akshi_mesh.features.deploy import operations as deploy
+from akshi_mesh.features.node import operations as node_api
+from testnet.broker import configured_broker
+from testnet.processes import running_nodes
+from tests.akshi_mesh.features.deploy.packing import package
+from tests.forks import running_fleet
+from tests.promises import world
+
+RIGHTS = "--deploy clerk --allow a2a:clerk --limit wall_clock_s=600 --limit memory_mb=256"
+
+
+class WorkerFleet:
+    def __init__(self, folder, fleet, stack):
+        self.folder = folder
+        self.hq = world.Node(fleet.registrar)
+        self.workers = []
+        self._fleet = fleet
+        self._stack = stack
+        self._numbers = count(1)
+        self._line = self.hq.must(*f"fleet invite --tag gpu --uses 99 {RIGHTS}".split()).out
+
+    def call(self, *arguments, **options):
+        return self.hq.process.client.call(*arguments, **options)
+
+    def add_worker(self):
+        worker = world.node(self.folder, f"gpu-{next(self._numbers)}")
+        self._stack.enter_context(running_nodes([worker.process], listen="off"))
+        joined = worker.join(self._line, "--accept", "--name", worker.name)
+        assert joined.code == 0, joined.err
+        self.workers.append(worker)
+        return worker
+
+    def destroy(self, worker):
+        worker.process.kill()
+        self.workers.remove(worker)
+        self.hq.must("fleet", "revoke", worker.name)
+
+    def kill_and_restart_broker(self):
+        broker = self._fleet.brokers.pop()
+        broker.process.kill()
+        broker.process.wait()
+        again = configured_broker(Path(self._fleet.configs[0]))
+        self._fleet.brokers.append(self._stack.enter_context(again))
+
+    def deploy(self, version, source, to="@gpu", **wishes):
+        file = package(self.folder, "clerk", version, source=source, **wishes)
+        self.hq.must("agents", "deploy", file, "--to", to)
+        return self.versions()
+
+    def versions(self):
+        """Wait for the rollout to end, and return the version of each worker."""
+        world.wait_until(lambda: self.call(deploy.status)[0].state == "done", "end of the rollout")
+        versions = {target.did: target.version for target in self.call(deploy.status)[0].targets}
+        return [versions[worker.did] for worker in self.workers]
+
+    def pool(self):
+        return next(iter(self.call(node_api.status)["pools"]), {"completed": 0})
+
+
+@contextmanager
+def worker_fleet(size):
+    with world.directory() as folder, running_fleet(folder, {}) as running, ExitStack() as stack:
+        fleet = WorkerFleet(folder, running, stack)
+        for _ in range(size):
+            fleet.add_worker()
+        yield fleet
