@@ -178,6 +178,7 @@ class AgentSpec:
     keep_days: float = field(default=KEEP_DAYS, metadata=NOT_HASHED)
     resume: bool = field(default=False, metadata=NOT_HASHED)  # resume interrupted tasks
     url: str = ""  # a remote A2A server to proxy to; `source` is then A2A_SERVER
+    hide_thoughts: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # for the built-in assistant
     model: str = field(default="", metadata=HASHED_IF_SET)  # the built-in assistant's route
@@ -249,6 +250,8 @@ class AgentSpec:
             raise self._malformed("wasm_cid", "expected a CID, as printed by `agents inspect`")
         if self.wasm_features and self.source:
             raise self._malformed("wasm_features", "only applies to an agent with a wasm_path")
+        if self.hide_thoughts and not (self.url or self.a2a_port):
+            raise self._malformed("hide_thoughts", "only applies to an agent with url or a2a_port")
         if self.url and not URL_PATTERN.fullmatch(self.url):
             raise self._malformed("url", "expected https://host/path in ASCII, without spaces")
         if self.version and not VERSION_PATTERN.fullmatch(self.version):

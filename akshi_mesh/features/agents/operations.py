@@ -306,6 +306,7 @@ class NativeStart:
             set, the node talks to the agent over the Agent Client Protocol (ACP).
         unasked: rules for calls that need no approval, added if data-flow labels are enabled.
         read: additional paths that a coding agent may read and execute.
+        hide_thoughts: whether to leave out the parts that the A2A server marks as reasoning.
     """
 
     command: tuple[str, ...]
@@ -317,6 +318,7 @@ class NativeStart:
     resume: bool = False
     copy_files: tuple[str, ...] = ()
     read: tuple[str, ...] = ()
+    hide_thoughts: bool = False
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -327,6 +329,7 @@ class NativeStart:
             "tier": self.tier,
             "command": self.command,
             **given,
+            "hide_thoughts": self.hide_thoughts,
             "resume": self.resume,
             "copy_files": self.copy_files,
             "read": self.read,

@@ -5,7 +5,7 @@ parts, and readers insert newlines between them, so the chunks are rejoined here
 """
 
 from itertools import groupby, pairwise
-from typing import Final
+from typing import Any, Final
 
 from sandbox.formats.a2a.protocol import Json, word_of
 
@@ -15,6 +15,32 @@ WHOLE_TEXTS_MAX: Final = 8  # more same-named artifacts are chunks, even without
 ARTIFACT_NAME: Final = "akshi.artifact"  # in the metadata of a part: docs/spec/agent-abi.md
 _CONTENT: Final = ("text", "raw", "url", "data")
 _ABOUT: Final = ("filename", "mediaType", "metadata")
+_TO_PARTS: Final = frozenset(
+    {
+        "task",
+        "statusUpdate",
+        "status",
+        "message",
+        "history",
+        "artifactUpdate",
+        "artifact",
+        "artifacts",
+    }
+)
+
+
+def drop_thoughts(result: Json) -> None:
+    """Remove the parts that Google ADK marks as a model's reasoning from a result or an event."""
+    holders: list[Any] = [result]
+    for holder in holders:  # the loop appends the members of each holder
+        if isinstance(holder, list):
+            holders += holder
+        elif isinstance(holder, dict):
+            holders += [holder[key] for key in _TO_PARTS & holder.keys()]
+            if parts := holder.get("parts"):
+                holder["parts"] = [
+                    part for part in parts if not (part.get("metadata") or {}).get("adk_thought")
+                ]
 
 
 def answer_of(result: Json) -> list[Json]:

@@ -78,6 +78,7 @@ class NativeImage:
     speaks_acp: bool = False  # if true, it has a workspace, and the next two fields apply
     readable: tuple[str, ...] = ()
     disk_bytes: int = 0
+    hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
 
     @property
     def contents(self) -> str:

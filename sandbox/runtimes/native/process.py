@@ -332,7 +332,8 @@ class ProgramProcess:
         image = self.image
         new_socket = partial(self._network.new_socket, sockets)
         link = A2ALink(new_socket, image.a2a_port, partial(self.jailer.on_card, image.agent))
-        client = A2AClient(link, self._share, timeout_s=TIMEOUT_S if image.capabilities else 0.0)
+        timeout_s = TIMEOUT_S if image.capabilities else 0.0
+        client = A2AClient(link, self._share, timeout_s, hide_thoughts=image.hide_thoughts)
 
         async def ask(task: ProgramTask) -> None:
             self._finish(task, await client.ask(task))

@@ -74,6 +74,7 @@ class NativeRuntime:
             authority=Authority(agent.name),
             endpoints=Endpoints(agent, self.routes, self.traits),
             a2a_port=agent.a2a_port,
+            hide_thoughts=agent.hide_thoughts,
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,

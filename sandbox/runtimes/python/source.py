@@ -68,6 +68,7 @@ def agent_source(agent: AgentSpec) -> Source:
     return read_source(
         Path(agent.source),
         url=agent.url,
+        hide_thoughts=agent.hide_thoughts,
         defaults=agent.release_defaults,
         settings=_SETTINGS[agent.builtin](agent) if agent.builtin in _SETTINGS else "",
     )
@@ -109,13 +110,19 @@ _SETTINGS: Final = {builtin.ASSISTANT: _assistant_settings, builtin.RESEARCH: _r
 
 
 def read_source(
-    path: Path, *, url: str = "", defaults: ReleaseDefaults = TODAY, settings: str = ""
+    path: Path,
+    *,
+    url: str = "",
+    hide_thoughts: bool = False,
+    defaults: ReleaseDefaults = TODAY,
+    settings: str = "",
 ) -> Source:
     """Read a Python agent's file or directory, and its bundled libraries.
 
     Args:
         path: The agent's file or directory.
         url: The address of an A2A server, if the agent only forwards tasks to that server.
+        hide_thoughts: Whether to leave out the parts that the server marks as reasoning.
         defaults: The release defaults that the SDK should use. They do not affect the content ID.
         settings: Python source to append to a built-in agent's `settings` module.
 
@@ -141,7 +148,7 @@ def read_source(
         own = {path.stem: (False, path.name, _text(path))}
         main = path.name
     if url:
-        own["server"] = (False, "server.py", f"URL = {url!r}\n")
+        own["server"] = (False, "server.py", f"URL = {url!r}\nHIDE_THOUGHTS = {hide_thoughts}\n")
         own |= _a2a_format()
     libraries = (path if path.is_dir() else path.parent) / LIBRARIES
     if libraries.is_dir() and not libraries.is_symlink():

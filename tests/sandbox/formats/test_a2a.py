@@ -129,3 +129,22 @@ def test_a_profile_is_bounded_and_has_no_control_characters():
     )
     assert profile.description.startswith("[2J a")
     assert (len(profile.description), len(profile.skills)) == (DESCRIPTION_CHARS_MAX, 32)
+
+
+def test_drop_thoughts_covers_every_holder_of_parts_but_not_data():
+    thought = {"text": "Hmm.", "metadata": {"adk_thought": True}}
+    kept = [{"text": "42", "metadata": {"adk_thought": False}}, {"data": {"parts": [thought]}}]
+
+    def events(parts):
+        status = {"message": {"parts": parts}}
+        task = {"status": status, "artifacts": [{"parts": parts}], "history": [{"parts": parts}]}
+        return [
+            {"task": task},
+            {"message": {"parts": parts}},
+            {"statusUpdate": {"status": {"message": {"parts": parts}}}},
+            {"artifactUpdate": {"artifact": {"parts": parts}}},
+        ]
+
+    for event, expected in zip(events([thought, *kept]), events(kept), strict=True):
+        answer.drop_thoughts(event)
+        assert event == expected

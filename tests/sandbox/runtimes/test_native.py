@@ -179,7 +179,9 @@ STOCK_SERVER = """
         async def execute(self, context, event_queue):
             if context.get_user_input() == "fail":
                 raise ValueError("no idea")
-            await event_queue.enqueue_event(new_text_message(context.get_user_input().upper()))
+            message = new_text_message(context.get_user_input().upper())
+            message.parts.add(text="Hmm.", metadata={"adk_thought": True})
+            await event_queue.enqueue_event(message)
 
         async def cancel(self, context, event_queue):
             pass
@@ -204,7 +206,9 @@ async def test_an_unchanged_a2a_server_gets_tasks(nursery: trio.Nursery, folder:
     """The server uses the official SDK, and listens only on its own loopback interface."""
     clerk = Clerk(nursery, COMMAND)
     command = (sys.executable, "agent.py")
-    agent = native(folder, STOCK_SERVER, command=command, a2a_port=9999, memory_mb=512)
+    agent = native(
+        folder, STOCK_SERVER, command=command, a2a_port=9999, memory_mb=512, hide_thoughts=True
+    )
     await clerk.start(agent)
     assert await clerk.run("good morning") == AttemptCompleted('[{"text":"GOOD MORNING"}]')
     assert isinstance(await clerk.run("fail", 2), AttemptFailed)

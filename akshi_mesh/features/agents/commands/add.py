@@ -172,7 +172,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
         tried = _test_run(session, project, choices, native.settings)
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
-        native = replace(native, a2a_port=port)
+        native = replace(native, a2a_port=port, hide_thoughts=bool(port))
         done = write_allowed(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
     overlaps = project.calls_serve() if tried.overlaps is None else tried.overlaps

@@ -23,6 +23,7 @@ from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.a2a.answer import (
     HISTORY_LENGTH,
     answer_of,
+    drop_thoughts,
     failure_of,
     progress_of,
     question_of,
@@ -56,11 +57,12 @@ class A2AClient:
     link: A2ALink
     share: LoopShare  # limits how much of the node's event loop time this agent may use
     timeout_s: float = 0.0  # how long the server may work on a task before the next may also start
+    hide_thoughts: bool = False
     _running: set["_ServerTask"] = field(default_factory=set)
 
     async def ask(self, task: ProgramTask) -> GuestReturned:
         """Run a task and return its outcome, first waiting for the server to start listening."""
-        server_task = _ServerTask(self.link, task, self._running)
+        server_task = _ServerTask(self.link, task, self._running, hide_thoughts=self.hide_thoughts)
         self._running.add(server_task)
         outcome = _failed("it was cancelled")
         with self.share.charged():
@@ -108,7 +110,10 @@ class _ServerTask:
     `running` is the shared set of all `_ServerTask` objects for the same server.
     """
 
-    def __init__(self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"]) -> None:
+    def __init__(
+        self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"], *, hide_thoughts: bool
+    ) -> None:
+        self._hide_thoughts = hide_thoughts
         self._link = link
         self._task = task
         self._running = running
@@ -217,6 +222,8 @@ class _ServerTask:
 
     def _take(self, event: Json) -> bool:
         """Apply an event from the server. Return True if its task has ended or asks a question."""
+        if self._hide_thoughts:
+            drop_thoughts(event)
         if "task" in event:
             self._found = event["task"]
         elif update := event.get("statusUpdate"):

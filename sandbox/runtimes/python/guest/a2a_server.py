@@ -16,11 +16,12 @@ from types import SimpleNamespace
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
 import akshi
-from server import URL  # the node writes this module
+from server import HIDE_THOUGHTS, URL  # the node writes this module
 
 from sandbox.formats.a2a.answer import (
     HISTORY_LENGTH,
     answer_of,
+    drop_thoughts,
     failure_of,
     progress_of,
     question_of,
@@ -231,7 +232,10 @@ class ServerTask:
 def ask(server, method, params):
     """Return the result of one operation."""
     found = read(fetch(*request(server, method, params)))
-    return server.result(method, found) if server.binding == RPC else found
+    result = server.result(method, found) if server.binding == RPC else found
+    if HIDE_THOUGHTS:
+        drop_thoughts(result)
+    return result
 
 
 def request(server, method, params):

@@ -71,6 +71,7 @@ def test_an_agent_that_cannot_start_is_not_added(add, text, options, why, monkey
 def test_trial_run_detects_a2a_server_port(add) -> None:
     (added,), said = add(SERVER % 200, *TIER_2)
     assert added["a2a_port"] == 9123
+    assert added["hide_thoughts"]
     assert "detected an A2A server" in said
 
 

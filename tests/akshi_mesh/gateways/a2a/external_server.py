@@ -15,10 +15,10 @@ from a2a.types import a2a_pb2 as a2a
 from starlette.applications import Starlette
 
 
-def server_agent(name: str, url: str) -> str:
+def server_agent(name: str, url: str, settings: str = "") -> str:
     """Return an agent entry for a server on this machine, with its private address allowed."""
     return (
-        f'[[agents]]\nname = "{name}"\nurl = "{url}"\n'
+        f'[[agents]]\nname = "{name}"\nurl = "{url}"\n{settings}\n'
         f'[agents.endpoints]\nallowed = ["private {url}"]\n'
     )
 
@@ -39,6 +39,9 @@ class Capitals(AgentExecutor):  # type: ignore[misc]
         await updater.start_work()
         if text == "history":
             await updater.start_work(updater.new_agent_message([a2a.Part(text="said before")]))
+        elif text == "think":
+            thought = a2a.Part(text="Hmm.", metadata={"adk_thought": True})
+            await updater.add_artifact([thought, a2a.Part(text="42")])
         elif text == "long":  # what the SDK stores for 50,000 appended chunks
             await updater.add_artifact([a2a.Part(text="abc ")] * 50_000, artifact_id="a")
         else:

@@ -123,6 +123,7 @@ def node() -> Iterator[Node]:
         config = (
             server_agent("capitals", url) + server_agent("stranger", url).partition("[agents.")[0]
         )
+        config += server_agent("quiet", url, "hide_thoughts = true")
         config += world.agent("relay", "relay", capabilities=["a2a"], peers=["self/capitals"])
         node = world.node(parent, "ada", config)
         with world.running(node):
@@ -138,6 +139,11 @@ def test_agent_calls_external_server_through_url_agent(node: Node) -> None:
 def test_streamed_chunks_are_joined_and_history_answer_is_used(node: Node) -> None:
     assert node.ask("self/capitals", "hello world. " * 9)["text"] == "HELLO WORLD. " * 9
     assert node.ask("self/capitals", "history")["text"] == "said before"
+
+
+def test_thought_is_left_out_only_with_the_setting(node: Node) -> None:
+    assert node.ask("self/capitals", "think")["text"] == "Hmm.\n42"
+    assert node.ask("self/quiet", "think")["text"] == "42"
 
 
 def test_result_with_50000_parts_arrives_complete(node: Node) -> None:
