@@ -342,7 +342,7 @@ def _journal_feed(database: "Database") -> None:
 
 
 def _erasures_and_batches(_database: "Database") -> None:
-    """Format 18: add `tasks_mark`, which the schema creates."""
+    """Format 18: add `clients_without_links` and `tasks_mark`, which the schema creates."""
 
 
 def _mark_agents(database: "Database", kind: str) -> None:

@@ -62,6 +62,13 @@ def add(
         bool,
         Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data."),
     ] = False,
+    links: Annotated[
+        bool | None,
+        Option(
+            "--links/--no-links",
+            help="Send large A2A results as links. A new client gets up to 4 MiB inline.",
+        ),
+    ] = None,
     defaults: TokenDefaultsOption = None,
 ) -> None:
     """Create a token that lets a program use agents or models.
@@ -85,6 +92,7 @@ def add(
         until_ms=None if until is None else from_now_ms(until),
         images=images,
         defaults=defaults,
+        links=links,
     )
     session.answer(made, text=made.token)
     if session.as_json:
@@ -92,6 +100,8 @@ def add(
     output.note("this is the client's token; it will not be shown again")
     if defaults is None:
         _note_kept_defaults(made.client)
+    if links is None and made.client.links and made.client.base_urls:
+        output.note("the token still gets large A2A results as links; --no-links changes that")
     _note_addresses(made.client, made.mcp_url)
     missing, options = needs.missing(cap or (), spend)
     if missing:
@@ -111,7 +121,7 @@ def _note_kept_defaults(client: ClientInfo) -> None:
 
 def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
     for url in client.urls:
-        output.note(f"A2A: {url}")
+        output.note(f"A2A: {url}/")
     kinds = {right.partition(":")[0] for right in client.allow}
     if kinds & {"inference", "titles", "a2a"}:
         output.note(f"OpenAI: {mcp_url.removesuffix('mcp')}v1")

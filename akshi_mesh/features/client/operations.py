@@ -22,6 +22,8 @@ class ClientInfo:
         caps: the capabilities that agents may use for this client's tasks.
         urls: the A2A URLs of the agents in `allow`, while the node is serving them.
         defaults: the release whose defaults apply to the token.
+        links: whether every large part of an A2A result is a link.
+        base_urls: `urls` with a final slash, which the JavaScript SDK needs to find the card.
     """
 
     name: str
@@ -32,6 +34,8 @@ class ClientInfo:
     made_ms: int
     urls: tuple[str, ...]
     defaults: str = NEW_DEFAULTS
+    links: bool = True
+    base_urls: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,11 +61,13 @@ async def add(
     until_ms: int | None = None,
     images: bool = False,
     defaults: Defaults | None = None,
+    links: bool | None = None,
 ) -> NewClient:
     """Add an API client and return its token. An existing client gets a new token.
 
-    With `images`, Markdown images in agent responses are passed on to chat apps. Without
-    `defaults`, a replacement token keeps the defaults of the old one.
+    With `images`, Markdown images in agent responses are passed on to chat apps. With `links`,
+    large parts of A2A results are always links; a new client gets up to 4 MiB inline. A replacement
+    token keeps the old one's `defaults` and `links` unless they are given.
     """
     return await client.add(
         name,
@@ -71,6 +77,7 @@ async def add(
         until_ms=until_ms,
         images=images,
         defaults=defaults,
+        links=links,
     )
 
 

@@ -55,7 +55,13 @@ CREATE TABLE IF NOT EXISTS clients_without_images (
     name TEXT PRIMARY KEY
 ) STRICT, WITHOUT ROWID
 """
-TABLES = (_CLIENTS, _NO_IMAGES, PUSHES, RETIRED)
+# The clients that get large A2A parts inline. Tokens from releases up to 0.8 are not listed.
+_NO_LINKS = """
+CREATE TABLE IF NOT EXISTS clients_without_links (
+    name TEXT PRIMARY KEY
+) STRICT, WITHOUT ROWID
+"""
+TABLES = (_CLIENTS, _NO_IMAGES, _NO_LINKS, PUSHES, RETIRED)
 GATEWAY: Final = "akshi_mesh.gateways.clients"
 PUSH_KEY: Final = b"akshi-mesh push 1"
 CLIENTS_MAX: Final = 256
@@ -152,6 +158,9 @@ class ClientService:
         }
         self._without_images = {
             name for (name,) in database.rows("SELECT name FROM clients_without_images")
+        }
+        self._without_links = {
+            name for (name,) in database.rows("SELECT name FROM clients_without_links")
         }
         self._kept = KeptDefaults(database)
         self._callers: dict[bytes, tuple[_Client, Caller]] = {}
@@ -307,6 +316,7 @@ class ClientService:
         until_ms: int | None,
         images: bool = False,
         defaults: Defaults | None = None,
+        links: bool | None = None,
     ) -> NewClient:
         """Add an API client, and return it with its new token.
 
@@ -330,6 +340,8 @@ class ClientService:
             until_ms,
             self._trust.now_ms(),
         )
+        if links is None:
+            links = name in self._clients and name not in self._without_links
         self._note("client-added", name, rights)
         # Do this first, so that a crash cannot hand the old tasks to the new token.
         if name in self._clients:
@@ -340,6 +352,7 @@ class ClientService:
                 tuple(getattr(client, field) for field in _Client.__slots__),
             )
             self._store_images(name, gets_them=images)
+            self._store_links(name, gets_them=links)
             self.pushes.forget(name)  # the old token's holder registered these webhooks
         self._clients[name] = client
         if defaults is not None:
@@ -348,6 +361,10 @@ class ClientService:
             self._without_images.discard(name)
         else:
             self._without_images.add(name)
+        if links:
+            self._without_links.discard(name)
+        else:
+            self._without_links.add(name)
         self._cancel_requests(name)
         self._reindex()
         await self._served.wait()
@@ -380,6 +397,11 @@ class ClientService:
         if not gets_them:
             self._database.execute("INSERT INTO clients_without_images VALUES (?)", (name,))
 
+    def _store_links(self, name: str, *, gets_them: bool) -> None:
+        self._database.execute("DELETE FROM clients_without_links WHERE name = ?", (name,))
+        if not gets_them:
+            self._database.execute("INSERT INTO clients_without_links VALUES (?)", (name,))
+
     def listed(self) -> list[ClientInfo]:
         return [self._info(self._clients[name]) for name in sorted(self._clients)]
 
@@ -398,6 +420,7 @@ class ClientService:
         with self._database.transaction(fsync=True):
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
             self._store_images(name, gets_them=True)
+            self._store_links(name, gets_them=True)
         self._kept.keep(TOKEN, name, NEW_DEFAULTS)
         self._cancel_tasks(name)
         return f"removed: the token of {name} no longer works"
@@ -477,12 +500,18 @@ class ClientService:
             titles=dict(named).get("titles"),
             gets_images=client.name not in self._without_images,
             holds_status=self._defaults(client).holds_status,
+            gets_links=client.name not in self._without_links,
         )
 
     def _defaults(self, client: _Client) -> ReleaseDefaults:
         return defaults_of(self._kept.release_of(TOKEN, client.name))
 
     def _info(self, client: _Client) -> ClientInfo:
+        urls = tuple(
+            f"{self._url}/a2a/{self._named(right).removeprefix('a2a:')}"
+            for right in client.rights
+            if self._url and right.startswith("a2a:") and "*" not in right
+        )
         return ClientInfo(
             client.name,
             tuple(self._named(right) for right in client.rights),
@@ -490,12 +519,10 @@ class ClientService:
             client.spend,
             client.until_ms,
             client.made_ms,
-            tuple(
-                f"{self._url}/a2a/{self._named(right).removeprefix('a2a:')}"
-                for right in client.rights
-                if self._url and right.startswith("a2a:") and "*" not in right
-            ),
+            urls,
             self._defaults(client).release,
+            links=client.name not in self._without_links,
+            base_urls=tuple(f"{url}/" for url in urls),
         )
 
     def _named(self, right: str) -> str:

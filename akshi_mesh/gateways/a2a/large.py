@@ -44,7 +44,7 @@ MARKS_MAX: Final = 16_384  # strings and brackets outside of contents
 SCANNED_BYTES: Final = 256  # chunk size when every byte could be a bracket; takes 0.3 ms
 MEDIA_TYPES: Final = {"text": "text/plain; charset=utf-8", "data": "application/json"}
 _PATHS: Final = ([b"message", b"parts", b""], [b"params", b"message", b"parts", b""])
-_TO_PARTS: Final = {
+TO_PARTS: Final = {
     "result",
     "task",
     "tasks",
@@ -277,7 +277,7 @@ def with_links(encoded: Callable[[object], bytes], url: str) -> Callable[[object
                 media = MEDIA_TYPES.get(blob.kind, "application/octet-stream")
                 return {kind: media, **value, link: f"{url}/{task_id}/{blob.cid}/{blob.size}"}
         task_id = str(value.get("taskId", value.get("id", task_id)))
-        return value | {key: linked(value[key], task_id) for key in _TO_PARTS & value.keys()}
+        return value | {key: linked(value[key], task_id) for key in TO_PARTS & value.keys()}
 
     def encode(value: object) -> bytes:
         data = encoded(value)

@@ -30,6 +30,7 @@ from akshi_mesh.gateways.a2a import errors
 from akshi_mesh.gateways.a2a.card import EXTENSIONS
 from akshi_mesh.gateways.a2a.errors import A2AError
 from akshi_mesh.gateways.a2a.events import EventWriter, cursor_of, message_of, task_of
+from akshi_mesh.gateways.a2a.inline import Inliner
 from akshi_mesh.gateways.a2a.large import LargeBodies
 from akshi_mesh.gateways.a2a.messages import (
     SentMessage,
@@ -87,13 +88,14 @@ class A2AServer:
 
     def __post_init__(self) -> None:
         self._bodies = LargeBodies(self.api)
+        self._inliner = Inliner(self.api)
 
     def public(self, path: str, request: Request) -> Response | None:
         """Serve the agent card, which needs no token. Return None for any other path."""
         for card_path in CARD_PATHS:
             agent, slash, rest = path.partition(card_path)
             if slash and not rest.strip("/"):
-                return self.card(agent, request)
+                return self.card(agent.rstrip("/"), request)
         return None
 
     def well_known(self, agent: str, path: str, request: Request) -> Response | None:
@@ -110,8 +112,8 @@ class A2AServer:
         target = self.find(f"{node}/{agent}")
         if target is None or not caller.may_send_to(target):
             return Response(status_code=404)
-        if rest:
-            response = await self._rest(caller, target, rest.rstrip("/"), request)
+        if rest := rest.strip("/"):
+            response = await self._rest(caller, target, rest, request)
         else:
             response = await self._rpc(caller, target, request)
         if wanted := request.headers.getlist(EXTENSIONS_HEADER):
@@ -142,12 +144,12 @@ class A2AServer:
         except A2AError as error:
             return self._json(error.rpc(request_id))
 
-        def wrap(result: Json) -> Json:
+        def encoded(result: Json) -> bytes:
             if call.version == V0_3:
-                return rpc_result(request_id, v0_3.old_result(method, result, is_mixed=is_mixed))
-            return rpc_result(request_id, result)
+                result = v0_3.old_result(method, result, is_mixed=is_mixed)
+            return self.encoded(rpc_result(request_id, result))
 
-        return self._json(wrap(found)) if isinstance(found, dict) else self._stream_of(found, wrap)
+        return await self._respond(caller, found, encoded, "application/json")
 
     async def _rest(self, caller: Caller, target: str, path: str, request: Request) -> Response:
         media = "application/a2a+json"
@@ -167,18 +169,22 @@ class A2AServer:
             found = await self._perform(method, call)
         except A2AError as error:
             return self._json(error.rest(), status=error.kind.http_status, media=media)
-        if isinstance(found, dict):
-            return self._json(found, media=media)
-        return self._stream_of(found, lambda event: event)
+        return await self._respond(caller, found, self.encoded, media)
 
-    def _stream_of(self, events: "Events", wrap: Callable[[Json], Json]) -> Response:
-        """Stream server-sent events, with IDs that let the client resume after a disconnect."""
+    async def _respond(
+        self, caller: Caller, found: "Json | Events", encoded: Callable[[Json], bytes], media: str
+    ) -> Response:
+        """Send a result, or server-sent events with IDs that let the client resume the stream."""
+        if isinstance(found, dict):
+            body = await self._inliner.encode(caller, found, encoded, is_event=False)
+            return Response(body, media_type=media)
 
         async def pieces() -> AsyncGenerator[bytes]:
-            async with aclosing(events):
-                async for cursor, event in events:
+            async with aclosing(found):
+                async for cursor, event in found:
                     name = f"id: {cursor}\n".encode() if cursor else b""
-                    yield name + b"data: " + self.encoded(wrap(event)) + b"\n\n"
+                    data = await self._inliner.encode(caller, event, encoded, is_event=True)
+                    yield name + b"data: " + data + b"\n\n"
 
         return Stream(pieces(), "text/event-stream", quiet=COMMENT)
 

@@ -33,6 +33,7 @@ WITHOUT_TEXT = """
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     consumer_handled consumer_pending consumers consumers_lost
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
+    clients_without_links
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights
     deploy_tags deploy_targets directory_sightings dropped_turns fleet_accepted fleet_enrolment
     fleet_lines fleet_papers fleet_revoked_logins fleet_roll fleet_sites fleet_uses

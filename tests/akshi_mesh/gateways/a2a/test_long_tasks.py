@@ -61,7 +61,8 @@ def gateway(ada: Node) -> Iterator[Gateway]:
 
 
 def added(node: Node, name: str) -> dict[str, Any]:
-    return node.must("client", "add", name, "--allow", "a2a:ada/mirror", "--json").objects[0]
+    options = ("--allow", "a2a:ada/mirror", "--links", "--json")
+    return node.must("client", "add", name, *options).objects[0]
 
 
 def wait_pushed(gateway: Gateway, ids: set[str]) -> None:

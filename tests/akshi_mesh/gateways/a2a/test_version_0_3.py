@@ -75,7 +75,9 @@ def ada():
             config += f'endpoints = {{ allowed = ["private {server}"] }}\n'
         node = world.node(parent, "ada", config)
         with world.running(node):
-            added = node.must("client", "add", "crew", "--allow", "a2a:*", "--json").objects[0]
+            added = node.must(
+                "client", "add", "crew", "--allow", "a2a:*", "--links", "--json"
+            ).objects[0]
             url = added["mcp_url"].removesuffix("mcp") + "a2a/self"
             yield SimpleNamespace(
                 node=node, url=url, token=added["token"], receiver=receiver, told=told
