@@ -183,6 +183,16 @@ def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
     )
 
 
+def missing_scope_in(why: str, sender: str) -> tuple[str, ...]:
+    """Parse the error text `why` into the capabilities that `sender` left out of a task's scope."""
+    rest = why[-_END_CHARS_MAX:].partition(f"the task of {sender} may not use ")[2]
+    refused, found, remedy = rest.partition(" here")
+    if not found or (remedy.startswith("; on ") and not remedy.startswith(f"; on {sender}:")):
+        return ()  # another kind of error, or a node on the way narrowed the scope
+    caps = _CAP_OPTION.findall(remedy.partition(" (")[0])
+    return tuple(caps) or (refused.replace(" for ", ":", 1),)
+
+
 def fleet_line_in(why: str) -> str:
     """Return `FLEET --tag TAG` from the `trust add` command that the error text `why` suggests.
 

@@ -88,6 +88,12 @@ def endpoint_rule(target: str) -> str:
     return f"{private}{method} {origin.removeprefix('https://')}"
 
 
+def cap_options(option: str, caps: tuple[str, ...]) -> list[str]:
+    """Return `option` with each of the capabilities in `caps` that is valid and safe in a shell."""
+    found = filter(None, map(_PLAIN_CAP.fullmatch, caps))
+    return list(dict.fromkeys(f"{option} {cap[0]}" for cap in found if cap[1] in _CAPABILITIES))
+
+
 def trust_command(
     missing: MissingTrust | None, sender: str, agent: str, *, for_one_call: bool = False
 ) -> str:
@@ -102,8 +108,7 @@ def trust_command(
         return ""
     if for_one_call and missing.caps_of_call:
         missing = MissingTrust(missing.caps_of_call)
-    found = filter(None, map(_PLAIN_CAP.fullmatch, missing.caps))
-    caps = dict.fromkeys(f"--cap {cap[0]}" for cap in found if cap[1] in _CAPABILITIES)
+    caps = cap_options("--cap", missing.caps)
     allow = [f"--allow a2a:{agent}"] if missing.lacks_agent else []
     money = ["--spend AMOUNT/day"] if missing.lacks_money else []
     return " ".join([f"akshi-node trust add {sender}", *allow, *caps, *money]) if caps else ""

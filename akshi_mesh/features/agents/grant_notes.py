@@ -11,13 +11,14 @@ from akshi_mesh.config.agents import blocked_endpoints
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.changes.peers import peers_of
 from akshi_mesh.features.agents.rights import read_allowed
 from akshi_mesh.features.agents.unused_grants import unused_grants
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import ASSISTANT, PYTHON_ADDRESS
-from sandbox.capabilities.a2a import AgentPattern
+from sandbox.capabilities.a2a import SELF, AgentPattern
 from sandbox.rules.endpoint import PORTS, EndpointRule
 
 
@@ -30,6 +31,27 @@ def note_grant(session: Session, given: operations.RightsGiven) -> None:
     for address in given.documents:
         output.note(escape_text(f"asking your documents agent {address} needs no approval"))
     note_warnings(given.warnings)
+    if Capability.A2A in read_allowed(given.allow):
+        note_repeated_calls(session, given.agent)
+
+
+def note_repeated_calls(session: Session, name: str) -> None:
+    """Warn that labels make an agent's second call to a partner wait, and give the rule for it."""
+    config = session.last_config()
+    spec = next((agent for agent in config.agents if agent.name == name), None)
+    # The assistant's user is there to answer each request, and should not be urged to waive them.
+    if spec is None or spec.labels is None or spec.builtin:
+        return
+    unlabeled = [other.name for other in config.agents if other.labels is None]
+    for peer in peers_of(spec):
+        rule = f"send {peer.node}/{'AGENT' if '*' in peer.agents else peer.agents}"
+        inherits_label = peer.node == SELF and not any(map(peer.covers_name, unlabeled))
+        if not inherits_label and rule not in spec.labels.allow:
+            output.note(
+                f"an answer from {peer} is untrusted, so a second call in the same task needs "
+                f"approval; to let {name} send it anything that it has read, without approval:"
+            )
+            output.hint(f"akshi-node agents labels {name} --allow {shlex.quote(rule)}")
 
 
 def note_writable(given: operations.RightsGiven) -> None:

@@ -86,6 +86,8 @@ def _show_schedules(session: Session, schedules: list[ScheduleInfo], given: Give
 def _print_schedules(schedules: list[ScheduleInfo]) -> None:
     output.table_of(_row, empty=EMPTY)(schedules)
     for schedule in schedules:
+        if "\n" in schedule.why.strip():
+            output.note(f"the last task of {_id_of(schedule)} failed:\n{schedule.why.strip()}")
         if schedule.problem:
             output.note(schedule.problem)
         elif schedule.why and schedule.state and schedule.state not in FINAL_STATES:
@@ -126,7 +128,8 @@ def _last(schedule: ScheduleInfo) -> str:
     if schedule.kind == "remind":
         return f"last {output.when(schedule.last_ms)}"
     state = TaskState(schedule.state).word if schedule.state else "ended"
-    why = f": {schedule.why}" if schedule.why else ""
+    last_line = schedule.why.strip().rpartition("\n")[2]  # the point of a traceback
+    why = f": {last_line}" if last_line else ""
     return f"last {output.when(schedule.last_ms)} task {schedule.task[:8]} {state}{why}"
 
 

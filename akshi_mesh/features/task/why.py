@@ -11,13 +11,13 @@ from dataclasses import KW_ONLY, dataclass
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
-from akshi_mesh.compat.reason_texts import missing_right_in, missing_trust_in
+from akshi_mesh.compat.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
     Why,
 )
-from akshi_mesh.presentation.escape import TRACEBACK, escape_text
+from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
@@ -27,7 +27,7 @@ from sandbox.agents.agent import Condition
 from sandbox.agents.supervisor import Supervisor
 from sandbox.formats.hints import RunOn
 from sandbox.rules.approvals import Approval, ApprovalState
-from sandbox.rules.remedies import MissingTrust, allow_command, trust_command
+from sandbox.rules.remedies import MissingTrust, allow_command, cap_options, trust_command
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask
@@ -99,10 +99,20 @@ def hint_for_denied_call(view: TaskView, *, me: Did, as_member: Sequence[str] = 
     sender = Did(view.peer) if view.role == "received" else me
     why = view.reason
     agent = view.agent
+    if view.role == "sent" and (hint := _hint_for_scope(view, me)):
+        return hint
     senders = (str(sender), *as_member)
     found = (trust_command(missing_trust_in(why, who), who, agent) for who in senders)
     command = next(filter(None, found), "") or allow_command(missing_right_in(why, agent))
     return f"{RunOn.OTHER_MACHINE} {command}" if command and not is_here else command
+
+
+def _hint_for_scope(view: TaskView, me: Did) -> str:
+    """If our task lacked a capability in its token or its `--scope`, say how to add it."""
+    caps = missing_scope_in(view.reason, str(me))
+    options = " ".join(cap_options("--cap" if view.client else "--scope", caps))
+    command = f"client add {view.client}" if view.client else "task send"
+    return options and f"repeat `{command}` with {options}"
 
 
 def hint_for_owner(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
@@ -182,6 +192,12 @@ def received(facts: Facts, peer: str) -> list[str]:
         "" if ended or has_begun else f"tasks waiting for this agent: {facts['waiting_for_agent']}",
         "" if ended else _expiry(facts),
     ]
+
+
+def _marked_lines(text: str) -> list[str]:
+    """Escape `text`. A traceback keeps its lines, marked so that they cannot pass for ours."""
+    first, *more = text.rstrip().split("\n") if TRACEBACK in text else [text]
+    return [escape_text(first), *(MARK + escape_text(line) for line in more)]
 
 
 def _state(facts: Facts) -> str:
@@ -519,7 +535,7 @@ class Explainer:
             self._not_posted(view),
             self._waits_for_agent(view)[0],
         ]
-        lines = [escape_text(line) for line in story if line]
+        lines = [line for text in story if text for line in _marked_lines(text)]
         command = self.trust.command_for(view.peer) if view.role == "received" else ""
         hint = self.briefly(view)[1] or hint_for_owner(view, agents=self.agents, command=command)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):

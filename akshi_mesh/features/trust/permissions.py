@@ -199,6 +199,9 @@ class WorkPermissions:
                 return permissions_of_client(client, scope)
             return permissions_of(f"the task of {whose}", scope)
         hint = f"on {claiming_node}: akshi-node trust add {whose}"
+        if whose == claiming_node:  # the limit is a token's or the task's own, not a trust entry
+            action = "repeat its `client add` with"
+            hint = f"on {whose}: {action}" if client_in(run.chain) else ""
         return permissions_of(f"the task of {whose}", scope, hint=hint)
 
     def _is_on_file(self, did: str) -> bool:

@@ -293,6 +293,7 @@ def _print_added(
 ) -> None:
     """Print a new agent's state. `missing` lists system packages that it still needs."""
     from akshi_mesh.features.agents.commands.allow import offer_to_devices
+    from akshi_mesh.features.agents.grant_notes import note_repeated_calls
 
     offer_to_devices(session, done.name)
     if notes_labels:
@@ -301,6 +302,7 @@ def _print_added(
             "private data is sent out"
         )
         output.note(f"to turn them off: akshi-node agents labels {done.name} --off")
+    note_repeated_calls(session, done.name)
     if session.home.is_held():
         info = session.call(operations.show, done.name)
         state = f"needs {missing}" if missing and info["state"] == "ready" else state_text(info)

@@ -78,6 +78,10 @@ def labels(
     _show(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
+    if on:
+        from akshi_mesh.features.agents.grant_notes import note_repeated_calls
+
+        note_repeated_calls(session, agent)
     if ask_less:
         output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())

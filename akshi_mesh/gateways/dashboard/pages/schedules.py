@@ -5,6 +5,7 @@ from starlette.responses import Response
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.gateways.dashboard.messages import path_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
+from akshi_mesh.gateways.dashboard.wording import reason
 from sandbox.formats.schedule_words import describe_rule
 
 SHOWN_MAX = 200
@@ -17,6 +18,7 @@ async def schedules(view: View) -> Response:
         schedules=found[:SHOWN_MAX],
         has_more=len(found) > SHOWN_MAX,
         path_of=path_of,
+        reason_of=reason,
         rule_of=_rule_of,
     )
 

@@ -156,3 +156,19 @@ def test_refused_sender_is_reported_only_for_missing_agent_access(
     state = TaskState.REJECTED if reason == REFUSED.reason else TaskState.FAILED
     view = REFUSED._replace(role=role, state=state, reason=reason)
     assert explainer.refused_sender(view) == sender
+
+
+@pytest.mark.parametrize(
+    ("remedy", "options"),
+    [
+        (f"; on {ME}: akshi-node trust add {ME} --cap mcp --cap a2a", "--cap mcp --cap a2a"),  # 0.8
+        ("", "--cap mcp"),
+        (f"; on {ME}: --cap mcp:$(x) --cap root --cap a2a --allow a2a:*", "--cap a2a"),
+        (f"; on did:key:zRelay: akshi-node trust add {ME} --cap mcp", ""),
+    ],
+)
+def test_hint_for_token_has_only_valid_capabilities(remedy: str, options: str) -> None:
+    why = f"the task of {ME} may not use mcp here{remedy}"
+    failed = REFUSED._replace(state=TaskState.FAILED, reason=why, client="app")
+    expected = options and f"repeat `client add app` with {options}"
+    assert hint_for_denied_call(failed, me=ME) == expected

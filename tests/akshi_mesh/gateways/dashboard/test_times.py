@@ -69,3 +69,13 @@ async def test_schedule_is_shown_in_its_own_zone():
         text = re.sub(r"<[^>]*>", "", (await browser.ask("/schedules")).text)
     assert "once, on Thu 15 Jan 2099, 04:00 (America/New_York)" in text
     assert "every Thursday at 10:00, next on Thu 15 Jan 2099, 10:00 (Europe/Berlin)" in text
+
+
+async def test_failed_schedule_shows_only_last_line_of_traceback():
+    why = 'Traceback (most recent call last):\n  File "a.py", line 1\nValueError: no luck'
+    failed = ScheduleInfo("clerk", "once", "Call", None, JANUARY_MS, TASK, "TASK_STATE_FAILED", why)
+    async with serving(FakeApi({schedules.list_: [failed]})) as browser:
+        await browser.log_in()
+        page = (await browser.ask("/schedules")).text
+    assert "ValueError: no luck" in page
+    assert "Traceback" not in page
