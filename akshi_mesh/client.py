@@ -33,7 +33,19 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    ParamSpec,
+    Self,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from akshi_mesh.api.connection import (
     CONNECT_S,
@@ -53,7 +65,7 @@ from akshi_mesh.client_journals import AsyncJournalMixin, EntryStream, JournalMi
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.http.messages import write_head
-from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
+from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
 from sandbox.formats.hints import run_on
 from sync.tasks.states import TaskState
 
@@ -67,9 +79,12 @@ __all__ = (
     "EntryStream",
     "EventStream",
     "InputRequired",
+    "InvalidInput",
+    "InvalidResult",
     "NoNode",
     "NodeBug",
     "NotCompleted",
+    "RequestOptions",
     "connect",
     "parts_of",
 )
@@ -85,6 +100,7 @@ TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the t
 WAIT_S: Final = 20.0  # duration of one long-poll request
 AGAIN_S: Final = 0.5  # delay between reconnection attempts
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
+DATA_INLINE_BYTES_MAX: Final = 48 << 10  # leaves room in the envelope for text and metadata
 _PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
 _MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _ENCODER: Final = json.JSONEncoder(default=plain)
@@ -117,6 +133,30 @@ class InputRequired(NotCompleted):
         self.task = task
         self.question = question
         self.question_id: str | None = (task.get("question") or {}).get("id")
+
+
+class InvalidInput(NotCompleted):
+    """The agent refused the task's input. The message names each field and its expected type."""
+
+
+class InvalidResult(CommandFailed):
+    """The task completed, but not with the JSON that was expected. `task` is its `TaskInfo`."""
+
+    def __init__(self, task: Mapping[str, Any], why: str) -> None:
+        hint = f"akshi-node task get {task['id']}"
+        super().__init__(f"task {task['id']} returned an unexpected result: {why}", hint=hint)
+        self.task = task
+
+
+class RequestOptions(TypedDict, total=False):
+    """The keyword arguments that `request` shares with `ask`."""
+
+    message_id: str | None
+    wait_s: float
+    context_id: str | None
+    metadata: Mapping[str, Any] | None
+    on_question: OnQuestion | None
+    at_least_once: bool
 
 
 def connect(
@@ -223,6 +263,22 @@ class Client(JournalMixin):
         session = _TaskSession(self._requests, wait_s, on_question)
         return _run(session.reply(task_id, text, question_id))
 
+    @overload
+    def request(
+        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
+    ) -> ResultT: ...
+
+    @overload
+    def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any: ...
+
+    def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any:
+        """Send JSON to an agent and return its JSON result. See `AsyncClient.request`."""
+        return _run(_request(self._requests, agent, data, returns, options))
+
     def stream(
         self,
         agent: str,
@@ -251,6 +307,14 @@ class Client(JournalMixin):
     def text_of(self, task: Mapping[str, Any]) -> str:
         """Return the full text of a task's result, even if it is too long for `task["text"]`."""
         return _run(self._requests.text_of(task))
+
+    def data_part(self, value: object) -> dict[str, Any]:
+        """Return a message part for a plain JSON value, and upload the value if it is large."""
+        return _run(self._requests.data_part(value))
+
+    def json_of(self, task: Mapping[str, Any]) -> str:
+        """Return the data parts of a task's result, each as one line of JSON."""
+        return _run(self._requests.json_of(task))
 
     def close(self) -> None:
         """Close the pooled connections."""
@@ -297,7 +361,8 @@ class AsyncClient(AsyncJournalMixin):
         """Send a task to an agent and return the result as text.
 
         The task is delivered exactly once, even if the connection breaks or the node restarts.
-        Cancelling this call does not cancel the task.
+        Cancelling this call does not cancel the task. If the result has data and no text part,
+        each data part becomes one line of JSON.
 
         Args:
             agent: The target, such as ``self/reader``, or ``bob/reader`` on another node.
@@ -335,6 +400,37 @@ class AsyncClient(AsyncJournalMixin):
         """
         session = _TaskSession(self._requests, wait_s, on_question)
         return await session.reply(task_id, text, question_id)
+
+    @overload
+    async def request(
+        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
+    ) -> ResultT: ...
+
+    @overload
+    async def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any: ...
+
+    async def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any:
+        """Send up to 32 MiB of JSON to an agent and return its JSON result.
+
+        The result is the answer's first data part, or else its text as JSON. Delivery, `options`
+        and the other errors are as for `ask`.
+
+        Args:
+            agent: The target, such as ``acme/sales``.
+            data: Plain values, dataclasses, pydantic models, dates, decimals or enums.
+            returns: The type of the result, such as a dataclass or ``list[Total]``. Unknown keys
+                are ignored. By default, the result has plain values, with dates as ISO text.
+
+        Raises:
+            InvalidInput: The agent refused `data`.
+            InvalidResult: The result is not JSON, or does not match `returns`.
+            TypeError: `data` or `returns` has an unsupported type. Nothing was sent.
+        """
+        return await _request(self._requests, agent, data, returns, options)
 
     def stream(
         self,
@@ -492,6 +588,18 @@ class _Requests:
         if isinstance(content, str) and fits_inline(content):
             return {"text": content}
         kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
+        return await self._store(kind, data)
+
+    async def data_part(self, value: object) -> dict[str, Any]:
+        data = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+        if len(data) > BLOB_BYTES_MAX:
+            why = f"the data exceeds {BLOB_BYTES_MAX >> 20} MiB as JSON"
+            raise UsageError(why, hint="split it into several tasks")
+        if len(data) <= DATA_INLINE_BYTES_MAX:
+            return {"data": value}
+        return await self.with_retries(partial(self._store, "data", data))
+
+    async def _store(self, kind: str, data: bytes) -> dict[str, Any]:
         from akshi_mesh.features.blob.operations import put
 
         upload = int.from_bytes(os.urandom(6))
@@ -535,6 +643,24 @@ class _Requests:
         return b"\n".join([await self.download(task["id"], part) for part in parts]).decode(
             errors="replace"
         )
+
+    async def json_of(self, task: Mapping[str, Any]) -> str:
+        values = [part["data"] for part in await self.loaded_parts(task) if "data" in part]
+        return "\n".join(json.dumps(value, ensure_ascii=False) for value in values)
+
+    async def loaded_parts(self, task: Mapping[str, Any]) -> list[dict[str, Any]]:
+        """Return the parts of a task's result, with large text and data downloaded."""
+        parts = [dict(part) for part in parts_of(task)]
+        for part in parts:
+            kind = kind_of(part)
+            if kind in {"text", "data"} and "url" in part:
+                text = (await self.download(task["id"], part)).decode(errors="replace")
+                del part["url"]
+                try:
+                    part[kind] = text if kind == "text" else json.loads(text)
+                except (ValueError, RecursionError) as malformed:
+                    raise InvalidResult(task, "a data part is not valid JSON") from malformed
+        return parts
 
     async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
@@ -684,7 +810,20 @@ class _TaskSession:
         if rest := self._operations.rest_of(await self._answer(task), shown=shown):
             yield rest
 
+    async def send_data(self, agent: str, value: object, about: Mapping[str, Any]) -> Task:
+        part = await self._requests.data_part(value)
+        task = await self._send(agent, "", {**about, "parts": [part]}, self._left_s(BRIEF_WAIT_S))
+        return await self._completed(task)
+
     async def _answer(self, task: Task) -> str:
+        task = await self._completed(task)
+        with _expecting_a_node():
+            kinds = set(map(kind_of, parts_of(task)))
+            if "data" in kinds and "text" not in kinds:
+                return await self._requests.json_of(task)
+            return await self._requests.text_of(task)
+
+    async def _completed(self, task: Task) -> Task:
         with _expecting_a_node():
             is_final = task["final"]
         while not is_final:
@@ -696,8 +835,8 @@ class _TaskSession:
             is_final = task["final"]
         with _expecting_a_node():
             if task["state"] != TaskState.COMPLETED:
-                raise NotCompleted(task)
-            return await self._requests.text_of(task)
+                raise (InvalidInput if is_invalid_input(task) else NotCompleted)(task)
+        return task
 
     async def _replied(self, task: Task) -> Task:
         """Reply to the task's pending question, if any, and return the updated task."""
@@ -737,6 +876,36 @@ class _TaskSession:
 
     def _left_s(self, most_s: float) -> float:
         return min(most_s, max(0.0, self._end_s - time.monotonic()))
+
+
+async def _request(
+    requests: _Requests, agent: str, data: object, returns: object, options: RequestOptions
+) -> Any:
+    if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
+        from akshi_schema import convert
+    else:
+        from sandbox.sdk.python.akshi_schema import convert
+
+    if unknown := options.keys() - RequestOptions.__optional_keys__:
+        raise TypeError(f"request() got an unexpected keyword argument {min(unknown)!r}")
+    shape = None if returns is None else convert.shape_of(returns)
+    session = _TaskSession(
+        requests, options.pop("wait_s", math.inf), options.pop("on_question", None)
+    )
+    task = await session.send_data(agent, convert.to_json(data), options)
+    try:
+        value = convert.data_in(await requests.loaded_parts(task))
+        return value if shape is None else shape.read(value, convert.RESULT)
+    except convert.Mismatch as mismatch:
+        raise InvalidResult(task, str(mismatch)) from mismatch
+
+
+def is_invalid_input(task: Mapping[str, Any]) -> bool:
+    """Return whether a task failed because its agent refused the input."""
+    from sandbox.errors import INVALID_INPUT
+
+    metadata = (task.get("result") or {}).get("metadata") or {}
+    return bool(metadata.get("code") == INVALID_INPUT)
 
 
 def parts_of(task: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -1,6 +1,5 @@
 """Attach files to tasks, and print or save task results. Shared by `task` and `chat`."""
 
-import json
 import os
 import re
 import sys
@@ -107,19 +106,18 @@ def text_of(session: Session, task: Mapping[str, Any]) -> str:
     return session.node().text_of(task) if needs_lookup else str(task["text"])
 
 
-def data_of(task: Mapping[str, Any]) -> str:
+def data_of(session: Session, task: Mapping[str, Any]) -> str:
     """Return the data parts of a task's result as JSON, one per line."""
     from akshi_mesh.client import parts_of
 
-    data = (part["data"] for part in parts_of(task) if "data" in part)
-    return "\n".join(json.dumps(value, ensure_ascii=False) for value in data)
+    return session.node().json_of(task) if "data" in map(kind_of, parts_of(task)) else ""
 
 
 def print_text_or_data(session: Session, task: Mapping[str, Any]) -> None:
     """Print a task's result or question. Only text is rendered as Markdown."""
     if text := text_of(session, task):
         print_answer(text)
-    elif data := data_of(task):
+    elif data := data_of(session, task):
         output.print_quoted(data, is_alone=True)
 
 

@@ -97,22 +97,36 @@ def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
         raise _malformed_time(text, want=want) from failure
 
 
-def given_text(text: str) -> str:
+def given_text(text: str, *, bytes_max: int = STDIN_BYTES_MAX) -> str:
     """Return `text`, or standard input if `text` is `-`.
 
     Raises:
         UsageError: the input is not UTF-8 or too long.
     """
     if text == "-":
-        data = sys.stdin.buffer.read(STDIN_BYTES_MAX + 1)
+        data = sys.stdin.buffer.read(bytes_max + 1)
     else:
         data = text.encode("utf-8", "surrogateescape")
-    if len(data) > STDIN_BYTES_MAX:
-        raise UsageError(f"the input is larger than {STDIN_BYTES_MAX} bytes")
+    if len(data) > bytes_max:
+        raise UsageError(f"the input is larger than {bytes_max} bytes")
     try:
         return data.decode("utf-8-sig")  # some programs write a byte order mark
     except UnicodeDecodeError as failure:
         raise UsageError(f"the text is not utf-8: byte {failure.start + 1} is invalid") from failure
+
+
+def given_json(option: str, given: str) -> object:
+    """Parse the value of `option` as JSON, or standard input if it is `-`. Raises UsageError."""
+    from identity.blobs import BLOB_BYTES_MAX
+    from sandbox.errors import MalformedInput
+    from sandbox.formats import guest_json
+
+    text = given_text(given, bytes_max=BLOB_BYTES_MAX)
+    try:
+        return guest_json.read(text, chars_max=BLOB_BYTES_MAX)
+    except MalformedInput as malformed:
+        example = """write JSON, such as '{"city": "Bergen"}', or - to read standard input"""
+        raise UsageError(f"{option}: {malformed}; {example}") from malformed
 
 
 def given_file(path: Path, *, bytes_max: int) -> bytes:

@@ -11,7 +11,7 @@ import codecs
 import itertools
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -23,13 +23,16 @@ from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import BODY_BYTES_MAX, Api, parse_message, read_bytes
+from akshi_mesh.client import is_invalid_input
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.a2a.card import described_agents
+from akshi_mesh.gateways.a2a.large import stored
 from akshi_mesh.http.server import LateStream
-from identity.blobs import BLOB_BYTES_MAX, SCHEME, blob_at
+from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, SCHEME, blob_at, fits_inline
+from sandbox.errors import INVALID_INPUT
 from sandbox.formats.mcp import (
     BAD_PARAMS,
     NOT_JSON,
@@ -197,10 +200,29 @@ class McpServer:
             caller,
             task_operations.send,
             given["agent"],
-            given["text"],
+            parts=await self._parts(caller, given),
             context_id=given.get("conversation") or None,
         )
         return await self._follow(caller, task["id"], given)
+
+    async def _parts(self, caller: Caller, given: Json) -> list[Json]:
+        """Return the arguments `text` and `data` as message parts, stored as blobs if large."""
+        contents = {kind: given[kind] for kind in ("text", "data") if kind in given}
+        if not contents:
+            raise BadRequest("text is missing; pass text, data or both")
+        try:
+            as_json = encode(contents.get("data"))
+        except (ValueError, RecursionError) as wrong:
+            raise BadRequest("data: a number is not finite, or the nesting is too deep") from wrong
+        if fits_inline(list(contents.values())):
+            return [{kind: content} for kind, content in contents.items()]
+        parts = []
+        for kind, content in contents.items():
+            data = (content if kind == "text" else as_json).encode()
+            pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
+            if blob := await stored(self.api, caller, pieces):
+                parts.append({"url": str(replace(blob, kind=kind))})
+        return parts
 
     async def _reply_to_agent(self, caller: Caller, given: Json) -> object:
         call = self.api.call
@@ -229,6 +251,8 @@ class McpServer:
         if task["state"] == task_operations.TaskState.COMPLETED and not task["why"]:
             return await self._answer_of(caller, task)
         summary = {"task": task["id"], "state": task["state"], "why": task["why"]}
+        if is_invalid_input(task):
+            summary["code"] = INVALID_INPUT
         if task["final"]:
             return _WholeResult(tool_result(encode(summary), is_error=True))
         if (question := task["question"]) is None:
@@ -387,16 +411,21 @@ TOOLS: Final = {
     ),
     "ask_agent": ServedTool(
         "task:write",
-        "Give an agent a task in plain words, and return its answer or its question.",
+        "Give an agent a task in plain words or as data, and return its answer or its question.",
         {
             "agent": _text(
                 "As list_agents names it, such as self/reader, bob/reader or @gpu/reader."
             ),
-            "text": _text("The task."),
+            "text": _text("The task. It is optional if there is data."),
+            "data": {
+                "type": "object",
+                "description": "The input of an agent that has an input_schema in list_agents."
+                " Pass input that is not an object as JSON in text.",
+            },
             "conversation": _text("Any name. The agent remembers earlier tasks with the same one."),
             "seconds": _SECONDS,
         },
-        ("agent", "text"),
+        ("agent",),
         changes=True,
         perform=McpServer._ask_agent,
     ),
@@ -417,7 +446,11 @@ TOOLS: Final = {
     "get_task": ServedTool(
         "task:read",
         "Return the answer of a task, or where it is.",
-        {"task": _text("The id from ask_agent."), "seconds": _SECONDS},
+        {
+            "task": _text("The id from ask_agent."),
+            "seconds": _SECONDS
+            | {"description": "How long to wait for the answer; 0 if left out."},
+        },
         ("task",),
         changes=False,
         perform=McpServer._get_task,
@@ -495,7 +528,8 @@ def _check(tool: ServedTool, arguments: Any) -> None:
         field = tool.fields.get(name)
         if field is None:
             raise BadRequest(f"there is no argument {name[:80]!r}")
-        if type(value) not in _TYPES[field["type"]]:
+        # Some model APIs refuse a field with several types, so data is only declared as an object.
+        if field["type"] != "object" and type(value) not in _TYPES[field["type"]]:
             raise BadRequest(f"{name}: expected the type {field['type']}")
         if "maximum" in field and not 0 <= value <= field["maximum"]:
             raise BadRequest(f"{name}: expected 0 to {field['maximum']:.0f}")

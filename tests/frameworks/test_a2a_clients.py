@@ -5,18 +5,23 @@ They run with the node in a network namespace that has only a loopback interface
 
 import json
 import os
+import re
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.akshi_mesh.gateways.a2a.external_server import server_agent
+from tests.akshi_mesh.gateways.partner_agents import PLAIN, QUERY, SALES, TOTAL
 from tests.promises import world
 from tests.promises.world import ROOT
 
 pytestmark = pytest.mark.slow("frameworks")
 
 PYTHONS = {"adk": ROOT / ".venv-frameworks", "strands": ROOT / ".venv-frameworks" / "strands"}
+SERVER_PORT = 8001  # the namespace has no other listener
 GUIDE = """
 def answer(task):
     if task.text == "book":
@@ -55,20 +60,64 @@ def test_strands_gets_full_answer_and_question(heard):
     assert heard["strands"] == ["one two three", "Which city?", "booked for Porto"]
 
 
+def test_adk_calls_typed_agent(heard):
+    (answer,) = heard["typed"]
+    data = json.loads(re.sub(r"</?a2a_datapart_json>", "", answer))
+    assert data.get("data", data) == TOTAL
+
+
+def test_adk_receives_megabyte_of_text_and_image(heard):
+    assert heard["large"] == ["0123456789" * 100_000, "80000 bytes"]
+
+
+def test_thought_of_adk_server_is_left_out_only_with_the_setting(heard):
+    assert heard["thoughts"] == ["Let me think.\n42", "42"]
+
+
 def main():
     with world.directory() as parent:
-        (source := parent / "guide.py").write_text(GUIDE)
-        node = world.node(parent, "ada", "[clients]\nport = 0\n" + world.agent("guide", source))
-        with world.running(node):
-            (made,) = node.must("client", "add", "app", "--allow", "a2a:guide", "--json").objects
-            given = (made["client"]["urls"][0], made["token"])
-            print(json.dumps({name: run(name, parent, *given) for name in PYTHONS}))
+        url = f"http://127.0.0.1:{SERVER_PORT}"
+        config = "[clients]\nport = 0\n" + server_agent("aloud", url)
+        config += server_agent("quiet", url, "hide_thoughts = true")
+        allow = []
+        for name, code in {"guide": GUIDE, "plain": PLAIN, "sales": SALES}.items():
+            (source := parent / f"{name}.py").write_text(code)
+            config += world.agent(name, source)
+            allow += ["--allow", f"a2a:{name}"]
+        with world.running(node := world.node(parent, "ada", config)):
+            (made,) = node.must("client", "add", "app", *allow, "--json").objects
+            guide, plain, sales = made["client"]["base_urls"]
+            token = made["token"]
+            heard = {name: run(name, parent, guide, token) for name in PYTHONS}
+            heard["typed"] = run("adk", parent, sales, token, json.dumps(QUERY))
+            heard["large"] = run("adk", parent, plain, token, "text 1000000", "image 80000")
+            heard["thoughts"] = ask_adk_server(node, parent)
+            print(json.dumps(heard))
 
 
-def run(name, home, url, token):
+def environment(home):
+    return {"HOME": str(home), "OTEL_SDK_DISABLED": "true"}
+
+
+def run(name, home, *arguments):
     command = [PYTHONS[name] / "bin" / "python", Path(__file__).with_name(f"with_{name}.py")]
-    environment = {"HOME": str(home), "OTEL_SDK_DISABLED": "true"}
-    return subprocess.check_output([*command, url, token], env=environment, text=True).splitlines()
+    output = subprocess.check_output([*command, *arguments], env=environment(home), text=True)
+    return output.splitlines()
+
+
+def ask_adk_server(node, home):
+    def listens():
+        assert server.poll() is None, "the server has exited"
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", SERVER_PORT)) == 0
+
+    command = [PYTHONS["adk"] / "bin" / "python", Path(__file__).with_name("adk_server.py")]
+    with subprocess.Popen([*command, str(SERVER_PORT)], env=environment(home)) as server:
+        try:
+            world.wait_until(listens, "ADK server")
+            return [node.ask(f"self/{name}", "6 * 7?")["text"] for name in ("aloud", "quiet")]
+        finally:
+            server.kill()
 
 
 if __name__ == "__main__":

@@ -132,7 +132,7 @@ class EditorTurn:
             return "cancelled"
         if task["state"] != TaskState.COMPLETED:
             raise answers.failure_of(task)
-        text = answers.text_of(self._session, task) or answers.data_of(task)
+        text = answers.text_of(self._session, task) or answers.data_of(self._session, task)
         self._view.write(tasks.rest_of(text, shown=self._written))
         files = [part for part in parts_of(task) if kind_of(part) == "raw"]
         for part in files:

@@ -132,7 +132,7 @@ class ChatTurn:
             output.print_json(task)
         elif task["question"] or task["state"] == TaskState.COMPLETED:
             if self._printer.shown:
-                text = answers.text_of(self._session, task) or answers.data_of(task)
+                text = answers.text_of(self._session, task) or answers.data_of(self._session, task)
                 shown = (self._printer.shown, self._written)
                 self._printer.write(
                     min((tasks.rest_of(text, shown=seen) for seen in shown), key=len)

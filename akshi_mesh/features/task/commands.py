@@ -11,7 +11,7 @@ import click
 
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli import answers, output
-from akshi_mesh.cli.arguments import given_text, span_s
+from akshi_mesh.cli.arguments import given_json, given_text, span_s
 from akshi_mesh.cli.conversations import Device, expiry_column, require_name, shown_name, title_of
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
@@ -46,9 +46,7 @@ Target = Annotated[
 Files = Annotated[list[Path] | None, Option(metavar="PATH", help="Attach this file; repeatable.")]
 Data = Annotated[
     list[str] | None,
-    Option(
-        metavar="JSON", help="Attach this JSON as a data part, or - for standard input; repeatable."
-    ),
+    Option(metavar="JSON", help="Send this JSON, with or without TEXT; - reads stdin. Repeatable."),
 ]
 MessageId = Annotated[
     str | None,
@@ -131,7 +129,9 @@ def register(app: CommandGroup) -> None:
 def send(
     session: Session,
     target: Target,
-    text: Annotated[str, Argument("TEXT", help="Text of the task, or - for standard input.")],
+    text: Annotated[
+        str | None, Argument("TEXT", help="Text of the task, or - for standard input.")
+    ] = None,
     *,
     wait: Wait = True,
     timeout: Timeout = "30s",
@@ -161,7 +161,9 @@ def send(
         raise _incomplete(session, target)
     answers.require_folder(save)
     saving = answers.save_options(save, if_exists)
-    more: dict[str, Any] = {} if metadata is None else {"metadata": _json("--metadata", metadata)}
+    more: dict[str, Any] = {}
+    if metadata is not None:
+        more["metadata"] = given_json("--metadata", metadata)
     if conversation is not None and expires is None:
         more["is_lasting"] = True
     if at_least_once:
@@ -175,7 +177,7 @@ def send(
     task = session.call(
         operations.send,
         target,
-        parts=[*_message(session, text, file or ()), *map(_data_part, data or ())],
+        parts=_message(session, text, file or (), data or ()),
         message_id=message_id,
         expires_s=None if expires is None else expires_s,
         scope=scope or None,
@@ -194,7 +196,9 @@ def send(
 def reply(
     session: Session,
     task_id: TaskId,
-    text: Annotated[str, Argument("TEXT", help="Text of the reply, or - for standard input.")],
+    text: Annotated[
+        str | None, Argument("TEXT", help="Text of the reply, or - for standard input.")
+    ] = None,
     *,
     question: Annotated[
         str | None, Option(metavar="ID", help="Refuse the reply unless this question is open.")
@@ -214,7 +218,7 @@ def reply(
     span_s(timeout)
     answers.require_folder(save)
     saving = answers.save_options(save, if_exists)
-    parts = [*_message(session, text, file or ()), *map(_data_part, data or ())]
+    parts = _message(session, text, file or (), data or ())
     before = session.call(operations.wait, task_id, wait_s=0.0, shown=0)
     earlier = before.get("piece", "")
     asked = before.get("question")
@@ -628,26 +632,19 @@ def _print_why(answer: operations.Why) -> None:
         output.hint(answer["hint"])
 
 
-def _message(session: Session, text: str, files: Sequence[Path]) -> list[dict[str, Any]]:
-    """Return the parts for a new task, uploading files and long text to the node first."""
-    content = given_text(text)
+def _message(
+    session: Session, text: str | None, files: Sequence[Path], data: Sequence[str]
+) -> list[dict[str, Any]]:
+    """Return the parts of a message, uploading files and large contents to the node first."""
+    if text is None and not data:
+        raise UsageError("missing argument 'TEXT'", hint="give TEXT, --data JSON, or both")
+    content = None if text is None else given_text(text)
+    values = [given_json("--data", given) for given in data]
     parts = answers.file_parts(session, files)
+    parts += [session.node().data_part(value) for value in values]
+    if content is None:
+        return parts
     return [{"text": content} if fits_inline(content) else session.node().upload(content), *parts]
-
-
-def _data_part(given: str) -> dict[str, Any]:
-    return {"data": _json("--data", given)}
-
-
-def _json(option: str, given: str) -> Any:
-    from sandbox.errors import MalformedInput
-    from sandbox.formats import guest_json
-
-    try:
-        return guest_json.read(given_text(given))
-    except MalformedInput as malformed:
-        example = """write JSON, such as '{"city": "Bergen"}'; for a large file, use --file"""
-        raise UsageError(f"{option}: {malformed}; {example}") from malformed
 
 
 def _a2a(state: str) -> str:

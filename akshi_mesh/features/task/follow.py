@@ -247,7 +247,7 @@ def print_result(
         is_printed = session.as_json
         if preview is not None and preview.printer.shown:
             if preview.is_result:
-                text = answers.text_of(session, task) or answers.data_of(task)
+                text = answers.text_of(session, task) or answers.data_of(session, task)
                 preview.show(operations.rest_of(text, shown=preview.printer.shown))
                 is_printed = True
             preview.printer.end_line()

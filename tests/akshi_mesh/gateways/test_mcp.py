@@ -19,7 +19,8 @@ from mcp.client.streamable_http import streamable_http_client
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.mcp.assistant import PROGRAMS, TOKEN_VARIABLE
-from akshi_mesh.gateways.mcp import QUESTIONS, McpServer
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.gateways.mcp import QUESTIONS, TOOLS, McpServer
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 from tests.promises import world
 from tests.promises.world import Node
@@ -213,3 +214,12 @@ async def test_list_approvals_is_paginated() -> None:
     last = await listed(offset=first["next_offset"])
     assert [question["id"] for question in last["questions"]] == ids[QUESTIONS:]
     assert "next_offset" not in last
+
+
+@pytest.mark.parametrize("name", [name for name in TOOLS if "seconds" in TOOLS[name].fields])
+async def test_tool_waits_as_long_as_its_description_says(name: str) -> None:
+    task = {"id": "1", "state": "", "why": "", "final": False, "question": None, "piece": ""}
+    api = FakeApi(dict.fromkeys((tasks.send, tasks.reply, tasks.wait), task))
+    await TOOLS[name].perform(McpServer(api, str), OWNER, {"agent": "a", "task": "1", "text": "b"})
+    wait_s = api.calls[-1][1]["wait_s"]
+    assert f"; {wait_s:g} if left out" in TOOLS[name].fields["seconds"]["description"]

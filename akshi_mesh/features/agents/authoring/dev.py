@@ -11,8 +11,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
+import click
+from click.core import ParameterSource
+
 from akshi_mesh.api.errors import ControlError, NotFound
 from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import given_json
 from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
@@ -76,6 +80,10 @@ def dev(
     source: Annotated[Path, Argument("FILE", help="A Python file, a directory or a .wasm file.")],
     text: Annotated[str, Argument("TEXT", help="Text of the task. Defaults to hello.")] = "hello",
     *,
+    data: Annotated[
+        str | None,
+        Option(metavar="JSON", help="Send this JSON, with or without TEXT; - reads stdin."),
+    ] = None,
     name: NameOption = None,
     allow: AllowOption = None,
     inherit: InheritOption = False,
@@ -101,12 +109,17 @@ def dev(
     if not source.exists():
         raise UsageError(f"{source}: no such file")
     _refuse_native(session, source)
+    parts: list[dict[str, Any]] = [{"text": text}]
+    if data is not None:
+        if click.get_current_context().get_parameter_source("text") is ParameterSource.DEFAULT:
+            parts.clear()
+        parts.append({"data": given_json("--data", data)})
     allowed = from_here(session, allow or ())
     read_allowed(allowed)
     install_libraries(source)
     try:
         with some_node(session) as node:
-            loop = DevLoop(session, node, source, text, name=name, allow=allowed, inherit=inherit)
+            loop = DevLoop(session, node, source, parts, name=name, allow=allowed, inherit=inherit)
             try:
                 if plain:
                     loop.run_plain(once=once)
@@ -143,7 +156,7 @@ class DevLoop:
         session: Session,
         node: Client,
         source: Path,
-        text: str,
+        parts: list[dict[str, Any]],
         *,
         name: str | None,
         allow: list[str],
@@ -156,7 +169,7 @@ class DevLoop:
         self._session = session
         self._node = node
         self._source = source
-        self._text = text
+        self._parts = parts
         self._allow = allow
         settings = config_file(config, session.home)
         self._watch = FileWatch([source, settings])
@@ -204,7 +217,7 @@ class DevLoop:
                 "another --name and pass --cap"
             )
         run_plain(
-            self._node, self._source, self._text, name=self._name, allow=self._allow, once=once
+            self._node, self._source, self._parts, name=self._name, allow=self._allow, once=once
         )
 
     def _reload(self) -> None:
@@ -224,7 +237,10 @@ class DevLoop:
 
     def _run_task(self, began_s: float) -> None:
         """Run one task and print its log and result. Start over if the agent's files change."""
-        task = self._node.call(task_operations.send, f"self/{self._name}", self._text)
+        parts = [
+            self._node.data_part(part["data"]) if "data" in part else part for part in self._parts
+        ]
+        task = self._node.call(task_operations.send, f"self/{self._name}", parts=parts)
         last_reason = ""
         while not task["final"]:
             task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)
@@ -269,7 +285,7 @@ class DevLoop:
             output.print_json({**task, "took_ms": round(took_ms, 1)})
         elif task["state"] == TaskState.COMPLETED:
             output.print_lines(f"answer in {took_ms:.0f} ms:")
-            output.print_quoted(task["text"])
+            output.print_quoted(self._node.text_of(task) or self._node.json_of(task))
         else:
             state = TaskState(task["state"]).word
             self._print_failure(f"{state} in {took_ms:.0f} ms", task["why"])

@@ -20,6 +20,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
+from sandbox.errors import BAD_INPUT_PREFIX
 from sandbox.runtimes.python.source import SDK
 
 _CALLER: Final = """\
@@ -43,7 +44,13 @@ def answer(task):
 
 
 def run_plain(
-    node: Client, source: Path, text: str, *, name: str, allow: Sequence[str], once: bool
+    node: Client,
+    source: Path,
+    parts: Sequence[object],
+    *,
+    name: str,
+    allow: Sequence[str],
+    once: bool,
 ) -> None:
     """Run the agent in `source` in this process, now and after every save, until Ctrl-C."""
     sys.path.insert(0, str(SDK))
@@ -56,7 +63,7 @@ def run_plain(
         node.call(operations.develop, name, str(caller), allow=list(allow))
         watch = FileWatch([source])
         while True:
-            _run_once(host, source, text)
+            _run_once(host, source, parts)
             if once:
                 return
             watch.wait_changed()
@@ -71,18 +78,23 @@ def caller_of(owner: str) -> str:
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 
 
-def _run_once(host: Any, source: Path, text: str) -> None:
+def _run_once(host: Any, source: Path, parts: Sequence[object]) -> None:
+    message = {"messageId": "m-1", "role": "ROLE_USER", "parts": parts}
+    task = json.dumps({"id": "00" * 32, "from": "did:key:zTest", "message": message})
     began_s = time.perf_counter()
     try:
-        answer = host.ask(str(source), text)
-    except host.Failed as failed:
+        answer = json.loads(host.run_agent(str(source), task))
+    except host.Err as failed:
         output.print_lines("failed:")
-        output.print_quoted(str(failed))
+        output.print_quoted(str(failed.value).removeprefix(BAD_INPUT_PREFIX))
     except Exception as bug:
         output.error_trace(bug)
     else:
         output.print_lines(f"answer in {(time.perf_counter() - began_s) * 1_000:.0f} ms:")
-        output.print_quoted(answer)
+        result = answer["parts"] if isinstance(answer, dict) else answer
+        texts = [part["text"] for part in result if "text" in part]
+        data = [json.dumps(part["data"], ensure_ascii=False) for part in result if "data" in part]
+        output.print_quoted("\n".join(texts or data))
 
 
 class NodeCalls:
