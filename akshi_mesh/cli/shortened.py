@@ -1,22 +1,18 @@
 """Say on stderr that a command has printed only part of a list, and how to get the rest."""
 
-import re
 import shlex
-from collections.abc import Callable, Sequence
-from typing import Annotated, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated, Any, TypeVar
 
 import click
 
 from akshi_mesh.api.options import Option
 from akshi_mesh.cli import output
-from akshi_mesh.errors import UsageError
 
-RowT = TypeVar("RowT")
+RowT = TypeVar("RowT", bound=Mapping[str, Any])
 Before = Annotated[
     str | None, Option(metavar="CURSOR", help="Continue at this cursor, from the previous page.")
 ]
-# A time, and how many rows with exactly that time were on earlier pages.
-_CURSOR: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,6})")
 
 
 def note_shortened(shown: int, noun: str, rest: str, *, is_certain: bool = True) -> None:
@@ -53,30 +49,13 @@ def same_command(**changed: object) -> str:
     return shlex.join([output.PROGRAM, *names, *arguments, *options])
 
 
-def page_by_time(
-    fetch: Callable[..., Sequence[RowT]],
-    time_of: Callable[[RowT], int],
-    *,
-    before: str | None,
-    limit: int,
+def page_at(
+    fetch: Callable[..., Sequence[RowT]], *, before: str | None, limit: int
 ) -> tuple[Sequence[RowT], str | None]:
     """Return the page at the cursor `before`, and the next page's cursor if there is one.
 
-    `fetch(before_ms=…, limit=…)` returns rows, newest first. Several rows may have the same time.
+    A node that has not restarted since an upgrade returns no cursors.
     """
-
-    def rows_from(at_ms: int | None, skipped: int, count: int) -> Sequence[RowT]:
-        before_ms = None if at_ms is None else at_ms + 1
-        return fetch(before_ms=before_ms, limit=skipped + count)[skipped:]
-
-    cursor = _CURSOR.fullmatch(before or "")
-    if before is not None and cursor is None:
-        raise UsageError(f"invalid cursor {before[:40]!r}", hint=same_command(before=None))
-    start_ms = int(cursor[1]) if cursor else None
-    skipped = int(cursor[2]) if cursor else 0
-    rows = rows_from(start_ms, skipped, limit)
-    if not rows or skipped + len(rows) < limit:
-        return rows, None
-    last_ms = time_of(rows[-1])
-    ties = sum(time_of(row) == last_ms for row in rows) + (skipped if last_ms == start_ms else 0)
-    return rows, f"{last_ms}.{ties}" if rows_from(last_ms, ties, 1) else None
+    rows = fetch(before=before or "", limit=limit)
+    cursor = rows[-1].get("cursor") if len(rows) == limit else None
+    return rows, cursor if cursor and fetch(before=cursor, limit=1) else None

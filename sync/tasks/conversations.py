@@ -204,6 +204,11 @@ class Conversation(NamedTuple):
     title: str = ""  # the start of the first message's text
     updated_ms: int = 0
 
+    @property
+    def position(self) -> tuple[int, bytes]:
+        """The conversation's sort key in a list."""
+        return self.updated_ms, self.key
+
 
 class OwnerRetention(NamedTuple):
     """Retention limits for the node owner's conversations, which override the default limits.
@@ -309,17 +314,18 @@ class ConversationTable:
         return bool(self._db.value("SELECT is_closed FROM conversations WHERE key = ?", (key,)))
 
     def of_account(
-        self, account: str, to: tuple[bytes, str] | None, *, before_ms: int, limit: int
+        self, account: str, to: tuple[bytes, str] | None, *, before: tuple[int, bytes], limit: int
     ) -> list[Conversation]:
         """List the conversations that count against the storage quota `account`, newest first.
 
         `to` optionally restricts the list to one (node key, agent name) pair.
         """
         rows = self._db.rows(
-            f"SELECT {_COLUMNS} FROM conversations WHERE account = ?1 AND updated_ms < ?2"
-            " AND NOT is_closed AND (?3 IS NULL OR (peer = ?3 AND agent = ?4))"
-            " ORDER BY updated_ms DESC LIMIT ?5",
-            (account, before_ms, *(to or (None, None)), limit),
+            f"SELECT {_COLUMNS} FROM conversations WHERE account = ?1"
+            " AND (updated_ms, key) < (?5, ?6)"
+            " AND NOT is_closed AND (?2 IS NULL OR (peer = ?2 AND agent = ?3))"
+            " ORDER BY updated_ms DESC, key DESC LIMIT ?4",
+            (account, *(to or (None, None)), limit, *before),
         )
         return [Conversation(*row) for row in rows]
 

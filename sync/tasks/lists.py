@@ -6,9 +6,9 @@ number of rows, and the caller yields to the event loop between pages.
 # ruff: noqa: S608 - only this file's constants are interpolated into SQL
 
 import json
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, Literal, TypeVar
 
 from identity.envelope import ID_BYTES
 from identity.keys import PUBLIC_KEY_BYTES
@@ -100,6 +100,7 @@ class Page(Generic[RecordT]):
 
     tasks: list[RecordT]
     below: int
+    numbers: Sequence[int] = ()  # for each task, the cursor that continues after it
 
 
 class TaskLists:
@@ -115,6 +116,10 @@ class TaskLists:
         rows = _SENT_BRIEF if wanted.is_brief else SENT
         sql = f"SELECT number, {rows.columns} FROM tasks_sent WHERE {_SENT_WANTED}"
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)
+
+    def start(self, role: Literal["sent", "received"]) -> int:
+        """Return the cursor at which the newest task comes next."""
+        return _next_number(self._database, f"tasks_{role}")
 
     def open_of_owner(self, devices: Collection[bytes], limit: int) -> list[bytes]:
         """Return the IDs of the node owner's newest unfinished tasks, up to `limit`.
@@ -268,7 +273,7 @@ def _page(
             return Page([], 0)
     found = database.rows(sql, (*wanted.params(below, limit), *more))
     last = found[-1][0] if len(found) == limit else below - WINDOW_ROWS
-    return Page([rows.read(row[1:]) for row in found], max(0, last))
+    return Page([rows.read(row[1:]) for row in found], max(0, last), [row[0] for row in found])
 
 
 def ended_by_id(

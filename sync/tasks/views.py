@@ -259,9 +259,10 @@ class TaskViews:
         limit = max(0, min(limit, LIST_ROWS_MAX))
         if role == "sent":
             sent = self.lists.sent(wanted, limit, below)
-            return Page([_view_sent(task) for task in sent.tasks], sent.below)
+            return Page([_view_sent(task) for task in sent.tasks], sent.below, sent.numbers)
         received = self.lists.received(wanted, limit, below, besides=besides)
-        return Page([self._view_received(task) for task in received.tasks], received.below)
+        views = [self._view_received(task) for task in received.tasks]
+        return Page(views, received.below, received.numbers)
 
     def why(self, task_id: bytes, now: Moment) -> dict[str, Fact]:
         """Return diagnostic fields that explain a task's state. Raises UnknownTask."""

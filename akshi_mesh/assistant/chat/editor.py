@@ -124,9 +124,8 @@ class EditorAgent:
 
     def _list(self, params: Json) -> Json:
         cursor = str(params.get("cursor") or "")
-        before_ms = int(cursor) if cursor.isdecimal() and len(cursor) < 18 else None
         found = self._session.call(
-            tasks.conversations, self._target, before_ms=before_ms, limit=PAGE, of_devices=True
+            tasks.conversations, self._target, before=cursor, limit=PAGE, of_devices=True
         )
         sessions = [
             {
@@ -137,7 +136,7 @@ class EditorAgent:
             }
             for info in found
         ]
-        more = {"nextCursor": str(found[-1]["updated_ms"])} if len(found) == PAGE else {}
+        more = {"nextCursor": found[-1]["cursor"]} if len(found) == PAGE else {}
         return {"sessions": sessions, **more}
 
     def _load(self, id: object, name: str, params: Json) -> None:

@@ -18,7 +18,7 @@ from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.cli.shortened import Before, note_shortened, page_by_time, same_command
+from akshi_mesh.cli.shortened import Before, note_shortened, page_at, same_command
 from akshi_mesh.cli.step_printer import StepPrinter, print_steps, steps_of
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
@@ -248,7 +248,7 @@ def conversations(
     Example: akshi-node task conversations
     """
     fetch = partial(session.call, operations.conversations, of_devices=of_devices)
-    found, more = page_by_time(fetch, lambda info: info["updated_ms"], before=before, limit=limit)
+    found, more = page_at(fetch, before=before, limit=limit)
     names = _names(session)
 
     def row(conversation: operations.ConversationInfo) -> tuple[str, ...]:
@@ -509,8 +509,8 @@ def list_tasks(
     from sync.tasks.device_context import DeviceContext
 
     a2a = None if state is None else _a2a(state)
-    fetch = partial(session.call, operations.list_, state=a2a, limit=limit)
-    tasks, more = page_by_time(fetch, lambda task: task["created_ms"], before=before, limit=limit)
+    fetch = partial(session.call, operations.list_, state=a2a)
+    tasks, more = page_at(fetch, before=before, limit=limit)
     names = _names(session)
 
     def row(task: TaskInfo) -> tuple[str, ...]:

@@ -1,9 +1,11 @@
 """List, search, rename and delete the owner's conversations, including those from own devices."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from operator import attrgetter
 from typing import Final
 
 import trio
@@ -45,6 +47,20 @@ SCHEDULES_STAY: Final = (
     "any reminders and schedules for this conversation remain, and would start it again; "
     "to see them, on the agent's node, run: akshi-node schedule list"
 )
+
+
+def cursor_of(conversation: Conversation) -> str:
+    return f"{conversation.updated_ms}.{conversation.key.hex()}"
+
+
+def page_start(cursor: str, before_ms: int | None) -> tuple[int, bytes]:
+    """Return the position below which a list of conversations continues. Raises BadRequest."""
+    latest = (MS_MAX if before_ms is None else before_ms, b"")
+    if found := re.fullmatch(r"([0-9]{1,18})\.((?:[0-9a-f]{2})+)", cursor):
+        return min(latest, (int(found[1]), bytes.fromhex(found[2])))
+    if cursor:
+        raise BadRequest("invalid page cursor; pass the cursor that the previous page returned")
+    return latest
 
 
 def info_of(conversation: Conversation, table: ConversationTable) -> ConversationInfo:
@@ -150,9 +166,9 @@ class OwnConversations:
 
     async def _copy_all_of(self, device: bytes) -> None:
         account = account_of_peer(device)
-        before_ms = MS_MAX
-        while page := self._table.of_account(account, None, before_ms=before_ms, limit=PAGE_MAX):
-            before_ms = page[-1].updated_ms
+        before = (MS_MAX, b"")
+        while page := self._table.of_account(account, None, before=before, limit=PAGE_MAX):
+            before = page[-1].position
             for conversation in page:
                 context = DeviceContext(device, conversation.context_id)
                 is_deleted = self.forgetting.waits_for(
@@ -164,20 +180,23 @@ class OwnConversations:
                 await trio.lowlevel.checkpoint()
 
     def page(
-        self, to: tuple[bytes, str] | None, *, of_devices: bool, before_ms: int, limit: int
+        self,
+        to: tuple[bytes, str] | None,
+        *,
+        of_devices: bool,
+        before: tuple[int, bytes],
+        limit: int,
     ) -> list[Conversation]:
         """Return the owner's newest conversations, optionally only with the agent `to`."""
-        found = self._table.of_account(
-            account_of_client(None), to, before_ms=before_ms, limit=limit
-        )
+        found = self._table.of_account(account_of_client(None), to, before=before, limit=limit)
         others: list[Conversation] = []
         while of_devices and len(others) < limit:
-            more = self._table.of_account(OF_DEVICES, to, before_ms=before_ms, limit=limit)
+            more = self._table.of_account(OF_DEVICES, to, before=before, limit=limit)
             others += filter(self.is_shown, more)
             if len(more) < limit:
                 break
-            before_ms = more[-1].updated_ms
-        return sorted(found + others, key=lambda conversation: -conversation.updated_ms)[:limit]
+            before = more[-1].position
+        return sorted(found + others, key=attrgetter("position"), reverse=True)[:limit]
 
     def is_shown(self, conversation: Conversation) -> bool:
         """Return whether to include `conversation` in the owner's conversation list.
@@ -214,12 +233,12 @@ class OwnConversations:
     ) -> list[ConversationInfo]:
         words = text.casefold().split()
         found = list[ConversationInfo]()
-        before_ms = MS_MAX
+        before = (MS_MAX, b"")
         limit = max(1, min(limit, PAGE_MAX))
         if of_devices:
             await self.copy_earlier()
-        while page := self.page(None, of_devices=of_devices, before_ms=before_ms, limit=PAGE_MAX):
-            before_ms = page[-1].updated_ms
+        while page := self.page(None, of_devices=of_devices, before=before, limit=PAGE_MAX):
+            before = page[-1].position
             for conversation in page:
                 content = self._text_of(conversation).casefold()
                 if all(word in content for word in words):

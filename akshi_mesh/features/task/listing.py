@@ -1,5 +1,7 @@
 """List and count tasks in small batches, to avoid blocking the event loop."""
 
+import heapq
+import math
 import re
 from collections import Counter, deque
 from collections.abc import (
@@ -18,7 +20,7 @@ from akshi_mesh.features.task.operations import (
     TaskPage,
     TaskSpan,
 )
-from sandbox.pacing.rate import settle
+from sandbox.pacing.rate import LoopShare, settle
 from sync.clock import DAY_MS, Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask
@@ -34,7 +36,9 @@ from sync.tasks.lists import (
 from sync.tasks.states import FINAL_STATES
 from sync.tasks.views import Role, TaskView
 
-BATCH_ROWS: Final = 8  # tasks per event loop step; each may have a large result
+BATCH_ROWS: Final = 8  # tasks per query; each may have a large result
+# A listing works this long before it yields. On a busy node, every yield is a long wait.
+STRETCH_MS: Final = 5.0
 SPANS_MAX: Final = 64
 PAGE_MAX: Final = 100
 PAGE_CHARS: Final = 1 << 20  # a page ends after this much result text, about 10 ms to serialize
@@ -101,10 +105,15 @@ class TaskListing:
         agent: str = "",
         text: str = "",
         before_ms: int | None = None,
+        before: str = "",
         is_brief: bool = False,
         limit: int,
     ) -> list[TaskInfo]:
-        """Return the newest sent and received tasks that match the filters."""
+        """Return the newest sent and received tasks that match the filters.
+
+        A cursor holds a row number for each of the two tables, so that neither equal times nor new
+        and deleted tasks can shift the next page.
+        """
         is_stored = state is None or state == OPEN or state in FINAL_STATES
         wanted = Wanted(
             MS_MAX if before_ms is None else before_ms,
@@ -113,32 +122,40 @@ class TaskListing:
             (state or "") if is_stored else OPEN,
             is_brief,
         )
-        found = await self._newest("sent", wanted, state, limit)
-        if len(found) >= limit > 0:  # older received tasks cannot make it into the result
-            wanted = replace(wanted, since_ms=found[limit - 1].created_ms)
-        found += await self._newest("received", wanted, state, limit)
-        found.sort(key=lambda view: view.created_ms, reverse=True)
-        infos = []
-        for view in found[: max(0, limit)]:
-            infos.append(self.info(view))
-            await trio.lowlevel.checkpoint()
-        return infos
+        sent_below, received_below = _parse_cursor(before)
+        below: dict[Role, int] = {
+            "sent": min(sent_below, self._lists.start("sent")),
+            "received": min(received_below, self._lists.start("received")),
+        }
+        share = LoopShare(burst_ms=math.inf, stretch_ms=STRETCH_MS)
 
-    async def _newest(
-        self, role: Role, wanted: Wanted, state: str | None, limit: int
-    ) -> list[TaskView]:
-        """Return up to about `limit` tasks, read in small batches because results can be large."""
-        found: list[TaskView] = []
-        below: int | None = None
-        while len(found) < limit and below != 0:
-            # A local task is both sent and received. List it once, as sent.
-            page = self.mesh.tasks.views.list(
-                role, wanted, limit=BATCH_ROWS, below=below, besides=self.me
-            )
-            found += [view for view in page.tasks if state in {None, OPEN, view.state}]
-            below = page.below
-            await trio.lowlevel.checkpoint()
-        return found
+        async def newest(role: Role, wanted: Wanted) -> list[tuple[TaskView, int]]:
+            found: list[tuple[TaskView, int]] = []
+            position = below[role]
+            while len(found) < limit and position:
+                with share:
+                    # A local task is both sent and received. List it once, as sent.
+                    page = self.mesh.tasks.views.list(
+                        role, wanted, limit=BATCH_ROWS, below=position, besides=self.me
+                    )
+                rows = zip(page.tasks, page.numbers, strict=True)
+                found += [row for row in rows if state in {None, OPEN, row[0].state}]
+                position = page.below
+                await share.settle()
+            return found
+
+        sent = await newest("sent", wanted)
+        if len(sent) >= limit > 0:  # older received tasks cannot make it into the result
+            wanted = replace(wanted, since_ms=sent[limit - 1][0].created_ms)
+        received = await newest("received", wanted)
+        merged = heapq.merge(sent, received, key=lambda row: -row[0].created_ms)
+        infos: list[TaskInfo] = []
+        for view, number in list(merged)[: max(0, limit)]:
+            below[view.role] = number
+            with share:
+                infos.append({**self.info(view), "cursor": f"{below['sent']}.{below['received']}"})
+            await share.settle()
+        return infos
 
     def spans(self, task_id: bytes) -> list[TaskSpan]:
         """Return the timing of a task and its subtasks, at most SPANS_MAX entries in all."""

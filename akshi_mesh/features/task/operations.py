@@ -77,6 +77,7 @@ class TaskInfo(TypedDict):
     wait_reason: NotRequired[str]
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
+    cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
 
@@ -276,6 +277,7 @@ class ConversationInfo(TypedDict):
     expires_ms: NotRequired[int]
     unread: NotRequired[int]
     is_delegated: NotRequired[bool]
+    cursor: NotRequired[str]  # only from `conversations`
 
 
 class UnreadPost(TypedDict):
@@ -539,16 +541,17 @@ async def conversations(
     target: str | None = None,
     *,
     before_ms: int | None = None,
+    before: str = "",
     limit: int = 50,
     of_devices: bool = False,
 ) -> list[ConversationInfo]:
     """List the caller's conversations, newest first, optionally only with the agent `target`.
 
-    For the next page, pass the last conversation's `updated_ms` as `before_ms`. With `of_devices`,
+    For the next page, pass the last conversation's `cursor` as `before`. With `of_devices`,
     the owner also gets conversations that were started on own devices.
     """
     return await tasks.conversations(
-        caller, target, before_ms=before_ms, limit=limit, of_devices=of_devices
+        caller, target, before_ms=before_ms, before=before, limit=limit, of_devices=of_devices
     )
 
 
@@ -749,16 +752,24 @@ async def list_(
     agent: str = "",
     text: str = "",
     before_ms: int | None = None,
+    before: str = "",
     is_brief: bool = False,
     limit: int,
 ) -> list[TaskInfo]:
     """List tasks, newest first, optionally filtered by `state`.
 
     `text` matches part of the title or a prefix of the id. For the next page, pass the last task's
-    `created_ms` as `before_ms`. `is_brief` omits the results.
+    `cursor` as `before`. `before_ms` only filters by time, which several tasks can share.
+    `is_brief` omits the results.
     """
     return await tasks.listing.listed(
-        state=state, agent=agent, text=text, before_ms=before_ms, is_brief=is_brief, limit=limit
+        state=state,
+        agent=agent,
+        text=text,
+        before_ms=before_ms,
+        before=before,
+        is_brief=is_brief,
+        limit=limit,
     )
 
 

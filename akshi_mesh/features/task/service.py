@@ -30,7 +30,7 @@ from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
 from akshi_mesh.features.task.bulk import BulkTasks
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.confirmations import TaskConfirmations
-from akshi_mesh.features.task.conversations import OwnConversations
+from akshi_mesh.features.task.conversations import OwnConversations, cursor_of, page_start
 from akshi_mesh.features.task.correction import plan_correction
 from akshi_mesh.features.task.delegation.subtasks import SCHEMA as DELEGATION_SCHEMA
 from akshi_mesh.features.task.delegation.subtasks import Delegations
@@ -78,7 +78,6 @@ from sync.storage.database import Database
 from sync.tasks.conversations import MESSAGES_MAX, OF_DEVICES, account_of_client, sent_conversation
 from sync.tasks.events import TaskResumed
 from sync.tasks.lists import (
-    MS_MAX,
     OfClient,
     find_tasks,
 )
@@ -317,20 +316,21 @@ class TaskService:
         target: str | None,
         *,
         before_ms: int | None,
+        before: str = "",
         limit: int,
         of_devices: bool = False,
     ) -> list[ConversationInfo]:
         to = None if target is None else self._target(caller, target)
-        before_ms = MS_MAX if before_ms is None else before_ms
+        start = page_start(before, before_ms)
         limit = max(1, min(limit, PAGE_MAX))
         table = self.mesh.tasks.views.conversations
         if of_devices and caller.client is None:
             await self.kept.copy_earlier()
-            found = self.kept.page(to, of_devices=True, before_ms=before_ms, limit=limit)
+            found = self.kept.page(to, of_devices=True, before=start, limit=limit)
         else:
             account = account_of_client(caller.client)
-            found = table.of_account(account, to, before_ms=before_ms, limit=limit)
-        return [self.kept.info(conversation) for conversation in found]
+            found = table.of_account(account, to, before=start, limit=limit)
+        return [{**self.kept.info(row), "cursor": cursor_of(row)} for row in found]
 
     async def turns(
         self,

@@ -1,12 +1,10 @@
 """A shortened list says so on stderr, and its hints lead to every remaining item."""
 
-import random
 import shlex
 from contextlib import closing
 
 import pytest
 
-from akshi_mesh.cli.shortened import page_by_time
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.storage.tables import TABLES
 from identity.keys import SigningKey
@@ -59,26 +57,9 @@ def test_hint_leads_to_the_whole_list(node, command: str) -> None:
     assert list(map(len, pages(node, f"--json journal {command} 6"))) == [6]
 
 
-@pytest.mark.parametrize("command", ["task list", "spend payments"])
+@pytest.mark.parametrize("command", ["task list", "task conversations", "spend payments"])
 def test_invalid_cursor_is_a_usage_error(node, command: str) -> None:
     assert node.type(*command.split(), "--before", "yesterday").code == 2
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_page_by_time_keeps_rows_with_equal_times(seed: int) -> None:
-    chance = random.Random(seed)
-    rows = sorted(((chance.randrange(9), number) for number in range(30)), reverse=True)
-
-    def fetch(before_ms, limit):
-        return [row for row in rows if before_ms is None or row[0] < before_ms][: min(limit, 12)]
-
-    found = []
-    cursor = None
-    while cursor or not found:
-        limit = chance.randint(1, 12)
-        page, cursor = page_by_time(fetch, lambda row: row[0], before=cursor, limit=limit)
-        found += page
-    assert found == rows
 
 
 def test_schedule_list_leads_to_all_schedules(node) -> None:

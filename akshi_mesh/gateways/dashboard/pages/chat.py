@@ -69,11 +69,10 @@ def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]
 
 
 async def chats(view: View) -> Response:
-    page = {"before_ms": number_in(view, "before")} if "before" in view.query else {}
     if text := view.query.get("q", "").strip():
         found = _rows(view, await view.call(operations.search, text, limit=PAGE, of_devices=True))
     else:
-        found = await _conversations(view, None, **page)
+        found = await _conversations(view, None, before=view.query.get("before", ""))
     return view.page(
         "chats.j2",
         listings=await view.call(directory_operations.agents),

@@ -116,14 +116,14 @@ async def tasks(view: View) -> Response:
         state=wanted["state"] if wanted["state"] in STATES else None,
         agent=wanted["agent"],
         text=wanted["text"],
-        before_ms=int(before) if re.fullmatch(r"[0-9]{1,18}", before) else None,
+        before=before if re.fullmatch(r"[0-9]{1,18}\.[0-9]{1,18}", before) else "",
         is_brief=True,
         limit=PAGE,
     )
     names = view.names
     asking = set(await asking_tasks(view))
     agents = sorted(agent["name"] for agent in view.node["agents"])
-    older = {**wanted, "before": found[-1]["created_ms"]} if len(found) == PAGE else None
+    older = {**wanted, "before": found[-1]["cursor"]} if len(found) == PAGE else None
     return view.page(
         "tasks.j2",
         tasks=[row(task, names, asking) for task in found],

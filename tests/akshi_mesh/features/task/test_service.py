@@ -9,46 +9,17 @@ import trio
 
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.features.agents.running.attempts import task_run
-from akshi_mesh.features.task.listing import BATCH_ROWS
 from akshi_mesh.features.task.service import TaskService
 from akshi_mesh.router import CommitWindow
 from identity.trust import CapRight
 from sandbox.pacing.spans import Span, Tracer
 from sync.storage.database import Database
 from sync.tasks.events import StartAttempt
-from sync.tasks.lists import Page, Wanted
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
 from tests.akshi_mesh.features.task.world import ME, SERVICES, UNUSED
 
-TASKS = 100
 _OPTIONS = ("context_id", "message_id", "expires_s", "scope")
-
-
-class Views:
-    """Provides any number of tasks, and records the event loop step in which each is read."""
-
-    def __init__(self) -> None:
-        self.turn = 0
-        self.read_in: list[int] = []
-
-    async def count_turns(self) -> None:
-        while True:
-            self.turn += 1
-            await trio.lowlevel.checkpoint()
-
-    def list(
-        self, role: str, _: Wanted, *, limit: int, below: int | None, besides: bytes
-    ) -> Page[Any]:
-        assert limit <= BATCH_ROWS
-        self.read_in.append(self.turn)
-        below = TASKS if below is None else below
-        numbers = range(max(0, below - limit), below)
-        tasks = [
-            SimpleNamespace(created_ms=number, state="done", id=(role, number))
-            for number in reversed(numbers)
-        ]
-        return Page(tasks, numbers[0])
 
 
 async def test_slow_watcher_misses_no_step(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,22 +90,6 @@ async def test_resent_message_creates_one_span(monkeypatch: pytest.MonkeyPatch) 
         await service.send(OWNER, "self/a", [], **dict.fromkeys(_OPTIONS))
     (span,) = ended
     assert sent[0].traceparent == str(span.context)
-
-
-async def test_listing_tasks_yields_to_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Peers control how long it takes to read their tasks' results."""
-    monkeypatch.setattr(TaskService, "_info", lambda _, view: view.id)
-    views = Views()
-    mesh: Any = SimpleNamespace(tasks=SimpleNamespace(views=views))
-    database = Database.open(":memory:", schemas=())
-    service = TaskService(database, mesh, UNUSED, UNUSED, UNUSED, did=ME, **SERVICES)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(views.count_turns)
-        found = await service.listing.listed(state="done", limit=2 * TASKS)
-        nursery.cancel_scope.cancel()
-    assert len(found) == 2 * TASKS
-    # Both trio tasks run once per event loop step, in either order.
-    assert len(set(views.read_in)) >= len(views.read_in) // 2
 
 
 async def test_repeated_wait_on_same_question_is_throttled(monkeypatch, autojump_clock):

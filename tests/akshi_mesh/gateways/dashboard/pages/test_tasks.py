@@ -54,13 +54,13 @@ async def test_task_filter_is_forwarded_and_invalid_values_ignored() -> None:
     api = hostile_node()
     async with serving(api) as browser:
         await browser.log_in()
-        await browser.ask("/tasks?text=tax&agent=clerk&state=open&before=1000")
+        await browser.ask("/tasks?text=tax&agent=clerk&state=open&before=1000.7")
         await browser.ask("/tasks?state=nonsense&before=-1")
-        await browser.ask(f"/tasks?before={2**63}")
+        await browser.ask(f"/tasks?before={2**63}.1")
     first, second, third = [asked for name, asked in api.calls if name == operations.list_.name]
-    assert (first["text"], first["agent"], first["state"], first["before_ms"]) == (
+    assert (first["text"], first["agent"], first["state"], first["before"]) == (
         *("tax", "clerk", "open"),
-        1_000,
+        "1000.7",
     )
-    assert (second["state"], second["before_ms"]) == (None, None)
-    assert third["before_ms"] is None, "SQLite takes no such number"
+    assert (second["state"], second["before"]) == (None, "")
+    assert third["before"] == "", "SQLite takes no such number"
