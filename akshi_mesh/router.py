@@ -310,6 +310,8 @@ class MessageRouter:
 
         The engine stops early to avoid blocking the event loop, but handles at least one.
         """
+        if len(messages) == 1 and messages[0][0] in self.on_message:
+            return 1  # the engine would only commit an empty transaction
         until_s = time.perf_counter() + TURN_S
 
         def is_late() -> bool:

@@ -449,7 +449,8 @@ class Delivery:
 
 
 _DELAYABLE = {Disposition.ACCEPTED, Disposition.DUPLICATE, Disposition.DONE}
-_DELAYS_MAX = 8  # an ACCEPTED waits at most 240 ms, well under the sender's retry time
+_DELAYS_MAX = 8  # a receipt waits at most 240 ms, well under the sender's retry time
+_SHARED_ENOUGH = 16  # lines worth waiting for; the audit stores the whole receipt with each task
 
 
 @dataclass(slots=True)
@@ -457,6 +458,7 @@ class _Noted:
     due_at: float
     lines: dict[bytes, Receipt] = field(default_factory=dict)
     latest_at: dict[bytes, float] = field(default_factory=dict)  # each acknowledgment's deadline
+    envelope_ids: dict[bytes, bytes] = field(default_factory=dict)  # by task ID; pools differ
 
 
 class PendingReceipts:
@@ -479,11 +481,27 @@ class PendingReceipts:
         return min((noted.due_at for noted in self._noted.values()), default=math.inf)
 
     def note(
-        self, peer: bytes, id_: bytes, disposition: Disposition, now: float, reason: str = ""
+        self,
+        peer: bytes,
+        id_: bytes,
+        disposition: Disposition,
+        now: float,
+        reason: str = "",
+        *,
+        task_id: bytes | None = None,
+        expects_more: bool = False,
     ) -> None:
+        """Queue an acknowledgment of the envelope `id_`, which carries the task `task_id`, if any.
+
+        With `expects_more`, wait longer for others to share the receipt.
+        """
         noted = self._noted.get(peer)
         if noted is None:
-            noted = self._noted[peer] = _Noted(now + self._delay_s)
+            noted = self._noted[peer] = _Noted(now + _DELAYS_MAX * self._delay_s)
+        if not expects_more or len(noted.lines) >= _SHARED_ENOUGH:
+            noted.due_at = min(noted.due_at, now + self._delay_s)
+        if task_id is not None:
+            noted.envelope_ids[task_id] = id_
         noted.lines[id_] = Receipt(id_, disposition, reason[:REASON_CHARACTERS_MAX])
         # Send immediately if the batch is full, or for a refusal, which a user may be waiting on.
         if disposition not in _DELAYABLE or len(noted.lines) >= RECEIPTS_MAX:
@@ -492,10 +510,10 @@ class PendingReceipts:
             delays = _DELAYS_MAX if disposition is Disposition.ACCEPTED else 1
             noted.latest_at.setdefault(id_, now + delays * self._delay_s)
 
-    def forget(self, peer: bytes, id_: bytes, now: float) -> None:
+    def forget(self, peer: bytes, task_id: bytes, now: float) -> None:
         """Cancel a task's pending acknowledgment, because its result is being sent now."""
         noted = self._noted.get(peer)
-        if noted is None or id_ not in noted.lines:
+        if noted is None or (id_ := noted.envelope_ids.pop(task_id, task_id)) not in noted.lines:
             return
         del noted.lines[id_], noted.latest_at[id_]
         if noted.lines:

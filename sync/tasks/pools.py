@@ -141,13 +141,23 @@ class OrderTable:
         body: bytes = self._db.value("SELECT body FROM tasks_orders WHERE id = ?", (task_id,))
         return body
 
-    def queues(self) -> dict[OrderQueue, int]:
-        """Return, for each nonempty queue, how many tasks are ready to be assigned to a node."""
-        rows = self._db.rows(
-            f"SELECT pool, agent, home, count(*) FROM tasks_orders WHERE {_DUE}"
-            " GROUP BY pool, agent, home"
-        )
-        return {OrderQueue(*row[:3]): row[3] for row in rows}
+    def queues(self, count_max: int = 1) -> dict[OrderQueue, int]:
+        """Return each queue's number of tasks that are ready to be assigned, up to `count_max`.
+
+        This skips from one queue to the next in the index, so a long backlog costs nothing.
+        """
+        found = {}
+        queue = OrderQueue(b"", "")
+        while row := self._db.row(
+            "SELECT pool, agent, home, (SELECT count(*) FROM (SELECT 1 FROM tasks_orders"
+            f" WHERE {_DUE} AND (pool, agent, home) IS (head.pool, head.agent, head.home) LIMIT ?))"
+            f" FROM tasks_orders AS head WHERE {_DUE} AND (pool, agent, home) >= (?, ?, ?)"
+            " ORDER BY pool, agent, home LIMIT 1",
+            (count_max, queue.pool, queue.agent, (queue.home or b"") + b"\0"),
+        ):
+            queue = OrderQueue(*row[:3])
+            found[queue] = row[3]
+        return found
 
     def first(self, queue: OrderQueue) -> Order | None:
         """Return the queue's oldest task that is ready to be assigned to a node."""

@@ -185,7 +185,8 @@ class TaskReceiver:
             return []
         self._add(row)
         self.devices.keep_opening(row, now)
-        self._acknowledge(envelope, Disposition.ACCEPTED, "", now)
+        receipts = self._outbox.receipts
+        receipts.note(row.peer, envelope.id, Disposition.ACCEPTED, now.mono_s, task_id=row.id)
         if row.peer != self._me and self._store.running.hold_if_lost(row.id, envelope.issued_ms):
             self.hold(row.id)
             return self.notify_if_held(row.id, now)

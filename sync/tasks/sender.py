@@ -389,7 +389,10 @@ class TaskSender:
             raise MalformedTask("received a result from a node that did not get the task")
         else:
             disposition = Disposition.DONE
-        self._outbox.receipts.note(envelope.author, envelope.id, disposition, now.mono_s)
+        has_backlog = bool(task and task.pool and self._store.peer(task.pool).queued)
+        self._outbox.receipts.note(
+            envelope.author, envelope.id, disposition, now.mono_s, expects_more=has_backlog
+        )
         if task is None:
             return []
         self._outbox.observer.result_received(task, envelope, state)

@@ -1,6 +1,6 @@
 """Track the capacity that pool members report, and choose among them.
 
-    queried ──response──▶ free ──a task is assigned, or FRESH_S──▶ queried again
+    queried ──response──▶ free ──its tasks are answered, or FRESH_S──▶ queried again
       │                     ▲
       └──response──▶ full ──┘ the member reports new capacity; queried again after AGAIN_S
 
@@ -34,6 +34,7 @@ class _Query:
     earlier: Room | None  # the response to the previous query
     room: Room | None = None
     answered_s: float = -math.inf
+    is_outdated: bool = False  # the member has accepted or refused a task since it responded
 
     @property
     def again_s(self) -> float:
@@ -146,6 +147,8 @@ class Claims:
             room = self._room_of(member, agent)
             history = self._of(member)
             if room and room.is_free and not self.is_due(member, agent, now):
+                if self._questions[agent][member].is_outdated:
+                    continue
                 sent = self._on_their_way(member, agent)
                 if sent < min(room.free, UNACKNOWLEDGED_MAX) and history.shunned_until_s <= now:
                     found.append((room.load + sent, history.chosen_s, member))
@@ -163,16 +166,19 @@ class Claims:
     def settled(self, member: bytes, now: float, *, is_refusal: bool) -> None:
         """Record that a pool member accepted or refused a task.
 
-        Any free capacity that the member reported is discarded, so that it is queried again. After
+        Any free capacity that the member reported is discarded. It is queried again once it has
+        answered for all of its tasks, so that one query and one commit refill several slots. After
         a refusal, the member is also avoided for a while, with backoff.
         """
         history = self._of(member)
         history.refusals = history.refusals + 1 if is_refusal else 0
         if is_refusal:
             history.shunned_until_s = now + _SHUNNING.pause_s(history.refusals)
-        for questions in self._questions.values():
+        for agent, questions in self._questions.items():
             if (question := questions.get(member)) and question.room and question.room.is_free:
-                del questions[member]
+                question.is_outdated = True
+                if not self._on_their_way(member, agent):
+                    del questions[member]
 
     def forget(self, member: bytes) -> None:
         """Drop the queries to a member that disconnected."""

@@ -161,7 +161,8 @@ class Placer:
         return [key for key in (self.me, *self.linked) if queue.tag in self.tags_of(key)]
 
     async def _round(self) -> None:
-        queues = self._placing.orders.queues()
+        # A longer backlog changes no decision, since every member is then asked already.
+        queues = self._placing.orders.queues(count_max=BOUND_AT_ONCE + len(self.linked) + 1)
         began_s = trio.current_time()
         self._watch(began_s)
         waiting = [*(queue for queue, _ in self.failover.lost), *queues]
@@ -172,8 +173,7 @@ class Placer:
             self._move(queue, former, task_ids)
         for queue, count in queues.items():
             if queue.home is None:
-                if member := self._choose(queue, self._members(queue), count):
-                    self._bind(queue, member)
+                self._place(queue, count)
             else:
                 self._send_home(queue, queue.home)
             await trio.lowlevel.checkpoint()
@@ -189,9 +189,12 @@ class Placer:
 
     def _move(self, queue: OrderQueue, former: frozenset[bytes], task_ids: list[bytes]) -> None:
         """Reassign the first of `task_ids` to an available pool member that is not in `former`."""
+        if not task_ids:
+            return
         others = [key for key in self._members(queue) if key not in former]
-        member = self._choose(queue, others, len(task_ids)) if task_ids else None
-        if member and task_ids and self.failover.may_move(now := trio.current_time()):
+        self._ask(others, queue.agent, len(task_ids))
+        member = self._choose(queue, others, len(task_ids))
+        if member and self.failover.may_move(now := trio.current_time()):
             self._claims.chosen(member, now)
             with self.mesh.transaction():
                 tags = self.tags_of(member)
@@ -200,11 +203,22 @@ class Placer:
             self._claims.settled(member, now, is_refusal=False)  # its capacity is now stale
             self._wake()
 
+    def _place(self, queue: OrderQueue, count: int) -> None:
+        """Fill the members' free slots from the `count` tasks in `queue`, in one transaction."""
+        members = self._members(queue)
+        self._ask(members, queue.agent, count)
+        if member := self._choose(queue, members, count):
+            with self.mesh.transaction():
+                self._bind(queue, member)
+                for bound in range(1, min(count, BOUND_AT_ONCE)):
+                    if not (member := self._choose(queue, members, count - bound)):
+                        break
+                    self._bind(queue, member)
+
     def _choose(self, queue: OrderQueue, members: list[bytes], count: int) -> bytes | None:
         """Pick the member for a queue's next task, or return None if it is better to wait."""
         agent = queue.agent
         now = trio.current_time()
-        self._ask(members, agent, count)
         best = self._claims.best(members, agent, now)
         # `best[1]` is the load. With a backlog, use an idle member without waiting for the rest.
         if self._claims.is_awaiting_reports(members, agent, now) and (
@@ -233,12 +247,10 @@ class Placer:
             elif not support.lacks(key, Feature.POOLS):  # its first hello is on its way
                 self._wake_at = min(self._wake_at, now + HELLO_S)
 
-    def _bind(self, queue: OrderQueue, member: bytes, count: int = 1) -> None:
+    def _bind(self, queue: OrderQueue, member: bytes) -> None:
         self._claims.chosen(member, trio.current_time())
         tags = self.tags_of(member)
-        with self.mesh.transaction():
-            for _ in range(count):
-                self.mesh.after_commit(self._placing.bind(queue, member, tags, self.clock()))
+        self.mesh.after_commit(self._placing.bind(queue, member, tags, self.clock()))
         self._wake()
 
     def _send_home(self, queue: OrderQueue, home: bytes) -> None:
@@ -247,7 +259,9 @@ class Placer:
         The tasks go there even if that member is busy, and fail if it has left the pool.
         """
         if queue.tag in self.tags_of(home):
-            self._bind(queue, home, BOUND_AT_ONCE)
+            with self.mesh.transaction():
+                for _ in range(BOUND_AT_ONCE):
+                    self._bind(queue, home)
         elif home == self.me or home in self.linked or not self.may_dial(home):
             self._give_up(queue, explanations.home_is_gone(queue, self.name_of(home)))
         else:  # our copy of its membership expired; a handshake may bring a new one
