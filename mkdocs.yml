@@ -160,6 +160,7 @@ nav:
           - docs/spec/handshake.md
           - docs/spec/tasks.md
           - docs/spec/journal.md
+          - docs/spec/erasures.md
           - docs/spec/agent-abi.md
           - docs/spec/approvals.md
           - docs/spec/labels.md
