@@ -16,14 +16,25 @@ from typing import Final
 from identity.errors import IdentityError
 from identity.membership import Membership
 from sync.errors import DatabaseDamaged, JournalError
-from sync.journal.entry import Checkpoint, Entry, ForkProof
+from sync.journal.entry import (
+    SIZE_MAX,
+    TOMBSTONE_BYTES,
+    Checkpoint,
+    ForkProof,
+    base_journal,
+    is_erasures,
+    is_tombstone,
+    leaves_of,
+    times_of,
+)
 from sync.journal.members import open_any_time
 from sync.journal.store import JournalStore
 from sync.journal.tables.entries import complete_subtrees
 from sync.journal.tables.holes import COUNT_HOLES
 from sync.journal.tables.rows import Batch, Hole, Log
+from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES
 from sync.journal.unsynced import UnsyncedEntries
-from sync.merkle import Frontier, leaf_hash
+from sync.merkle import Frontier
 from sync.sql import SqlConnection
 
 _BAD_MEMBERSHIP: Final = "the author's membership is corrupt"
@@ -38,7 +49,7 @@ class LogCheck:
     journal: str
     author: bytes
     epoch: bytes
-    size: int  # stored entries; like `proven`, this excludes gaps
+    size: int  # stored entries; like `proven`, this excludes gaps and tombstones
     proven: int  # entries that passed verification
     why: str | None  # the problem that was found
     membership: Membership | None = None  # the author's fleet membership, if stored and valid
@@ -65,7 +76,7 @@ class JournalCheck:
 
     @property
     def entries(self) -> int:
-        return sum(log.proven for log in self.logs)
+        return sum(log.proven for log in self.logs if not is_erasures(log.journal))
 
     @property
     def lost(self) -> int:
@@ -86,7 +97,9 @@ def check_journals(
     if not database.has_table("journal_logs"):
         return JournalCheck(())
     store = JournalStore(database, network=network)
-    logs = [log for log in _logs(database, store) if journal in (None, log.name.journal)]
+    logs = [
+        log for log in _logs(database, store) if journal in (None, base_journal(log.name.journal))
+    ]
     return JournalCheck(tuple(_check(database, store, log, network)[0] for log in logs))
 
 
@@ -107,6 +120,7 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
         elif not check.is_sound:
             _cut(database, log, store.holes.of(log), edge)
             store.arrivals.remove_from(log.row, edge.size)
+            store.tombstones.refresh(log, edge.size, SIZE_MAX)
             store.forget_received_bytes()  # peers must be able to send the lost entries again
     return JournalCheck(tuple(checks))
 
@@ -136,6 +150,8 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
             if copy.size < base.size:
                 copy = target.skip(copy, base)
             copy = target.extend(copy, batch, checkpoint)
+            if is_erasures(log.name.journal):
+                target.tombstones.index(copy, batch.start, batch.entries)
         if check.membership is not None:
             target.authors.keep_membership(check.membership.key, check.membership.raw)
         with suppress(DatabaseDamaged):
@@ -153,6 +169,8 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
         if vouched is not None and node is not None:
             is_mutual = source.authors.is_mutual(log.name.author)
             target.authors.keep_attestation(log.name.author, node, vouched, is_mutual=is_mutual)
+    for log in _logs(fresh, target):
+        target.tombstones.refresh(log, 0, SIZE_MAX)
     return JournalCheck(tuple(checks))
 
 
@@ -180,6 +198,11 @@ def _check(
     proven = Frontier()
     why = None
     holes: list[Hole] = []
+    tombstones: list[int] = []
+    with suppress(DatabaseDamaged):  # reading the entries reports it, if it affects this log
+        if database.has_table("journal_tombstones"):
+            sql = "SELECT seq FROM journal_tombstones WHERE log = ?"
+            tombstones = [seq for (seq,) in database.rows(sql, (log.row,))]
     try:
         holes = store.holes.of(log)
         for _, batch, _ in _batches(database, log, holes, log.size, network):
@@ -197,7 +220,9 @@ def _check(
     except (DatabaseDamaged, IdentityError):
         why = why or _BAD_MEMBERSHIP
     held, sound = (
-        size - sum(hole.end - hole.start for hole in holes if hole.end <= size)
+        size
+        - sum(hole.end - hole.start for hole in holes if hole.end <= size)
+        - sum(seq < size for seq in tombstones)
         for size in (log.size, proven.size)
     )
     check = LogCheck(log.id, name.journal, name.author, name.epoch, held, sound, why, membership)
@@ -224,7 +249,7 @@ def _batches(
         while edge.size in behind and edge.size < behind[edge.size].size <= end:
             edge = behind[edge.size]
         entries = _entries(database, log, edge.size, end)
-        leaves = [leaf_hash(data) for data in entries]
+        leaves = leaves_of(entries)
         grown = edge.extended(leaves)
         signed = Checkpoint.open(raw, network=network)
         if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
@@ -233,9 +258,9 @@ def _batches(
             )
         if signed.root != grown.root:
             raise JournalError(f"entries {edge.size} to {end - 1} do not match the signed root")
-        times = [Entry.time_of(data) for data in entries]
-        _check_times(database, log, edge.size, times)
-        yield edge, Batch(times, entries, leaves, grown), signed
+        batch = Batch(times_of(entries), entries, leaves, grown)
+        _check_times(database, log, batch)
+        yield edge, batch, signed
         edge = grown
 
 
@@ -254,7 +279,7 @@ def _by_proof(
     proof = ForkProof.parse(raw, network=network)
     edge = store.holes.of(log)[-1].after if proven.size < log.whole_from == log.removed else proven
     entries = _entries(database, log, edge.size, log.size)
-    grown = edge.extended([leaf_hash(data) for data in entries])
+    grown = edge.extended(leaves_of(entries))
     if grown == log.frontier == proof.frontier:
         return grown, None
     return (
@@ -271,6 +296,8 @@ def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[by
             (log.row, first, min(first + _CHUNK, end)),
         )
         found += [data for (data,) in rows]
+    if len(found) != end - start and database.has_table("journal_tombstones"):
+        found = [data for _, data in database.rows(ENTRIES_AND_TOMBSTONES, (log.row, start, end))]
     if len(found) != end - start:
         raise JournalError(
             f"{end - start - len(found)} entries are missing after index {start} of the journal log"
@@ -278,16 +305,18 @@ def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[by
     return found
 
 
-def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]) -> None:
+def _check_times(database: SqlConnection, log: Log, batch: Batch) -> None:
     """Check that the indexed timestamps match the timestamps inside the entries."""
     rows = database.rows(
         "SELECT e.time FROM journal_entries e JOIN journal_logs l"
         " ON l.id = e.log AND l.journal = e.journal"
         " WHERE e.log = ? AND e.seq >= ? AND e.seq < ? ORDER BY e.seq",
-        (log.row, start, start + len(times)),
+        (log.row, batch.start, batch.frontier.size),
     )
+    pairs = zip(batch.times, batch.entries, strict=True)
+    times = [time for time, data in pairs if not is_tombstone(data)]
     if [time for (time,) in rows] != times:
-        raise JournalError(f"entries starting at {start} are indexed under the wrong time")
+        raise JournalError(f"entries starting at {batch.start} are indexed under the wrong time")
 
 
 def _subtrees_match(database: SqlConnection, log: Log, holes: Sequence[Hole]) -> bool:
@@ -312,7 +341,7 @@ def _subtrees(
         edge = begin
         while edge.size < end:
             entries = _entries(database, log, edge.size, min(edge.size + _CHUNK, end))
-            leaves = [leaf_hash(data) for data in entries]
+            leaves = leaves_of(entries)
             yield from complete_subtrees(edge, leaves)
             edge = edge.extended(leaves)
 
@@ -320,6 +349,8 @@ def _subtrees(
 def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontier) -> None:
     """Truncate a log to its first `edge.size` entries. `edge` is their Merkle frontier."""
     database.execute("DELETE FROM journal_entries WHERE log = ? AND seq >= ?", (log.row, edge.size))
+    sql = "DELETE FROM journal_tombstones WHERE log = ? AND seq >= ?"
+    database.execute(sql, (log.row, edge.size))
     database.execute(
         "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?", (log.row, edge.size)
     )
@@ -334,6 +365,6 @@ def _cut(database: SqlConnection, log: Log, holes: Sequence[Hole], edge: Frontie
         " removed = min(removed, ?1), removed_bytes = 0,"
         " visible = min(visible, ?1), last_time = (SELECT coalesce(max(time), 0)"
         " FROM journal_entries WHERE log = ?4), total_bytes = (SELECT coalesce(sum(length(data)),"
-        " 0) FROM journal_entries WHERE log = ?4) WHERE id = ?4",
-        (edge.size, bytes(edge), edge.root, log.row),
+        " 0) FROM journal_entries WHERE log = ?4) + (erased + withheld) * ?5 WHERE id = ?4",
+        (edge.size, bytes(edge), edge.root, log.row, TOMBSTONE_BYTES),
     )

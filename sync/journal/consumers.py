@@ -13,6 +13,7 @@ The caller starts the tasks, decides when to retry, and opens a transaction for 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
+from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
 from sync.journal.tables.handled import EntryRange, HandledTable
@@ -134,7 +135,7 @@ class JournalConsumers:
         entries_left = entries_max
         bytes_left = BYTES_MAX
         for log, is_of_agent in logs:
-            unhandled = self.handled.unhandled(consumer.name, log)
+            unhandled = list(islice(self.handled.unhandled(consumer.name, log), RANGES_MAX))
             if not unhandled:
                 self.handled.dequeue(consumer.name, log)
             for _, start, stop in unhandled:

@@ -7,13 +7,14 @@
 The engine dispatches events. `reconciler.py` finds out what differs, `transfer.py` exchanges the
 entries, and `receiver.py` admits and verifies them. `writer.py` writes local entries, `sharing.py`
 holds per-link state, `peers.py` reports on it, and `push_tree.py` maps Plumtree to this code.
+`erasures.py` erases single entries.
 
 Pushing a new entry costs about 330 bytes of overhead, one signature, one verification, and one
 transaction on each side. Reconciliation costs a 38-byte digest, 1 KB to find a log, and 30 bytes
 per request. Only links, requests and searches are not persisted, and all are bounded.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from identity.envelope import Author
@@ -21,6 +22,17 @@ from sync.clock import Moment
 from sync.errors import JournalError
 from sync.hook import Hook
 from sync.journal import messages
+from sync.journal.confirmations import ErasureConfirmations
+from sync.journal.entry import (
+    ERASURES,
+    NONCE_BYTES,
+    Entry,
+    Place,
+    base_journal,
+    check_name,
+    is_erasures,
+)
+from sync.journal.erasures import JournalErasures
 from sync.journal.fork_search import ForkSearch
 from sync.journal.members import MemberPolicy, NoFleets
 from sync.journal.messages import (
@@ -76,7 +88,10 @@ class JournalEngine(JournalWriter):
         super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         self._sharing = Sharing(store, policy, members or NoFleets(), me=me, network=network)
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
-        receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
+        admission = self._sharing.admission
+        self.erasures = JournalErasures(store, quotas, me, admission.may_erase)
+        self.confirmations = ErasureConfirmations(store, me)
+        receiver = EntryReceiver(store, admission, quotas, self.erasures, network=network)
         self.retention = JournalRetention(store, quotas)
         self.peers = JournalPeers(store, self._sharing, policy)
         # Returns the journals to announce to a peer as shared with all own devices.
@@ -87,7 +102,9 @@ class JournalEngine(JournalWriter):
         self._ranges = RangeSearch(self._sharing, random)
         self._search = ForkSearch(store, network=network)
         requests = (self._wants, self._ranges, self._search)
-        self._transfer = EntryTransfer(store, self._sharing, receiver, *requests, self.clock)
+        self._transfer = EntryTransfer(
+            store, self._sharing, receiver, *requests, self.clock, self.confirmations
+        )
         self._reconciler = JournalReconciler(
             store, self._sharing, self._transfer, *requests, me, random.random
         )
@@ -154,6 +171,7 @@ class JournalEngine(JournalWriter):
                     effects += [
                         self._reconciler.periodic_digest(link, now),
                         *self._transfer.ask_for_holes(link),
+                        *self._transfer.follow_up_erasures(link),
                     ]
         return effects + self._transfer.ask(now)
 
@@ -161,13 +179,36 @@ class JournalEngine(JournalWriter):
         """Sign the new entries and return the effects that send them to peers."""
         effects: list[Effect] = []
         for log, entries in self.seal(now):
-            self.retention.unsynced.written(log, entries.start)
-            if any(log.name.journal in link.mine for link in self._sharing.links.values()):
+            journal = base_journal(log.name.journal)
+            if is_erasures(log.name.journal):
+                self.store.tombstones.index(log, entries.start, entries.entries)
+            else:
+                self.retention.unsynced.written(log, entries.start)
+            if any(journal in link.mine for link in self._sharing.links.values()):
                 self._deadline = None
                 effects += self._sharing.spread(log, entries, now.mono_s)
-            if EntriesAppended(log.name.journal) not in effects:
-                effects.append(EntriesAppended(log.name.journal))
+            if EntriesAppended(journal) not in effects:
+                effects.append(EntriesAppended(journal))
         return effects
+
+    def erase(self, journal: str, places: Sequence[Place], now: Moment) -> list[Effect]:
+        """Erase entries here, and everywhere if this node or its agents wrote them.
+
+        This is idempotent. Pass at most ERASED_MAX places at a time. Raises JournalError, before
+        any change, if one of them is not in the journal.
+        """
+        for place in self.erasures.erase_here(check_name(journal), places):
+            nonce = self._random.randbytes(NONCE_BYTES)
+            record = Entry(self.clock.tick(now.wall_ms), nonce, "", "", str(place))
+            self.store.pending.append(journal + ERASURES, self.erasures.me, record)
+            self.may_have_unsealed = True
+        self.note_room()
+        return [*self.flush(now), EntriesAppended(journal)]
+
+    def release_erasures(self, journal: str, node: bytes) -> tuple[int, list[Effect]]:
+        """Apply some of `node`'s erasures that wait for the owner. Repeat until the count is 0."""
+        self.note_room()
+        return self.erasures.release(journal, node), [EntriesAppended(journal)]
 
     def watch_transit(self, is_in_transit: InTransit) -> None:
         """Keep waiting for requested entries for as long as `is_in_transit` returns True."""
@@ -226,6 +267,7 @@ class JournalEngine(JournalWriter):
             return []
         link.reads_holes = supports.holes
         link.reads_ranges = supports.ranges
+        link.reads_erasures = supports.erasures
         link.reads_members = supports.members
         link.reads_mutual = supports.mutual
         if supports.windows:
@@ -273,11 +315,13 @@ class JournalEngine(JournalWriter):
             case messages.Digest():
                 effects = self._reconciler.on_digest(link, message, now)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
+                effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)
             case messages.Have():
                 return self._reconciler.on_have(link, message, now)
             case messages.Want():
-                link.progress.confirm(message.log, message.start, now.wall_ms)
+                if not message.is_withheld:
+                    link.progress.confirm(message.log, message.start, now.wall_ms)
                 return self._transfer.on_want(link, message)
             case messages.Entries():
                 link.progress.received(message.log, message.end, now.wall_ms)
@@ -290,6 +334,12 @@ class JournalEngine(JournalWriter):
                 return self._reconciler.on_leaf(link, message, now)
             case messages.Refuse():
                 link.note_refusal(message)
+                return []
+            case messages.AskApplied(log_id):
+                return self.confirmations.answer(link, log_id) if link.may_look(1) else []
+            case messages.ErasuresApplied():
+                if link.may_look(1):
+                    self.confirmations.note(link, message)
                 return []
             case messages.AskRange():
                 return self._ranges.on_request(link, message) + self._transfer.ask(now)

@@ -16,8 +16,9 @@ A log is forked if its author signed two different histories. See docs/spec/jour
 
 import hashlib
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, ClassVar, Final, Self
+from typing import Annotated, ClassVar, Final, NamedTuple, Self
 
 from identity import cbor, envelope
 from identity.cbor import Between, Length, Packed, Record
@@ -25,7 +26,7 @@ from identity.envelope import Author
 from identity.errors import Malformed
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier, join_path, root_from_path
+from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier, join_path, leaf_hash, root_from_path
 
 COUNTER_BITS: Final = 16
 TIME_MAX: Final = (1 << 63) - 1  # fits a signed 64-bit column
@@ -45,6 +46,9 @@ BATCH_ENTRIES_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 48 * 1024
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")
 _CURSOR = re.compile(r"([0-9a-f]{16})-([0-9a-f]{32})-(0|[1-9][0-9]{0,12})")
+_PLACE = re.compile(r"([0-9a-f]{32}):(0|[1-9][0-9]{0,12})")
+ERASURES: Final = "/erasures"  # follows a journal's name to name the hidden journal of its erasures
+TOMBSTONE_BYTES: Final = 1 + HASH_BYTES  # a zero byte, which starts no entry, and the leaf hash
 BODY_BYTES_MAX: Final = 512
 PROOF_BYTES_MAX: Final = 8 * 1024
 # The time of a checkpoint is not checked: each entry has its own time, and the view holds back
@@ -65,6 +69,60 @@ def check_name(name: str) -> str:
     return name
 
 
+def is_erasures(journal: str) -> bool:
+    return journal.endswith(ERASURES)
+
+
+def base_journal(journal: str) -> str:
+    """Return the journal whose erasures `journal` holds, or else `journal` itself."""
+    return journal.removesuffix(ERASURES)
+
+
+def is_tombstone(data: bytes) -> bool:
+    return len(data) == TOMBSTONE_BYTES and not data[0]
+
+
+def has_tombstones(entries: Sequence[bytes]) -> bool:
+    return TOMBSTONE_BYTES in map(len, entries) and any(map(is_tombstone, entries))
+
+
+def tombstone_of(data: bytes) -> bytes:
+    """Return the tombstone for an encoded entry, or `data` itself if it is a tombstone."""
+    return data if is_tombstone(data) else b"\0" + leaf_hash(data)
+
+
+def leaves_of(entries: Sequence[bytes]) -> list[bytes]:
+    """Return the leaf hashes of encoded entries and tombstones."""
+    if has_tombstones(entries):
+        return [tombstone_of(data)[1:] for data in entries]
+    return list(map(leaf_hash, entries))
+
+
+def times_of(entries: Sequence[bytes]) -> list[int]:
+    """Validate encoded entries, and return their timestamps. A tombstone has the time 0."""
+    if has_tombstones(entries):
+        return [0 if is_tombstone(data) else Entry.time_of(data) for data in entries]
+    return list(map(Entry.time_of, entries))
+
+
+class Place(NamedTuple):
+    """Names an entry by its log's ID and its index, which reveal nothing about its content."""
+
+    log: bytes
+    seq: int
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse `LOG:INDEX`, or raise JournalError."""
+        found = _PLACE.fullmatch(text)
+        if found is None:
+            raise JournalError(f"invalid entry {text[:80]!r}: expected LOG:INDEX")
+        return cls(bytes.fromhex(found[1]), int(found[2]))
+
+    def __str__(self) -> str:
+        return f"{self.log.hex()}:{self.seq}"
+
+
 @dataclass(frozen=True, slots=True, order=True)
 class LogName:
     """Identifies the log that one author wrote to one journal during one run of its node.
@@ -77,7 +135,7 @@ class LogName:
     epoch: bytes
 
     def __post_init__(self) -> None:
-        check_name(self.journal)
+        check_name(base_journal(self.journal))
         assert len(self.author) == KEY_BYTES
         assert len(self.epoch) == EPOCH_BYTES
 
@@ -324,7 +382,7 @@ class _CheckpointBody(Record):
     previous: Annotated[Previous | None, 5] = None
 
     def check(self) -> None:
-        check_name(self.journal)
+        check_name(base_journal(self.journal))
         if self.previous is not None and self.previous.epoch == self.epoch:
             raise JournalError("a journal log cannot be its own predecessor")
 

@@ -12,6 +12,7 @@ Each message is a CBOR map with one valid encoding:
     Refuse   this node stores no entries of this author in this journal
 
 With many logs, `AskRange` and `RangeReply` take the place of `Have` (see `ranges.py`).
+`AskApplied` and `ErasuresApplied` confirm erasures (see `confirmations.py`).
 
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
@@ -19,7 +20,7 @@ Each message may be lost, repeated or delayed without harm. Spec: docs/spec/jour
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast
+from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast, get_args
 
 from identity import cbor
 from identity.cbor import OPTIONAL, Between, Length, Packed, Record
@@ -33,6 +34,7 @@ from sync.journal.entry import (
     KEY_BYTES,
     LOG_ID_BYTES,
     SIZE_MAX,
+    base_journal,
     check_name,
 )
 from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier
@@ -160,6 +162,7 @@ class Want(Record):
     needs_attestation: Annotated[bool, 3, OPTIONAL] = False
     until: Annotated[Size | None, 4] = None
     fills_hole: Annotated[bool, 5, OPTIONAL] = False  # so a response without entries is useless
+    is_withheld: Annotated[bool, 6, OPTIONAL] = False  # so is one without the entry at `start`
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +240,7 @@ class Refuse(Record):
     held: Annotated[Size | None, 3] = None  # entries that were stored while the author was admitted
 
     def check(self) -> None:
-        check_name(self.journal)
+        check_name(base_journal(self.journal))
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,11 +277,36 @@ class RangeReply(Record):
             raise JournalError(f"a range of logs must have either rows or {RANGE_PARTS} hashes")
 
 
+@dataclass(frozen=True, slots=True)
+class AskApplied(Record):
+    log: Annotated[LogId, 1]
+
+
+@dataclass(frozen=True, slots=True)
+class ErasuresApplied(Record):
+    """The sender has `size` records of an erasure log, and no entry of the first `applied`."""
+
+    log: Annotated[LogId, 1]
+    size: Annotated[Size, 2]
+    applied: Annotated[Size, 3]
+
+
 Message: TypeAlias = (
-    Names | Digest | Have | Want | Entries | Probe | Leaf | Refuse | AskRange | RangeReply
+    Names
+    | Digest
+    | Have
+    | Want
+    | Entries
+    | Probe
+    | Leaf
+    | Refuse
+    | AskRange
+    | RangeReply
+    | AskApplied
+    | ErasuresApplied
 )
-# A message type's position in this tuple is its wire code.
-_KINDS: Final = (Names, Digest, Have, Want, Entries, Probe, Leaf, Refuse, AskRange, RangeReply)
+# A message type's position in that union is its wire code.
+_KINDS: Final[tuple[type[Message], ...]] = get_args(Message)
 
 
 def encode(message: Message) -> bytes:
@@ -342,6 +370,7 @@ class PeerSupports:
     mutual: bool = True  # reads attestations that the agent has countersigned
     ranges: bool = False
     all_writers: bool = False
+    erasures: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,7 +425,7 @@ class ForkFound:
 
 @dataclass(frozen=True, slots=True)
 class EntriesAppended:
-    """The journal has new entries."""
+    """The journal has new entries or erasures."""
 
     journal: str
 
@@ -426,6 +455,9 @@ class Policy(Protocol):
 
     def is_barred(self, journal: str, node: bytes) -> bool:
         """Return whether to refuse `node`'s entries even from a peer that relays all writers."""
+
+    def may_erase(self, journal: str, node: bytes) -> bool:
+        """Return False if `node` is blocked, revoked or removed, so that it deletes nothing."""
 
     def sponsor_of(self, peer: bytes) -> bytes:
         """Return the node whose storage quota `peer`'s journal entries count against.

@@ -4,6 +4,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from sync.journal.entry import is_erasures
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import JournalLink, Sharing
@@ -18,6 +19,7 @@ BACKLOG_LOGS_MAX: Final = 2_048
 # A peer on release 0.8 or earlier refuses new logs beyond these limits.
 EPOCHS_PER_AUTHOR_MAX: Final = 4_096
 LOGS_PER_NODE_MAX: Final = 16_384  # including those of the node's agents
+STALLED_SKIPS: Final = 3  # a peer asks once for a batch, and once more to fill the gap
 WARNED_SHARE: Final = 0.8  # a month's notice for a node that restarts every hour
 
 
@@ -134,7 +136,7 @@ class JournalPeers:
     def shared_with(self, peer: bytes) -> frozenset[str]:
         """Return the journals that `peer` syncs, or synced until its link closed."""
         link = self._sharing.links.get(peer) or self.former.get(peer)
-        return link.shared if link else frozenset()
+        return link.journals if link else frozenset()
 
     def progress_in(self, journal: str) -> list[PeerProgress]:
         """Return what each peer that has synced `journal` in this run has confirmed."""
@@ -148,7 +150,7 @@ class JournalPeers:
         found = {
             (journal, admission.claims.get(author, author))
             for journal, author in islice(link.refusals_sent if link else (), LEFT_OUT_MAX)
-            if not self._store.has_log(journal, author)
+            if not self._store.has_log(journal, author) and not is_erasures(journal)
         }
         return sorted(pair for pair in found if not admission.admits_node(*pair))
 
@@ -164,6 +166,17 @@ class JournalPeers:
         return logs >= epochs and any(
             self._store.epochs(source.author) >= epochs for source in counts
         )
+
+    def stalled(self, journal: str) -> list[bytes]:
+        """Return the older peers that cannot get past an erased entry of `journal`."""
+        return [
+            link.peer
+            for link in (*self._sharing.links.values(), *self.former.values())
+            if any(
+                name.journal == journal and count >= STALLED_SKIPS
+                for name, (_, count) in link.skips.items()
+            )
+        ]
 
     def offers_of(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers but this node does not share with it."""

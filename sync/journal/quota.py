@@ -4,12 +4,13 @@ A full quota stays full until the owner raises it or entries are removed. See do
 §10.
 """
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from identity.keys import Did
-from sync.journal.entry import KEY_BYTES, LogName
+from sync.journal.entry import KEY_BYTES, TOMBSTONE_BYTES, LogName, is_erasures
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 
@@ -19,6 +20,8 @@ LOG_OVERHEAD_BYTES: Final = 1_024  # a log's row and last checkpoint, which outl
 # Logs that hold only a fork proof may exceed the quota by this much. Otherwise, an author could
 # hide its forks by filling its quota.
 PROOFS_RESERVE_BYTES: Final = 16 << 20
+# So may erasure logs: the erasure of a stored entry can follow those of entries that did not fit.
+ERASURES_RESERVE_BYTES: Final = 16 << 20
 OWNERS_CACHED_MAX: Final = 1_024  # the cache is cleared at this size
 _RELAYED: Final = b"relayed"  # follows a peer's key to name the quota of the entries that it relays
 RAISE_QUOTA: Final = "raise journal_mb in [quota] of runtime.toml, and restart the node"
@@ -81,20 +84,29 @@ class NodeQuotas:
         entries: Sequence[bytes],
         *,
         is_new_log: bool = False,
+        is_forced: bool = False,
     ) -> Full | None:
         """Charge the entries that the caller is about to store to `relay`, or else their author.
 
-        Return `Full` if they exceed a quota.
+        Return `Full` if they exceed a quota, unless the claim `is_forced`.
         """
         size = sum(map(counted_bytes, entries))
-        return self._charge(log, relay, size + LOG_OVERHEAD_BYTES if is_new_log else size)
+        size += LOG_OVERHEAD_BYTES if is_new_log else 0
+        reserve = ERASURES_RESERVE_BYTES if is_erasures(log.journal) else 0
+        return self._charge(log, relay, size, reserve_bytes=math.inf if is_forced else reserve)
+
+    def claim_withheld(
+        self, log: LogName, relay: bytes | None, entries: Collection[bytes]
+    ) -> Full | None:
+        """Charge entries that are about to replace their tombstones."""
+        return self._charge(log, relay, sum(len(data) - TOMBSTONE_BYTES for data in entries))
 
     def claim_for_proof(self, log: LogName, relay: bytes | None) -> Full | None:
         """Charge a log that the caller is about to create in order to store its fork proof."""
         return self._charge(log, relay, LOG_OVERHEAD_BYTES, reserve_bytes=PROOFS_RESERVE_BYTES)
 
     def _charge(
-        self, log: LogName, relay: bytes | None, size: int, *, reserve_bytes: int = 0
+        self, log: LogName, relay: bytes | None, size: int, *, reserve_bytes: float = 0
     ) -> Full | None:
         node = self._store.authors.node_of(log.author)
         # This node gets its own entries back after a restore, and must not lose any of them.

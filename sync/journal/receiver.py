@@ -6,6 +6,7 @@ A message is stored completely or not at all, so unverified entries are never bu
 """
 
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, TypeAlias
 
 from identity.attestation import Attestation, open_attestation
@@ -14,15 +15,27 @@ from identity.errors import Expired, FromTheFuture, IdentityError
 from identity.membership import Membership
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.journal.entry import Checkpoint, Entry, ForkProof, LogName
+from sync.journal.entry import (
+    Checkpoint,
+    ForkProof,
+    LogName,
+    base_journal,
+    has_tombstones,
+    is_erasures,
+    leaves_of,
+    times_of,
+    tombstone_of,
+)
+from sync.journal.erasures import JournalErasures
 from sync.journal.members import EntrySource, MemberPolicy
 from sync.journal.messages import Entries, Policy
 from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
-from sync.merkle import Frontier, leaf_hash
+from sync.merkle import Frontier
 
 HOLES_MAX: Final = 256  # gaps per log; entries that would add another are not stored
+WITHHELD_MAX: Final = 16_384  # per log; further tombstones wait until their erasures have arrived
 CLAIMS_MAX: Final = 4_096  # past this, messages show the agent's key instead of its node's
 
 
@@ -33,6 +46,7 @@ class Stored:
     log: Log
     times: tuple[int, ...] = ()
     proof: ForkProof | None = None
+    has_tombstones: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +115,23 @@ class Admission:
         return self.admits_node(journal, self._store.authors.node_of(author))
 
     def admits_node(self, journal: str, node: bytes) -> bool:
-        return node == self._me or self._policy.author_admitted(journal, node)
+        base = base_journal(journal)
+        if node == self._me or self._policy.author_admitted(base, node):
+            return True
+        # A node that may no longer write, such as a reader, may still erase what it wrote.
+        is_former = is_erasures(journal) and self._store.has_log_from(base, node)
+        return is_former and self.may_erase(base, node)
+
+    def may_erase(self, journal: str, author: bytes) -> bool:
+        """Return whether the node of `author` may delete that author's entries here."""
+        node = self._store.authors.node_of(author)
+        if node == self._me:
+            return True
+        membership = self._latest(node, self._store.authors.membership(node))
+        if membership is not None and self._members.is_revoked(membership):
+            return False
+        is_posing = author != node and self._policy.is_barred(journal, author)  # see `_may_relay`
+        return self._policy.may_erase(journal, node) and not is_posing
 
     def passes_on(self, journal: str, author: bytes) -> bool:
         """Return whether `author`'s logs in `journal` may be forwarded to peers.
@@ -123,15 +153,16 @@ class Admission:
 
     def relay_of(self, log: LogName, source: EntrySource) -> bytes | None:
         """Return the peer that relayed accepted entries, or None if their author may write."""
-        if log.journal not in source.all_writers:
+        if log.journal not in source.all_writers and not is_erasures(log.journal):
             return None
         node = self._store.authors.node_of(log.author)
-        return None if self._takes_node(log.journal, node, source) else source.peer
+        return None if self._takes_node(base_journal(log.journal), node, source) else source.peer
 
     def _takes_node(self, journal: str, node: bytes, source: EntrySource) -> bool:
         return self.admits_node(journal, node) or self._takes_member(journal, node, source)
 
     def _may_relay(self, journal: str, author: bytes, node: bytes, source: EntrySource) -> bool:
+        journal = base_journal(journal)
         if journal not in source.all_writers:
             return False
         # The author's key counts too, because a barred node could pose as a new node's agent.
@@ -143,6 +174,7 @@ class Admission:
         )
 
     def _takes_member(self, journal: str, node: bytes, source: EntrySource) -> bool:
+        journal = base_journal(journal)
         membership = self._latest(node, source.chain, self._store.authors.membership(node))
         if membership is None or self._members.is_reader(membership, journal):
             return False
@@ -247,11 +279,18 @@ class EntryReceiver:
     """Verifies the journal entries that peers send, and stores those that are new."""
 
     def __init__(
-        self, store: JournalStore, admission: Admission, quotas: NodeQuotas, *, network: str
+        self,
+        store: JournalStore,
+        admission: Admission,
+        quotas: NodeQuotas,
+        erasures: JournalErasures,
+        *,
+        network: str,
     ) -> None:
         self._store = store
         self._admission = admission
         self._quotas = quotas
+        self._erasures = erasures
         self._network = network
 
     def take(
@@ -264,10 +303,33 @@ class EntryReceiver:
         intake = self._take(message, source, shared=shared, now=now)
         if not isinstance(intake, Stored):
             self._admission.forget_unused()  # agent keys are free, so they could fill the disk
-        elif not self._admission.relay_of(intake.log.name, source):
+            return intake
+        if is_erasures(intake.log.name.journal) and intake.times:
+            records = message.entries[-len(intake.times) :]
+            self._erasures.receive(intake.log, message.end - len(records), records, now.wall_ms)
+        if not self._admission.relay_of(intake.log.name, source):
             # A stored membership makes this node offer the log on every link.
             self._admission.keep_membership(intake.log.name.author, source)
         return intake
+
+    def supply(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
+        """Store any entries in `message` that were withheld. Their tombstones verify them."""
+        entries = {}
+        for seq, tombstone in self._store.tombstones.withheld(log, message.start, message.end):
+            data = message.entries[seq - message.start]
+            if data != tombstone and tombstone_of(data) == tombstone:
+                entries[seq] = data
+        try:
+            times = times_of(list(entries.values()))
+        except JournalError:
+            return None
+        if not entries or not self._admission.takes(log.name.journal, log.name.author, source):
+            return None
+        relay = self._admission.relay_of(log.name, source)
+        if full := self._quotas.claim_withheld(log.name, relay, entries.values()):
+            return full
+        self._store.supply(log, entries)
+        return Stored(log, tuple(times))
 
     def fill(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:
         """Verify and store any entries in `message` that fall within a gap in `log`."""
@@ -288,17 +350,36 @@ class EntryReceiver:
         except (JournalError, IdentityError):
             return None
         rest = message.entries[inside:]
-        head = batch.frontier.extended(map(leaf_hash, rest))
+        head = batch.frontier.extended(leaves_of(rest))
         if over != Checkpoint(log.name, head.size, head.root, log.previous):
             return None
+        # If the rest reaches into another gap, the checkpoint before that gap covers the batch.
+        spans_gaps = any(hole.end <= gap.start < message.end for gap in holes)
         if message.end >= hole.end and not (
-            batch.frontier == hole.after and self._store.entries.matches(log, hole.end, rest)
+            batch.frontier == hole.after
+            and (spans_gaps or self._store.entries.matches(log, hole.end, rest))
         ):
             return None  # these entries are from a different history than our later ones
-        full = self._quotas.claim(
-            log.name, self._admission.relay_of(log.name, source), batch.entries
-        )
-        return full or Stored(self._store.fill(log, hole, edge, batch, over), tuple(batch.times))
+        claimed = self._claim(log.name, log, batch, source)
+        if not isinstance(claimed, Batch):
+            return claimed if isinstance(claimed, Full) else None
+        filled = self._store.fill(log, hole, edge, claimed, None if spans_gaps else over)
+        return Stored(filled, tuple(batch.times))
+
+    def _claim(
+        self, name: LogName, log: Log | None, batch: Batch, source: EntrySource
+    ) -> Batch | Full | Gap:
+        """Charge a verified batch to its quota, and return it without its erased entries."""
+        may_withhold = has_tombstones(batch.entries)
+        if log and may_withhold and self._store.tombstones.count_withheld(log) >= WITHHELD_MAX:
+            return Gap(batch.frontier.size)
+        batch = self._erasures.mask(name, batch)
+        relay = self._admission.relay_of(name, source)
+        claim = partial(self._quotas.claim, name, relay, batch.entries, is_new_log=log is None)
+        full = claim()
+        if full and is_erasures(name.journal):
+            full = claim(is_forced=self._erasures.name_stored_entries(name, batch.entries))
+        return full or batch
 
     def _take(
         self, message: Entries, source: EntrySource, *, shared: frozenset[str], now: Moment
@@ -333,9 +414,11 @@ class EntryReceiver:
         source: EntrySource,
         shared: frozenset[str],
         now: Moment,
-    ) -> NotAdmitted | None:
+    ) -> NotAdmitted | ProtocolViolation | None:
         if name.journal not in shared:
             return NotAdmitted(name)
+        if is_erasures(name.journal) and (message.peaks or has_tombstones(message.entries)):
+            return ProtocolViolation("records of an erasure log were left out")
         if message.attestation is not None:
             self._admission.take_attestation(message.attestation, name, now, source)
             is_unattested = self._store.authors.vouched_by(name.author) is None
@@ -359,16 +442,15 @@ class EntryReceiver:
             if log is None or not size or base is not None:
                 return ProtocolViolation("the entries do not match the signed root")
             return Diverges(log)
-        relay = self._admission.relay_of(checkpoint.log, source)
-        full = self._quotas.claim(checkpoint.log, relay, batch.entries, is_new_log=log is None)
-        if full is not None:
-            return full
+        claimed = self._claim(checkpoint.log, log, batch, source)
+        if not isinstance(claimed, Batch):
+            return claimed
         if log is None:
             log = self._store.create(checkpoint.log, checkpoint.previous, None)
         if base is not None:
             log = self._store.skip(log, base)
-        grown = self._store.extend(log, batch, checkpoint)
-        return Stored(self._checked_at_fork(grown), tuple(batch.times))
+        grown = self._checked_at_fork(self._store.extend(log, claimed, checkpoint))
+        return Stored(grown, tuple(batch.times), None, has_tombstones(claimed.entries))
 
     def _may_skip(self, log: Log | None) -> bool:
         return log is None or (log.frozen_at is None and len(self._store.holes.of(log)) < HOLES_MAX)
@@ -398,20 +480,18 @@ class EntryReceiver:
         if self._store.forks.lacks(log, proof):
             log = self._store.freeze(log, proof)
             fresh = proof
-        times: tuple[int, ...] = ()
         wanted = message.entries and log.frozen_at == proof.index == message.end
         if wanted and message.start <= log.size < message.end:
             batch = _batch(message, log.frontier)
             if proof.frontier is not None and batch.frontier == proof.frontier:
-                if (full := self._quotas.claim(proof.log, relay, batch.entries)) is not None:
-                    return full if fresh is None else Stored(log, (), fresh)
-                log = self._checked_at_fork(self._store.extend(log, batch, None))
-                times = tuple(batch.times)
-            elif log.size:
+                claimed = self._claim(proof.log, log, batch, source)
+                if not isinstance(claimed, Batch):
+                    return claimed if fresh is None else Stored(log, (), fresh)
+                log = self._checked_at_fork(self._store.extend(log, claimed, None))
+                return Stored(log, tuple(batch.times), fresh, has_tombstones(claimed.entries))
+            if log.size:
                 return Diverges(log)
-        if fresh is None and not times:
-            return NothingNew()
-        return Stored(log, times, fresh)
+        return NothingNew() if fresh is None else Stored(log, (), fresh)
 
     def _two_heads(self, log: Log, head: Checkpoint) -> ForkProof | None:
         """Return a new fork proof if the checkpoint `head` contradicts a stored one, or None.
@@ -434,6 +514,6 @@ def _batch(message: Entries, edge: Frontier) -> Batch:
     `edge` is the Merkle frontier of those earlier entries.
     """
     fresh = message.entries[edge.size - message.start :]
-    times = [Entry.time_of(data) for data in fresh]
-    leaves = [leaf_hash(data) for data in fresh]
+    times = times_of(fresh)
+    leaves = leaves_of(fresh)
     return Batch(times, fresh, leaves, edge.extended(leaves))

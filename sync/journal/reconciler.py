@@ -100,6 +100,7 @@ class JournalReconciler:
         mine = rows.digest()
         if mine == theirs.digest:
             link.is_level = True
+            link.skips.clear()
             self.ranges.end(link.peer)
             link.progress.confirm_all(rows, now.wall_ms)
             if len(rows) <= KNOWN_MAX:  # any more would be evicted immediately

@@ -8,11 +8,12 @@ immediately.
 import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Final
 
 from sync.hook import Hook
 from sync.journal import messages
-from sync.journal.entry import LOG_ID_BYTES, SIZE_MAX, LogName
+from sync.journal.entry import ERASURES, LOG_ID_BYTES, SIZE_MAX, LogName, base_journal
 from sync.journal.members import EntrySource, MemberPolicy
 from sync.journal.messages import (
     NAMES_MAX,
@@ -94,11 +95,12 @@ class Sharing:
 
     def withdraw_refusals(self, name: LogName) -> list[Effect]:
         """Make peers offer a refused author again, if another peer has introduced it since."""
-        writer = (name.journal, name.author)
+        eraser = (name.journal + ERASURES, self._store.authors.node_of(name.author))
+        writers = {(name.journal, name.author), eraser}
         return [
             self.send_names(link)
             for link in self.links.values()
-            if writer in link.refusals_sent and self.admission.admits(*writer)
+            if any(key in link.refusals_sent and self.admission.admits(*key) for key in writers)
         ]
 
     def names_for_devices(self, link: "JournalLink") -> tuple[str, ...]:
@@ -119,6 +121,7 @@ class Sharing:
 
     def _relays(self, link: "JournalLink", journal: str, node: bytes) -> bool:
         """Return whether `link` carries `node`'s logs because one side takes all writers."""
+        journal = base_journal(journal)
         if journal in link.sends_all:
             return True
         return journal in link.takes_all and not self._policy.is_barred(journal, node)
@@ -132,10 +135,11 @@ class Sharing:
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> Summary:
         """Summarize the logs shared over `link` with IDs from `first` to `last` inclusive."""
         self.logs.refresh()
-        shared = link.shared
+        shared = link.journals
         if shared <= link.only_mine | link.only_theirs:
             # A keeper stores thousands of nodes' logs, so do not scan them for a write-only link.
             sources = {*self.own_sources(shared), *self.logs.written_on(link.peer, shared)}
+            sources |= self.logs.erasers  # the writer may hold entries from an earlier read
         else:
             sources = self.logs.sources(first, last)
         return self._summarize(link, sources, first, last)
@@ -185,7 +189,7 @@ class Sharing:
     def refused_entries(self, link: "JournalLink") -> int:
         """Count the entries of this node and its agents that the peer lacks and refuses."""
         count = 0
-        for source in self._refused_sources(link, link.shared):
+        for source in self._refused_sources(link, link.journals):
             rows = self.logs.summary({source})
             held = link.held.get((source.journal, source.author))
             # After a restore, equal totals do not mean equal entries.
@@ -395,6 +399,7 @@ class LinkBudget:
     looked: int = 0  # rows read or compared
     examined: int = 0  # the same, for ranges of logs
     names_answered: bool = False
+    erasures_checked: bool = False
     # Writers for which the peer was already told that its push was redundant.
     repeated: dict[Writer, None] = field(default_factory=dict)
 
@@ -456,6 +461,11 @@ class JournalLink:
     filling_at: float | None = None  # when the rest of a partly filled gap was requested
     has_filled: bool = False  # the peer filled a gap since `asked_holes` was last reset
 
+    reads_erasures: bool = False  # supports erasure logs and tombstones
+    asked_withheld: tuple[int, int] = (0, 0)  # the log's row ID and index of the last request
+    # For older peers, by log: the last index at which tombstones were skipped, and how often.
+    skips: dict[LogName, tuple[int, int]] = field(default_factory=dict)
+
     answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response
 
     # Push and announcement state, keyed by log ID.
@@ -467,9 +477,14 @@ class JournalLink:
     announced: set[bytes] = field(default_factory=set)  # announced logs, not yet requested
 
     @property
-    def shared(self) -> frozenset[str]:
+    def journals(self) -> frozenset[str]:
         """The journals that this node and the peer have both offered to share."""
         return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
+
+    @property
+    def shared(self) -> frozenset[str]:
+        """The `journals`, and the hidden journals of their erasures if the peer supports them."""
+        return _with_erasures(self.journals) if self.reads_erasures else self.journals
 
     def source(self, chain: bytes | None = None) -> EntrySource:
         """Describe this peer as the sender of entries that came with the membership `chain`."""
@@ -541,6 +556,11 @@ class JournalLink:
         """Reset the peer's work budget if its period has elapsed."""
         if now_s - self.budget.began_at >= BUDGET_S:
             self.budget = LinkBudget(now_s)
+
+
+@lru_cache(maxsize=256)
+def _with_erasures(journals: frozenset[str]) -> frozenset[str]:
+    return journals | {journal + ERASURES for journal in journals}
 
 
 def remember(table: dict[Writer, None], key: Writer) -> bool:

@@ -1,6 +1,7 @@
 """Store journal logs and their checkpoints, and make the changes that span several tables.
 
-Entries enter a log through `extend` and `fill`, and leave it through `remove`.
+Entries enter a log through `extend`, `fill` and `supply`, and leave it through `remove`, or as
+tombstones (`tables/tombstones.py`).
 
 Every method runs in the caller's transaction. The engine caches the log states that nodes compare,
 and `changed_states` keeps that cache correct, even after a rollback.
@@ -14,19 +15,29 @@ from typing import Any, Final
 from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
+    SIZE_MAX,
+    TOMBSTONE_BYTES,
     Checkpoint,
+    Entry,
     ForkProof,
     LogName,
     Previous,
+    has_tombstones,
+    is_erasures,
+    is_tombstone,
+    leaves_of,
+    tombstone_of,
 )
 from sync.journal.tables.authors import AuthorTable
 from sync.journal.tables.entries import SUBTREE, EntryTable
 from sync.journal.tables.forks import ForkTable
+from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.holes import HoleTable
 from sync.journal.tables.pending import PendingEntries
 from sync.journal.tables.rows import Batch, Hole, Log, LogState, Stretch
 from sync.journal.tables.schema import JOURNAL_ID
-from sync.merkle import Frontier, leaf_hash, peak_ranges
+from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES, TombstoneTable
+from sync.merkle import Frontier
 from sync.sql import SqlConnection
 
 _OLDEST_MAX: Final = 256  # as many entries as retention removes at a time
@@ -58,6 +69,7 @@ class JournalStore:
         self._commits = 0  # the database's commit count when they were returned
         self.holes = HoleTable(database)
         self.entries = EntryTable(database, self.holes)
+        self.tombstones = TombstoneTable(database)
         self.forks = ForkTable(database)
         self.arrivals = self.forks.arrivals
         self.authors = AuthorTable(database, self.changed)
@@ -66,7 +78,8 @@ class JournalStore:
     # --- logs ---------------------------------------------------------------------------------
 
     def journals(self) -> Collection[str]:
-        return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]
+        rows = self._db.rows("SELECT name FROM journal_names ORDER BY name")
+        return [name for (name,) in rows if not is_erasures(name)]
 
     def log(self, log_id: bytes) -> Log | None:
         return _log(self._db.row(f"{_LOG} WHERE l.key = ?", (log_id,)))
@@ -95,6 +108,14 @@ class JournalStore:
     def has_log(self, journal: str, author: bytes) -> bool:
         sql = f"SELECT 1 FROM journal_logs WHERE author = ? AND journal = {JOURNAL_ID} LIMIT 1"
         return bool(self._db.value(sql, (author, journal)))
+
+    def has_log_from(self, journal: str, node: bytes) -> bool:
+        """Return whether `node` or one of its agents has a log in `journal`."""
+        sql = (
+            f"SELECT 1 FROM journal_logs WHERE journal = {JOURNAL_ID} AND author IN"
+            " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2) LIMIT 1"
+        )
+        return bool(self._db.value(sql, (journal, node)))
 
     def last_head(self, journal: str, author: bytes) -> Previous | None:
         """Return the epoch, size and Merkle root of the author's latest nonempty log, or None."""
@@ -150,9 +171,11 @@ class JournalStore:
 
     def held_bytes(self, journal: str, *, overhead_bytes: int) -> int:
         """Return the total size of `journal`'s stored entries, plus `overhead_bytes` per entry."""
-        return int(
-            self._db.value(f"{_HELD_BYTES} journal = {JOURNAL_ID}", (overhead_bytes, journal))
+        sql = (  # tombstones must not push entries out of a journal with a size limit
+            "SELECT total(total_bytes - removed_bytes + (size - missing) * ?1"
+            f" - (erased + withheld) * (?1 + ?2)) FROM journal_logs WHERE journal = {JOURNAL_ID}"
         )
+        return int(self._db.value(sql, (overhead_bytes, TOMBSTONE_BYTES, journal)))
 
     def create(self, name: LogName, previous: Previous | None, run: bytes | None) -> Log:
         self._db.execute("INSERT OR IGNORE INTO journal_names (name) VALUES (?)", (name.journal,))
@@ -203,7 +226,7 @@ class JournalStore:
 
         The checkpoint, if given, must end at the last entry.
         """
-        self.entries.insert(log, batch)
+        self._insert(log, batch)
         size = batch.frontier.size
         total = log.total_bytes + sum(map(len, batch.entries))
         if checkpoint is not None:
@@ -218,8 +241,31 @@ class JournalStore:
             " last_time = max(last_time, ?) WHERE id = ?",
             (size, bytes(batch.frontier), batch.frontier.root, total, last, log.row),
         )
-        self.forks.show_appended(log, size)
+        if not is_erasures(log.name.journal):
+            self.forks.show_appended(log, size)
         return self._written(log.id)
+
+    def _insert(self, log: Log, batch: Batch) -> None:
+        self.entries.insert(log, batch)
+        if batch.has_erasures:
+            self.tombstones.refresh(log, batch.start, batch.frontier.size)
+
+    def supply(self, log: Log, entries: dict[int, bytes]) -> None:
+        """Replace the tombstones of withheld entries with the verified `entries`, by index."""
+        for seq, data in entries.items():
+            key = (log.row, seq)
+            self._db.execute("DELETE FROM journal_tombstones WHERE log = ? AND seq = ?", key)
+            sql = f"INSERT INTO journal_entries VALUES (?, ?, {JOURNAL_ID}, ?, ?)"
+            self._db.execute(sql, (*key, log.name.journal, Entry.time_of(data), data))
+            if seq < log.visible:
+                self.arrivals.add(log.name.journal, [(*key, seq + 1)])
+        self._db.execute(
+            "UPDATE journal_logs SET total_bytes = total_bytes + ?, filled = filled + ?"
+            " WHERE id = ?",
+            (sum(len(data) - TOMBSTONE_BYTES for data in entries.values()), len(entries), log.row),
+        )
+        self.tombstones.refresh(log, min(entries), max(entries) + 1)
+        HandledTable(self._db).enqueue_log(log.row)
 
     def _thin(self, log: Log, size: int, total: int) -> None:
         """Delete the log's latest checkpoint if a new one makes it unnecessary.
@@ -235,7 +281,9 @@ class JournalStore:
         before = last[1] if len(last) == 2 else (0, 0)
         if before[0] < log.whole_from:
             return  # checkpoints next to a gap are needed to verify the adjacent entries
-        if last and size - before[0] <= BATCH_ENTRIES_MAX and total - before[1] <= BATCH_BYTES_MAX:
+        fits = size - before[0] <= BATCH_ENTRIES_MAX and total - before[1] <= BATCH_BYTES_MAX
+        # The entry behind a tombstone has an unknown size, and may still arrive.
+        if last and fits and not self.tombstones.any_between(log, before[0], size):
             self._db.execute(
                 "DELETE FROM journal_checkpoints WHERE log = ? AND size = ?", (log.row, last[0][0])
             )
@@ -263,16 +311,39 @@ class JournalStore:
             if total > BATCH_BYTES_MAX:
                 break
             entries.append(data)
+        # A peer that later gets the entries behind tombstones must still be able to send the batch,
+        # so do not span checkpoints then.
+        order = "ASC" if has_tombstones(entries) else "DESC"
         found = self._db.row(
-            "SELECT size, data FROM journal_checkpoints WHERE log = ? AND size > ? AND size <= ?"
-            " ORDER BY size DESC LIMIT 1",
-            (log.row, start - (base is not None), start + len(entries)),
+            "SELECT size, data FROM journal_checkpoints WHERE log = ?1 AND size > ?2 AND size <= ?3"
+            f" ORDER BY size = ?4, size {order} LIMIT 1",
+            (log.row, start - (base is not None), start + len(entries), start),
         )
         if found is not None:
             return Stretch(tuple(entries[: found[0] - start]), found[1], None, base)
         if log.frozen_at == start + len(entries) and not log.disputed and base is None:
             return Stretch(tuple(entries), None, self.forks.proof(log))
-        return None
+        return self._oversized(log, start, end, base) if total > BATCH_BYTES_MAX else None
+
+    def _oversized(self, log: Log, start: int, end: int, base: Frontier | None) -> Stretch | None:
+        """Return a batch that is too large, with tombstones for the peer to ask about later.
+
+        A dishonest peer causes this by withholding entries and the checkpoints between them.
+        """
+        over = self.checkpoint_over(log, start)
+        if over is None or over.size > min(end, start + BATCH_ENTRIES_MAX):
+            return None
+        first, *rest = self.entries.read(log, start, over.size)
+        return Stretch((first, *map(tombstone_of, rest)), over.raw, None, base)
+
+    def after_tombstones(self, log: Log, start: int, stretch: Stretch) -> Stretch | None:
+        """Return the part of `stretch` after its last tombstone, as if that ended a gap."""
+        if stretch.checkpoint is None:
+            return None
+        skipped = max(at for at, data in enumerate(stretch.entries, 1) if is_tombstone(data))
+        first = start if stretch.base is None else stretch.base.size
+        base = self.entries.frontier(log, first + skipped)
+        return Stretch(stretch.entries[skipped:], stretch.checkpoint, None, base)
 
     def checkpoint_over(self, log: Log, index: int) -> Checkpoint | None:
         """Return the earliest stored checkpoint that covers entry `index` of `log`, or None.
@@ -312,17 +383,20 @@ class JournalStore:
         )
         return self._replace_holes(log, (), [Hole(log.frontier, base)])
 
-    def fill(self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint) -> Log:
+    def fill(
+        self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint | None
+    ) -> Log:
         """Store a verified `batch` of entries in the gap `hole`, and return the updated log.
 
         `edge` is the Merkle frontier just before the batch, and `over` is a checkpoint that covers
-        it.
+        it, unless a stored one does.
         """
-        self.entries.insert(replace(log, frontier=edge), batch)
-        self._db.execute(
-            "INSERT OR IGNORE INTO journal_checkpoints VALUES (?, ?, 0, ?)",
-            (log.row, over.size, over.raw),
-        )
+        self._insert(replace(log, frontier=edge), batch)
+        if over is not None:
+            self._db.execute(
+                "INSERT OR IGNORE INTO journal_checkpoints VALUES (?, ?, 0, ?)",
+                (log.row, over.size, over.raw),
+            )
         self._db.execute(
             "UPDATE journal_logs SET total_bytes = total_bytes + ?, filled = filled + ?"
             " WHERE id = ?",
@@ -341,18 +415,16 @@ class JournalStore:
         """
         if end <= log.removed:
             return 0, 0
-        rows = self._db.rows(
-            "SELECT seq, data FROM journal_entries WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?",
-            (log.row, end, count_max + 1),
-        )
+        rows = self._db.rows(f"{ENTRIES_AND_TOMBSTONES} LIMIT ?4", (log.row, 0, end, count_max + 1))
         if len(rows) > count_max:
             end = rows.pop()[0]
         holes = [hole for hole in self.holes.of(log) if hole.start < end]
         base = holes[-1].after if holes else Frontier()
-        base = base.extended(leaf_hash(data) for seq, data in rows if seq >= base.size)
+        base = base.extended(leaves_of([data for seq, data in rows if seq >= base.size]))
         length = sum(len(data) for _, data in rows)
         for table, column, below in (
             ("journal_entries", "seq", base.size),
+            ("journal_tombstones", "seq", base.size),
             ("journal_checkpoints", "size", base.size),
             ("journal_subtrees", "number", base.size // SUBTREE),
         ):
@@ -360,9 +432,12 @@ class JournalStore:
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
         self.arrivals.remove_before(log.row, base.size)
+        self.tombstones.refresh(log, log.removed, base.size)
         if base.size == log.size and log.frozen_at is not None:  # also delete what the fork hid
             self.arrivals.remove_from(log.row, base.size)
             self._db.execute("DELETE FROM journal_entries WHERE log = ?", (log.row,))
+            self._db.execute("DELETE FROM journal_tombstones WHERE log = ?", (log.row,))
+            self.tombstones.refresh(log, base.size, SIZE_MAX)
             sql = "DELETE FROM journal_checkpoints WHERE log = ? AND size > ?"
             self._db.execute(sql, (log.row, log.size))
         self._db.execute(
@@ -459,11 +534,7 @@ class JournalStore:
             return False
         if proof.index > log.size:
             return True  # assume so; the missing entries are checked when they arrive
-        peaks = tuple(
-            self.entries.subtree(log, start, start + count)
-            for start, count in peak_ranges(proof.index)
-        )
-        return peaks == proof.frontier.peaks
+        return self.entries.frontier(log, proof.index) == proof.frontier
 
 
 def _state(row: Sequence[Any]) -> LogState:

@@ -14,7 +14,7 @@ from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, NamedTuple, Self
 
-from sync.journal.entry import LOG_ID_BYTES
+from sync.journal.entry import LOG_ID_BYTES, is_erasures
 from sync.journal.messages import TAG_BYTES, Row, pack_rows
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log, LogState
@@ -131,6 +131,7 @@ class LogTable:
         self._shards: defaultdict[int, _Shard] = defaultdict(_Shard)
         self._counts: defaultdict[tuple[str, bytes], Counter[LogSource]] = defaultdict(Counter)
         self.count = 0
+        self.erasers: set[LogSource] = set()  # at least the sources of all erasure logs
         self.member_nodes: set[bytes] = set()  # nodes whose membership is stored
         self.whole_from: dict[bytes, int] = {}  # the end of the last gap, by log
         for log_id, state in store.watch_states():
@@ -154,6 +155,8 @@ class LogTable:
         rows[log_id] = Row(log_id, state.size, tag(state))
         self._counts[source.journal, source.node][source] += 1
         self.count += 1
+        if is_erasures(state.journal):
+            self.erasers.add(source)
         if state.whole_from:
             self.whole_from[log_id] = state.whole_from
         if state.is_of_member:

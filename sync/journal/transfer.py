@@ -5,7 +5,15 @@ from typing import Final, assert_never
 
 from sync.clock import Moment
 from sync.journal import messages
-from sync.journal.entry import SIZE_MAX, HybridClock, LogName
+from sync.journal.confirmations import ErasureConfirmations
+from sync.journal.entry import (
+    SIZE_MAX,
+    HybridClock,
+    LogName,
+    base_journal,
+    has_tombstones,
+    is_erasures,
+)
 from sync.journal.fork_search import ForkSearch
 from sync.journal.messages import Effect, EntriesAppended, EntryNotKept, Misbehaved
 from sync.journal.quota import Full
@@ -25,6 +33,7 @@ from sync.journal.tables.rows import Log
 from sync.journal.wants import Wants
 
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
+WITHHELD_ASKED_MAX: Final = 8  # the same for withheld entries, which may all be in one batch
 
 
 @dataclass(eq=False, repr=False)
@@ -38,12 +47,15 @@ class EntryTransfer:
     ranges: RangeSearch
     search: ForkSearch
     clock: HybridClock
+    confirmations: ErasureConfirmations
 
     def on_want(self, link: JournalLink, want: messages.Want) -> list[Effect]:
         log = self.store.log(want.log)
         if log is None or not self.sharing.is_shared(link, log.name):
             return [] if log is None or want.fills_hole else self.sharing.decline(link, log.name)
         start = want.start
+        if want.is_withheld and not self.store.entries.has(log, start):
+            return []
         if want.until is not None:
             start = max(start, link.answered.get(log.id, 0))
             if start >= want.until:
@@ -55,6 +67,14 @@ class EntryTransfer:
             self.sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer sent them
         link.note_size(want.log, want.start)
         stretch = self.store.stretch(log, start)
+        skipped_at, skips = link.skips.get(log.name, (0, 0))
+        if want.start > skipped_at:
+            link.skips.pop(log.name, None)
+            skips = 0
+        if stretch is not None and not link.reads_erasures and has_tombstones(stretch.entries):
+            stretch = self.store.after_tombstones(log, start, stretch)  # it would drop the link
+            if want.until is None and start >= skipped_at:
+                link.skips[log.name] = (start, skips + 1)
         if stretch is None or (stretch.base is not None and not link.reads_holes):
             # For a forked log, this node may have only the proof.
             return [] if log.frozen_at is None else [self.sharing.send_proof(link, log)]
@@ -142,12 +162,16 @@ class EntryTransfer:
         is_new: bool,
     ) -> list[Effect]:
         log = stored.log
-        effects: list[Effect] = [EntriesAppended(log.name.journal)] if stored.times else []
+        journal = log.name.journal
+        effects: list[Effect] = [EntriesAppended(base_journal(journal))] if stored.times else []
+        if is_erasures(journal) and (signer := self.sharing.links.get(log.name.author)):
+            effects += self.confirmations.answer(signer, log.id)
         if stored.proof is not None:
             return effects + self.sharing.fork_found(log, stored.proof.raw, is_new=is_new)
         if message.peaks is not None:
             return effects  # do not push across a gap; peers will request what they need
-        is_complete = not self.wants.expects_more(log.id)
+        # The message may have the text of an erased entry, or a hash that older peers reject.
+        is_complete = not self.wants.expects_more(log.id) and not stored.has_tombstones
         return effects + self.sharing.spread(
             log, message, now.mono_s, but=link.peer, is_complete=is_complete
         )
@@ -191,9 +215,16 @@ class EntryTransfer:
         return effects
 
     def fill_hole(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
-        """Store any entries in `message` that fill a gap, and request the next ones."""
+        """Store the entries in `message` that were withheld or fill a gap, and request more."""
         log = self.store.shared_log(message.log, link.shared)
-        if log is None or max(message.start, log.removed) >= log.whole_from:
+        if log is None:
+            return []
+        return self._supply(link, message, log) + self._fill(link, message, log, now)
+
+    def _fill(
+        self, link: JournalLink, message: messages.Entries, log: Log, now: Moment
+    ) -> list[Effect]:
+        if max(message.start, log.removed) >= log.whole_from:
             return []
         if log.frozen_at is not None or not self.sharing.is_shared(link, log.name):
             return []
@@ -214,6 +245,37 @@ class EntryTransfer:
                 return [EntryNotKept(link.peer, why)]
             case None:
                 return []
+
+    def _supply(self, link: JournalLink, message: messages.Entries, log: Log) -> list[Effect]:
+        outcome = self.receiver.supply(message, log, link.source())
+        if isinstance(outcome, Stored):
+            return [EntriesAppended(log.name.journal), *self._next_withheld(link, 1)]
+        return [] if outcome is None else [EntryNotKept(link.peer, outcome.why)]
+
+    def follow_up_erasures(self, link: JournalLink) -> list[Effect]:
+        """Ask for withheld entries and for confirmations, at most once per budget period."""
+        if link.budget.erasures_checked or not link.shared:
+            return []
+        link.budget.erasures_checked = True
+        return self._next_withheld(link, WITHHELD_ASKED_MAX) + self.confirmations.ask(link)
+
+    def _next_withheld(self, link: JournalLink, count: int) -> list[Effect]:
+        effects: list[Effect] = []
+        for _ in range(count):
+            place = self.store.tombstones.next_withheld(link.asked_withheld)
+            if place is None:
+                if link.reads_erasures:  # an older peer could send a useless batch each time
+                    link.asked_withheld = (0, 0)
+                break
+            log = self.store.log(place.log)
+            assert log is not None, "a log with tombstones exists"
+            if self.sharing.is_shared(link, log.name) and not self.is_closed_to(link, log):
+                link.asked_withheld = (log.row, place.seq)
+                want = messages.Want(*place, is_withheld=link.reads_erasures)
+                effects.append(link.send_effect(want))
+            else:
+                link.asked_withheld = (log.row, SIZE_MAX)
+        return effects
 
     # --- requests -----------------------------------------------------------------------------
 

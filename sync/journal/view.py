@@ -2,14 +2,26 @@
 
 Everything here only reads, so it works on the loop's connection and on a `reader()` in a thread.
 """
+# ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from identity.permissions import matches
-from sync.journal.entry import LOG_ID_BYTES, TIME_MAX, Cursor, Entry, due_until, time_at, wall_of
+from sync.journal.entry import (
+    ERASURES,
+    LOG_ID_BYTES,
+    TIME_MAX,
+    Cursor,
+    Entry,
+    due_until,
+    is_erasures,
+    time_at,
+    wall_of,
+)
 from sync.journal.tables.pending import Staged
+from sync.journal.tables.schema import JOURNAL_ID
 from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
@@ -160,7 +172,7 @@ class JournalView:
             end = min(end, (cursor.time, log or -1, cursor.seq))
         rows = self._db.rows(
             # The inner query reads only the index, in its order.
-            f"SELECT {_COLUMNS} FROM (SELECT i.time, i.log, i.seq FROM journal_entries i"  # noqa: S608
+            f"SELECT {_COLUMNS} FROM (SELECT i.time, i.log, i.seq FROM journal_entries i"
             " INDEXED BY journal_entries_order JOIN journal_logs w ON w.id = i.log"
             " WHERE i.journal = (SELECT id FROM journal_names WHERE name = ?1)"
             " AND i.time <= ?2 AND (i.time, i.log, i.seq) < (?2, ?3, ?4)"
@@ -174,18 +186,38 @@ class JournalView:
 
     def writers(self, journal: str, *, limit: int) -> list[tuple[bytes, int, int]]:
         """Return (author, visible count, hidden count) for the authors with the most entries."""
+        stored, shown = self._count_expressions()
         return self._db.rows(
-            "SELECT author, sum(max(0, visible - missing)), sum(size - max(visible, missing))"
-            " FROM journal_logs"
+            f"SELECT author, sum({shown}), sum({stored} - {shown}) FROM journal_logs"
             " WHERE journal = (SELECT id FROM journal_names WHERE name = ?)"
             " AND (size > missing OR size = 0) GROUP BY author ORDER BY 2 DESC, author LIMIT ?",
             (journal, limit),
         )
 
+    def _count_expressions(self) -> tuple[str, str]:
+        """Return SQL for the numbers of a log's stored entries and of its visible ones."""
+        count = "max(0, {0} - missing)"
+        if self._db.has_table("journal_tombstones"):  # commands read older formats too
+            count = (
+                "max(0, {0} - missing - erased - withheld + iif(erased + withheld, (SELECT count(*)"
+                " FROM journal_tombstones WHERE log = id AND seq >= {0}), 0))"
+            )
+        return count.format("size"), count.format("visible")
+
+    def _tombstones(self, journal: str, kind: str) -> int:
+        sql = f"SELECT total({kind}) FROM journal_logs WHERE journal = {JOURNAL_ID}"
+        any_sql = "SELECT 1 FROM journal_tombstones LIMIT 1"  # saves a scan of all logs
+        has_any = self._db.has_table("journal_tombstones") and self._db.value(any_sql)
+        return int(self._db.value(sql, (journal,))) if has_any else 0
+
+    def erased(self, journal: str) -> int:
+        """Return the number of erased entries, without those that retention has passed."""
+        return self._tombstones(journal, "erased")
+
     def _sorted(self, journal: str, start: Sequence[Any], until: int, limit: int) -> list[_Row]:
         """Return the entries after the position `start`, up to the time `until`."""
         return self._db.rows(
-            f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
+            f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
             " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?1)"
             " AND e.time >= ?2 AND e.time <= ?6 AND e.seq < l.visible"
             " AND (e.time > ?2 OR (l.author, l.epoch, e.seq) > (?3, ?4, ?5))"
@@ -209,7 +241,7 @@ class JournalView:
         found: list[_Row] = []
         for log, is_first in logs:
             rows = self._db.rows(
-                f"SELECT {_COLUMNS} FROM journal_entries e INDEXED BY journal_entries_order"  # noqa: S608
+                f"SELECT {_COLUMNS} FROM journal_entries e INDEXED BY journal_entries_order"
                 " JOIN journal_logs l ON l.id = e.log WHERE e.time = ?2 AND e.log = ?3"
                 " AND e.journal = (SELECT id FROM journal_names WHERE name = ?1)"
                 " AND e.seq > ?4 AND e.seq < l.visible ORDER BY e.seq LIMIT ?5",
@@ -226,7 +258,7 @@ class JournalView:
         It may not be the journal's newest entry, because other nodes' clocks can be ahead.
         """
         row = self._db.row(
-            f"SELECT {_COLUMNS} FROM journal_logs l JOIN journal_entries e ON e.log = l.id"  # noqa: S608
+            f"SELECT {_COLUMNS} FROM journal_logs l JOIN journal_entries e ON e.log = l.id"
             " WHERE l.author = ? AND l.journal = (SELECT id FROM journal_names WHERE name = ?)"
             " AND l.run IS NOT NULL AND e.seq = l.size - 1 ORDER BY l.id DESC LIMIT 1",
             (author, journal),
@@ -240,7 +272,7 @@ class JournalView:
         If `now_ms` is None, an entry from the future is returned too.
         """
         row = self._db.row(
-            f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"  # noqa: S608
+            f"SELECT {_COLUMNS} FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
             " WHERE e.log = ? AND e.seq = ? AND e.time <= ? AND e.seq < l.visible",
             (log, seq, TIME_MAX if now_ms is None else due_until(now_ms)),
         )
@@ -265,7 +297,8 @@ class JournalView:
         return int(self._db.value(sql, (task_id, journal)))
 
     def journals(self) -> list[str]:
-        return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]
+        rows = self._db.rows("SELECT name FROM journal_names ORDER BY name")
+        return [name for (name,) in rows if not is_erasures(name)]
 
     def is_author(self, key: bytes) -> bool:
         """Return whether `key` wrote a stored log, or is a node that runs an agent that did."""
@@ -294,22 +327,23 @@ class JournalView:
         "frozen" counts the logs whose author signed conflicting histories, and "hidden" counts the
         entries that are not shown as a result.
         """
+        stored, shown = self._count_expressions()
         (row,) = self._db.rows(
-            "SELECT count(*), coalesce(sum(size - missing), 0), count(frozen_at),"
-            " coalesce(sum(size - max(visible, missing)), 0) FROM journal_logs"
+            f"SELECT count(*), coalesce(sum({stored}), 0), count(frozen_at),"
+            f" coalesce(sum({stored} - {shown}), 0) FROM journal_logs"
             " WHERE journal = (SELECT id FROM journal_names WHERE name = ?)",
             (journal,),
         )
         return dict(zip(("logs", "entries", "frozen", "hidden"), row, strict=True))
 
     def written_by(self, journal: str, node: bytes) -> int:
-        """Return the number of entries that `node` and its agents signed in a journal."""
+        """Return the number of entries and erasures that `node` and its agents signed."""
         sql = (
             "SELECT total(size) FROM journal_logs"
-            " WHERE journal = (SELECT id FROM journal_names WHERE name = ?1) AND author IN"
+            " WHERE journal IN (SELECT id FROM journal_names WHERE name IN (?1, ?3)) AND author IN"
             " (SELECT ?2 UNION SELECT author FROM journal_attestations WHERE node = ?2)"
         )
-        return int(self._db.value(sql, (journal, node)))
+        return int(self._db.value(sql, (journal, node, journal + ERASURES)))
 
     def absent(self, journal: str) -> tuple[int, int]:
         """Return the counts of (entries removed locally, entries not received from any peer)."""
@@ -319,7 +353,7 @@ class JournalView:
             " AND journal = (SELECT id FROM journal_names WHERE name = ?)",
             (journal,),
         )
-        return removed, lacking
+        return removed, lacking + self._tombstones(journal, "withheld")
 
     def authors(self, journal: str) -> set[bytes]:
         """Return the keys of a journal's authors, including those whose entries are hidden."""

@@ -341,8 +341,10 @@ def _journal_feed(database: "Database") -> None:
     )
 
 
-def _erasures_and_batches(_database: "Database") -> None:
-    """Format 18: add `clients_without_links` and `tasks_mark`, which the schema creates."""
+def _erasures_and_batches(database: "Database") -> None:
+    """Format 18: count tombstones. The schema creates the new tables."""
+    for name in ("erased", "withheld"):
+        _add_columns(database, "journal_logs", f"{name} INTEGER NOT NULL DEFAULT 0")
 
 
 def _mark_agents(database: "Database", kind: str) -> None:

@@ -205,6 +205,9 @@ class Site:
     def is_barred(self, journal: str, node: bytes) -> bool:
         return journal == NEWS and node == self.reader
 
+    def may_erase(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - nobody is blocked
+        return True
+
     def author_admitted(self, journal: str, node: bytes) -> bool:
         if self.is_barred(journal, node):
             return False

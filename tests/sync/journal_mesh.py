@@ -28,6 +28,7 @@ class OpenPolicy:
     strangers: set[bytes] = field(default_factory=set)
     barred: set[tuple[bytes, str]] = field(default_factory=set)
     sponsors: dict[bytes, bytes] = field(default_factory=dict)
+    blocked: set[bytes] = field(default_factory=set)
 
     def mesh_journals(self) -> Collection[str]:
         return self.names
@@ -40,6 +41,12 @@ class OpenPolicy:
 
     def takes_all_writers(self, peer: bytes, journal: str) -> bool:
         return False
+
+    def is_barred(self, journal: str, node: bytes) -> bool:
+        return node in self.blocked
+
+    def may_erase(self, journal: str, node: bytes) -> bool:
+        return node not in self.blocked
 
     def sponsor_of(self, peer: bytes) -> bytes:
         return self.sponsors.get(peer, peer)

@@ -14,6 +14,7 @@ from tests.verify import (
     devices,
     ends,
     envelopes,
+    erasures,
     journals,
     placing,
 )
@@ -32,6 +33,7 @@ ALL = {
         devices,
         ends,
         envelopes,
+        erasures,
         journals,
         placing,
     )

@@ -38,6 +38,7 @@ PAGES_SHOWN_MAX = 5
 _OPTIONAL_TABLES = (
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
     *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
+    *("journal_tombstones", "journal_confirmations"),
 )
 
 
@@ -191,6 +192,7 @@ def _require_journal_columns(damaged: Database, fresh: Database) -> None:
     there = {table for table, _ in damaged.rows(columns)}
     lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
     lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
+    lacking -= {("journal_logs", "erased"), ("journal_logs", "withheld")}  # in format 18
     if lacking:
         table, column = min(lacking)
         raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")

@@ -219,7 +219,7 @@ class ConfiguredSchedules:
         # Removed entries still count. After a fork, a log may show fewer entries than before, and
         # those are not counted again.
         grown = self.database.rows(
-            "SELECT key, visible - missing + removed - coalesce(entries, 0) AS new"
+            "SELECT key, visible - missing - withheld + removed - coalesce(entries, 0) AS new"
             " FROM journal_logs LEFT JOIN schedule_entries ON agent = ? AND log = key"
             " WHERE author <> ? AND journal = (SELECT id FROM journal_names WHERE name = ?)"
             " AND new > 0",

@@ -64,8 +64,11 @@ class ArrivalTable:
     def _without_holes(self, spans: Sequence[Span]) -> Iterator[Span]:
         holes: dict[int, list[tuple[int, int]]] = defaultdict(list)
         for log, start, stop in self._db.rows(
-            "SELECT log, start, stop FROM json_each(?) CROSS JOIN journal_holes ON log = value",
-            (json.dumps([log for log, _, _ in spans]),),
+            "SELECT log, start, stop FROM json_each(?1) CROSS JOIN journal_holes"
+            " ON log = value ->> 0 UNION ALL SELECT log, seq, seq + 1"
+            " FROM json_each(?1) CROSS JOIN journal_tombstones"
+            " ON log = value ->> 0 AND seq >= value ->> 1 AND seq < value ->> 2",
+            (json.dumps(spans),),
         ):
             holes[log].append((start, stop))
         for log, first, stop in spans:

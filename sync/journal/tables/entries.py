@@ -6,13 +6,16 @@ and IDs later.
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from sync.errors import DatabaseDamaged, EntriesRemoved
+from sync.journal.entry import has_tombstones, is_tombstone, leaves_of
 from sync.journal.tables.holes import HoleTable
 from sync.journal.tables.rows import Batch, Log
 from sync.journal.tables.schema import JOURNAL_ID
-from sync.merkle import Frontier, leaf_hash, peak_ranges, root, split
+from sync.journal.tables.tombstones import ENTRIES_AND_TOMBSTONES
+from sync.merkle import Frontier, peak_ranges, root, split
 from sync.sql import SqlConnection
 
 SUBTREE: Final = 256  # leaves covered by one stored hash
@@ -31,11 +34,18 @@ class EntryTable:
         journal = self._db.value("SELECT journal FROM journal_logs WHERE id = ?", (log.row,))
         # Entries after a fork are moved aside, not deleted, and are never mixed with the common
         # part.
-        rows = list(zip(batch.times, batch.entries, strict=True))
+        seqs = range(log.size, log.size + len(batch.entries))
+        rows = list(zip(seqs, batch.times, batch.entries, strict=True))
+        if has_tombstones(batch.entries):
+            for seq, _, data in rows:
+                if is_tombstone(data):
+                    sql = "INSERT INTO journal_tombstones VALUES (?, ?, ?, false)"
+                    self._db.execute(sql, (log.row, seq, data))
+            rows = [row for row in rows if not is_tombstone(row[2])]
         for first in range(0, len(rows), _ROWS_A_STATEMENT):
             part = rows[first : first + _ROWS_A_STATEMENT]
             params: list[Any] = []
-            for seq, (time, data) in enumerate(part, log.size + first):
+            for seq, time, data in part:
                 params += (log.row, seq, journal, time, data)
             values = ",".join(["(?,?,?,?,?)"] * len(part))
             self._db.execute(f"INSERT INTO journal_entries VALUES {values}", params)
@@ -45,15 +55,16 @@ class EntryTable:
             )
 
     def read(self, log: Log, start: int, end: int) -> Iterator[bytes]:
-        rows = self._db.execute(
-            "SELECT data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ? ORDER BY seq",
-            (log.row, start, end),
-        )
-        return (data for (data,) in rows)
+        """Yield the encoded entries and the tombstones in a range."""
+        return (data for _, data in self._db.execute(ENTRIES_AND_TOMBSTONES, (log.row, start, end)))
+
+    def has(self, log: Log, seq: int) -> bool:
+        sql = "SELECT 1 FROM journal_entries WHERE log = ? AND seq = ?"
+        return bool(self._db.value(sql, (log.row, seq)))
 
     def matches(self, log: Log, start: int, entries: Sequence[bytes]) -> bool:
         """Return whether `entries` match the stored entries starting at index `start`."""
-        return list(self.read(log, start, start + len(entries))) == list(entries)
+        return leaves_of(list(self.read(log, start, start + len(entries)))) == leaves_of(entries)
 
     def first_times(self, log: Log, limit: int) -> list[tuple[int, int]]:
         """Return (sequence number, time) for a log's first stored entries."""
@@ -83,6 +94,13 @@ class EntryTable:
             found = max(found, last or 0)
         return found
 
+    def frontier(self, log: Log, size: int) -> Frontier:
+        """Return the Merkle frontier of the first `size` entries, which must not end in a gap."""
+        gap_ends = [hole.end for hole in self._holes.of(log) if hole.end <= size]
+        prefix = replace(log, whole_from=max(gap_ends, default=0))
+        peaks = (self.subtree(prefix, start, start + count) for start, count in peak_ranges(size))
+        return Frontier(size, tuple(peaks))
+
     def subtree(self, log: Log, start: int, end: int) -> bytes:
         """Return the Merkle root of the leaves from `start` to `end`.
 
@@ -91,7 +109,8 @@ class EntryTable:
             EntriesRemoved: The root depends on a leaf before the end of the last gap.
         """
         if start < log.whole_from:
-            return self._subtree_over_hole(log, self._holes.of(log)[-1].after, start, end)
+            holes = [hole for hole in self._holes.of(log) if hole.end <= log.whole_from]
+            return self._subtree_over_hole(log, holes[-1].after, start, end)
         if start % SUBTREE or end - start < SUBTREE:
             return root(self._leaves(log, start, end))
         first = start // SUBTREE
@@ -125,7 +144,7 @@ class EntryTable:
         )
 
     def _leaves(self, log: Log, start: int, end: int) -> list[bytes]:
-        leaves = [leaf_hash(data) for data in self.read(log, start, end)]
+        leaves = leaves_of(list(self.read(log, start, end)))
         if len(leaves) != max(0, end - start):
             raise DatabaseDamaged(f"journal {log.name.journal}", "an entry is missing")
         return leaves

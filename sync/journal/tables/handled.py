@@ -6,6 +6,7 @@ trigger lists the logs that gain entries in `consumer_pending`, so no query visi
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from sync.sql import SqlConnection
@@ -60,6 +61,10 @@ class HandledTable:
         """Have the consumer examine every stored log of its journal."""
         self._db.execute(_ENQUEUE.format("c.name = ?"), (consumer,))
 
+    def enqueue_log(self, row: int) -> None:
+        """Have all consumers examine the log with the row ID `row` again."""
+        self._db.execute(_ENQUEUE.format("l.id = ?"), (row,))
+
     def add_all(self, consumer: str) -> None:
         """Mark everything that a new consumer's pending logs now cover as handled."""
         sql = f"SELECT consumer, log, 0, size FROM {_PENDING} WHERE consumer = ?"
@@ -67,8 +72,18 @@ class HandledTable:
         self._db.execute("DELETE FROM consumer_pending WHERE consumer = ?", (consumer,))
 
     def add(self, consumer: str, ranges: Iterable[EntryRange]) -> None:
-        """Mark entries as handled, merging adjacent ranges."""
-        for log, start, stop in ranges:
+        """Mark entries as handled, merging ranges that only erased entries separate."""
+        logs = set()
+        for log, first, stop in ranges:
+            logs.add(log)
+            start = self._db.value(
+                "SELECT iif(?3 - stop = (SELECT total(is_erased) FROM journal_tombstones t"
+                " WHERE t.log = (SELECT id FROM journal_logs WHERE key = ?2)"
+                " AND seq >= stop AND seq < ?3), stop, ?3) FROM consumer_handled"
+                " WHERE consumer = ?1 AND log = ?2 AND start < ?3 ORDER BY start DESC LIMIT 1",
+                (consumer, log, first),
+            )
+            start = start or first
             touching = self._db.rows(
                 "DELETE FROM consumer_handled WHERE consumer = ? AND log = ?"
                 " AND stop >= ? AND start <= ? RETURNING start, stop",
@@ -77,7 +92,8 @@ class HandledTable:
             starts, stops = zip((start, stop), *touching, strict=True)
             sql = "INSERT INTO consumer_handled VALUES (?, ?, ?, ?)"
             self._db.execute(sql, (consumer, log, min(starts), max(stops)))
-            if not self.unhandled(consumer, log):
+        for log in logs:
+            if not any(self.unhandled(consumer, log)):
                 self.dequeue(consumer, log)
 
     def dequeue(self, consumer: str, log: bytes) -> None:
@@ -96,37 +112,49 @@ class HandledTable:
             (consumer, with_agents, limit),
         )
 
-    def unhandled(self, consumer: str, log: bytes) -> list[EntryRange]:
-        """Return a log's entries that are stored, visible and not handled, in order."""
+    def unhandled(self, consumer: str, log: bytes) -> Iterator[EntryRange]:
+        """Yield a log's entries that are stored, visible and not handled, in order."""
         sql = "SELECT id, visible FROM journal_logs WHERE key = ?"
-        row, visible = self._db.row(sql, (log,)) or (None, 0)
+        row, visible = self._db.row(sql, (log,)) or (0, 0)
         excluded = self._db.rows(
             "SELECT start, stop FROM consumer_handled WHERE consumer = ? AND log = ?"
             " UNION ALL SELECT start, stop FROM journal_holes WHERE log = ? ORDER BY start",
             (consumer, log, row),
         )
-        ranges = []
         first = 0
         for start, stop in (*excluded, (visible, visible)):
             if first < min(start, visible):
-                ranges.append(EntryRange(log, first, min(start, visible)))
+                yield from self._stored(row, EntryRange(log, first, min(start, visible)))
             first = max(first, stop)
-        return ranges
+
+    def _stored(self, row: int, part: EntryRange) -> Iterator[EntryRange]:
+        """Split `part` at its tombstones, without visiting each of them."""
+        first_in = "SELECT coalesce(min(seq), ?3) FROM {} WHERE log = ?1 AND seq >= ?2 AND seq < ?3"
+        log, start, end = part
+        while start < end:
+            stop = self._db.value(first_in.format("journal_tombstones"), (row, start, end))
+            if start < stop:
+                yield EntryRange(log, start, stop)
+            start = self._db.value(first_in.format("journal_entries"), (row, stop + 1, end))
 
     def unhandled_of(self, consumer: str, ranges: Iterable[EntryRange]) -> Iterator[EntryRange]:
-        """Yield the parts of `ranges` that are `unhandled`."""
-        for log, start, stop in ranges:
+        """Yield the parts of `ranges` that are `unhandled`. A log's ranges must be in order."""
+        for log, group in groupby(ranges, lambda part: part.log):
+            parts = list(group)
             for other in self.unhandled(consumer, log):
-                if start < other.stop and other.start < stop:
-                    yield EntryRange(log, max(start, other.start), min(stop, other.stop))
+                if other.start >= parts[-1].stop:
+                    break
+                for _, start, stop in parts:
+                    if start < other.stop and other.start < stop:
+                        yield EntryRange(log, max(start, other.start), min(stop, other.stop))
 
     def first_needed(self, log: bytes) -> int | None:
         """Return the index of a log's first entry that some consumer has yet to handle."""
         sql = (
             "SELECT name FROM consumers CROSS JOIN consumer_pending ON consumer = name AND log = ?"
         )
-        needed = (self.unhandled(name, log) for (name,) in self._db.rows(sql, (log,)))
-        return min((ranges[0].start for ranges in needed if ranges), default=None)
+        needed = (next(self.unhandled(name, log), None) for (name,) in self._db.rows(sql, (log,)))
+        return min((part.start for part in needed if part), default=None)
 
     def backlog(self, consumer: str) -> int:
         """Return the number of `unhandled` entries in all logs."""
@@ -136,6 +164,9 @@ class HandledTable:
         sql = (
             f"SELECT total(visible - ({length} FROM consumer_handled h WHERE {is_handled})"
             f" - ({length} FROM journal_holes g WHERE g.log = l.id)"
+            " - (SELECT count(*) FROM journal_tombstones t WHERE t.log = l.id AND seq < visible"
+            f" AND seq >= coalesce((SELECT stop FROM consumer_handled h WHERE {is_handled}"
+            " AND start <= seq ORDER BY start DESC LIMIT 1), 0))"
             " + (SELECT total(max(0, min(h.stop, g.stop, visible) - max(h.start, g.start)))"
             f" FROM consumer_handled h, journal_holes g WHERE {is_handled} AND g.log = l.id))"
             f" FROM {_PENDING} WHERE p.consumer = ?"

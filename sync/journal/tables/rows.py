@@ -75,6 +75,11 @@ class Batch:
     entries: Sequence[bytes]
     leaves: Sequence[bytes]
     frontier: Frontier
+    has_erasures: bool = False  # stored erasures, valid or not, name some of the entries
+
+    @property
+    def start(self) -> int:
+        return self.frontier.size - len(self.entries)
 
 
 @dataclass(frozen=True, slots=True)

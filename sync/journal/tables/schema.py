@@ -3,6 +3,7 @@
 from typing import Final
 
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
+from sync.journal.tables.tombstones import ERASURES_SCHEMA
 
 JOURNAL_ID: Final = "(SELECT id FROM journal_names WHERE name = ?)"
 JOURNALS_SCHEMA: Final = (
@@ -31,7 +32,9 @@ JOURNALS_SCHEMA: Final = (
         removed INTEGER NOT NULL DEFAULT 0, -- the first entries, which this node does not want
         removed_bytes INTEGER NOT NULL DEFAULT 0,   -- of `total_bytes`
         filled INTEGER NOT NULL DEFAULT 0,  -- entries that came after later ones
-        unsynced_from INTEGER               -- see `unsynced.py`
+        unsynced_from INTEGER,              -- see `unsynced.py`
+        erased INTEGER NOT NULL DEFAULT 0,  -- see `tombstones.py`
+        withheld INTEGER NOT NULL DEFAULT 0
     ) STRICT""",
     "CREATE INDEX IF NOT EXISTS journal_logs_unsynced ON journal_logs (journal)"
     " WHERE unsynced_from IS NOT NULL",
@@ -85,6 +88,7 @@ JOURNALS_SCHEMA: Final = (
         author BLOB PRIMARY KEY, node BLOB NOT NULL, data BLOB NOT NULL,
         mutual INTEGER NOT NULL DEFAULT 0   -- the author's key has signed for the node, too
     ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS journal_attestations_node ON journal_attestations (node)",
     # The latest membership of each node with a stored log. It is kept after it expires.
     """CREATE TABLE IF NOT EXISTS journal_members (
         node BLOB PRIMARY KEY, chain BLOB NOT NULL
@@ -110,4 +114,5 @@ JOURNALS_SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
     *CONSUMERS_SCHEMA,
+    *ERASURES_SCHEMA,
 )

@@ -1,0 +1,68 @@
+"""Learn which peers have applied this node's erasures, and confirm theirs.
+
+Storing an erasure is not enough, because it may wait for the peer's owner. So the signer keeps
+asking, and the peer answers with the number of leading records that name no stored entry.
+"""
+
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from sync.journal.entry import Place, is_erasures
+from sync.journal.messages import AskApplied, Effect, ErasuresApplied
+from sync.journal.sharing import JournalLink
+from sync.journal.store import JournalStore
+
+ASKED_MAX: Final = 32  # erasure logs per reconciliation
+
+
+@dataclass(eq=False, repr=False)
+class ErasureConfirmations:
+    """Handles `AskApplied` and `ErasuresApplied`."""
+
+    store: JournalStore
+    me: bytes
+
+    def of(self, journal: str, places: Iterable[Place]) -> dict[bytes, bool]:
+        """Map the peers that store our erasures of `places` to whether they have applied them."""
+        sources = (self.store.tombstones.source_of(journal, place, self.me) for place in places)
+        last_in_log = dict(sorted(filter(None, sources)))
+        sql = "SELECT peer, applied > ?2 FROM journal_confirmations WHERE log = ?1 AND size > ?2"
+        answers: dict[bytes, list[bool]] = {}
+        for source in last_in_log.items():
+            for peer, is_applied in self.store.database.rows(sql, source):
+                answers.setdefault(peer, []).append(is_applied)
+        return {peer: all(got) for peer, got in answers.items() if len(got) == len(last_in_log)}
+
+    def ask(self, link: JournalLink) -> list[Effect]:
+        """Ask about the erasure logs that the peer has not fully confirmed."""
+        names = [name for name in link.shared if (name, self.me) not in link.refused]
+        rows = self.store.database.rows(
+            "SELECT l.key FROM json_each(?) CROSS JOIN journal_names n ON n.name = value"
+            " CROSS JOIN journal_logs l ON l.author = ? AND l.journal = n.id"
+            " LEFT JOIN journal_confirmations c ON c.log = l.key AND c.peer = ?"
+            " WHERE coalesce(c.applied, 0) < l.size ORDER BY l.id DESC LIMIT ?",
+            (json.dumps(list(filter(is_erasures, names))), self.me, link.peer, ASKED_MAX),
+        )
+        return [link.send_effect(AskApplied(key)) for (key,) in rows]
+
+    def answer(self, link: JournalLink, log_id: bytes) -> list[Effect]:
+        """Confirm an erasure log, if the peer on `link` has signed it."""
+        log = self.store.shared_log(log_id, link.shared)
+        if log is None or not is_erasures(log.name.journal) or log.name.author != link.peer:
+            return []
+        applied = self.store.database.value(
+            "SELECT coalesce(min(source_seq), ?2) FROM erasures"
+            " WHERE source = ?1 AND source_seq < ?2 AND unapplied IS NOT NULL",
+            (log.id, log.size),
+        )
+        return [link.send_effect(ErasuresApplied(log.id, log.size, applied))]
+
+    def note(self, link: JournalLink, answer: ErasuresApplied) -> None:
+        log = self.store.shared_log(answer.log, link.shared)
+        if log is None or not is_erasures(log.name.journal) or log.name.author != self.me:
+            return
+        # A peer must not confirm records before they are written.
+        row = (log.id, link.peer, min(answer.size, log.size), min(answer.applied, log.size))
+        self.store.database.execute("REPLACE INTO journal_confirmations VALUES (?, ?, ?, ?)", row)

@@ -1,0 +1,157 @@
+"""Store the hashes that stand in for entries, and the erasures that account for them.
+
+A *tombstone* takes an entry's place in its log, so the log still verifies. It is *erased* if the
+author's node or this node's owner has erased the entry, and *withheld* otherwise. Tombstones have
+their own table, so no query of `journal_entries` can mistake one for an entry.
+"""
+# ruff: noqa: S608 - only constants are interpolated into SQL
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from sync.errors import JournalError
+from sync.journal.entry import TOMBSTONE_BYTES, Entry, Place, base_journal, tombstone_of
+from sync.journal.tables.rows import Log
+from sync.sql import SqlConnection
+
+OWNER: Final = b""  # the eraser of an entry that is erased only on this node
+REPEATS_MAX: Final = 8  # indexed records per entry and eraser; a restored node may repeat one
+_COUNT: Final = (
+    "UPDATE journal_logs SET erased = erased {0} {1}.is_erased,"
+    " withheld = withheld {0} (NOT {1}.is_erased) WHERE id = {1}.log;"
+)
+_ADD: Final = _COUNT.format("+", "new")
+_SUBTRACT: Final = _COUNT.format("-", "old")
+ERASURES_SCHEMA: Final = (
+    """CREATE TABLE IF NOT EXISTS journal_tombstones (
+        log INTEGER NOT NULL, seq INTEGER NOT NULL, data BLOB NOT NULL, is_erased INTEGER NOT NULL,
+        PRIMARY KEY (log, seq)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS journal_withheld ON journal_tombstones (log) WHERE NOT is_erased",
+    *(
+        f"CREATE TRIGGER IF NOT EXISTS journal_tombstone_{event} AFTER {event}"
+        f" ON journal_tombstones BEGIN {body} END"
+        for event, body in (("insert", _ADD), ("delete", _SUBTRACT), ("update", _SUBTRACT + _ADD))
+    ),
+    # This name does not start with `journal_`, because a repair must copy the table row by row.
+    """CREATE TABLE IF NOT EXISTS erasures (
+        log BLOB NOT NULL, journal TEXT NOT NULL, seq INTEGER NOT NULL, eraser BLOB NOT NULL,
+        source BLOB NOT NULL DEFAULT x'', source_seq INTEGER,  -- its place in an erasure log
+        unapplied TEXT,     -- if the entry is stored: 'valid' from its author's node, else 'void'
+        applied_ms INTEGER, -- set if it counts toward the daily limit
+        PRIMARY KEY (log, journal, seq, eraser, source)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS erasures_unapplied ON erasures (source, source_seq)"
+    " WHERE unapplied IS NOT NULL",
+    "CREATE INDEX IF NOT EXISTS erasures_waiting ON erasures (journal, eraser)"
+    " WHERE unapplied = 'valid'",
+    "CREATE INDEX IF NOT EXISTS erasures_applied ON erasures (eraser, applied_ms)"
+    " WHERE applied_ms IS NOT NULL",
+    """CREATE TABLE IF NOT EXISTS journal_confirmations (  -- see `ErasuresApplied`
+        log BLOB NOT NULL, peer BLOB NOT NULL, size INTEGER NOT NULL, applied INTEGER NOT NULL,
+        PRIMARY KEY (log, peer)
+    ) STRICT, WITHOUT ROWID""",
+)
+_IN_RANGE: Final = "WHERE log = ?1 AND seq >= ?2 AND seq < ?3"
+ENTRIES_AND_TOMBSTONES: Final = (
+    f"SELECT seq, data FROM journal_entries {_IN_RANGE}"
+    f" UNION ALL SELECT seq, data FROM journal_tombstones {_IN_RANGE} ORDER BY seq"
+)
+_NODE: Final = "coalesce((SELECT node FROM journal_attestations WHERE author = ?6), ?6)"
+
+
+class TombstoneTable:
+    """Replaces entries with tombstones, and indexes erasures by the entries that they name."""
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+
+    def replace_entry(self, log: Log, seq: int) -> int | None:
+        """Erase an entry. Return the bytes that this frees, or None if it was not stored."""
+        key = (log.row, seq)
+        sql = "DELETE FROM journal_entries WHERE log = ? AND seq = ? RETURNING data"
+        deleted = self._db.rows(sql, key)
+        if not deleted:
+            return None
+        ((data,),) = deleted
+        sql = "INSERT INTO journal_tombstones VALUES (?, ?, ?, true)"
+        self._db.execute(sql, (*key, tombstone_of(data)))
+        freed_bytes = len(data) - TOMBSTONE_BYTES
+        sql = "UPDATE journal_logs SET removed_bytes = removed_bytes + ? WHERE id = ?"
+        self._db.execute(sql, (freed_bytes, log.row))
+        return freed_bytes
+
+    def any_between(self, log: Log, start: int, end: int) -> bool:
+        sql = f"SELECT 1 FROM journal_tombstones {_IN_RANGE} LIMIT 1"
+        return bool(self._db.value(sql, (log.row, start, end)))
+
+    def withheld(self, log: Log, start: int, end: int) -> list[tuple[int, bytes]]:
+        """Return (index, tombstone) for the withheld entries in a range."""
+        sql = f"SELECT seq, data FROM journal_tombstones {_IN_RANGE} AND NOT is_erased"
+        return self._db.rows(sql, (log.row, start, end))
+
+    def count_withheld(self, log: Log) -> int:
+        return int(self._db.value("SELECT withheld FROM journal_logs WHERE id = ?", (log.row,)))
+
+    def next_withheld(self, after: tuple[int, int]) -> Place | None:
+        """Return the first withheld entry after a (log row ID, index)."""
+        row = self._db.row(
+            "SELECT key, seq FROM journal_tombstones INDEXED BY journal_withheld"
+            " CROSS JOIN journal_logs ON id = log"
+            " WHERE NOT is_erased AND (log, seq) > (?, ?) ORDER BY log, seq LIMIT 1",
+            after,
+        )
+        return None if row is None else Place(*row)
+
+    def erasers(self, journal: str, log_id: bytes, start: int, end: int) -> list[tuple[int, bytes]]:
+        """Return (index, eraser) for the erasures, valid or not, that name entries in a range."""
+        sql = f"SELECT DISTINCT seq, eraser FROM erasures {_IN_RANGE} AND journal = ?4"
+        return self._db.rows(sql, (log_id, start, end, journal))
+
+    def index(self, source: Log, start: int, records: Sequence[bytes]) -> list[Place]:
+        """Index the `records` of an erasure log from `start` on, and return what they name."""
+        journal = base_journal(source.name.journal)
+        named = dict(named_places(records, start))
+        for seq, place in named.items():
+            self._db.execute(
+                "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser, source, source_seq)"
+                " SELECT ?, ?, ?, ?, ?, ? WHERE ? > (SELECT count(*) FROM erasures"
+                " WHERE log = ?1 AND seq = ?2 AND journal = ?3 AND eraser = ?4)",
+                (*place, journal, source.name.author, source.id, seq, REPEATS_MAX),
+            )
+        return list(named.values())
+
+    def source_of(self, journal: str, place: Place, eraser: bytes) -> Place | None:
+        """Return where `eraser` has signed the erasure of `place`, if that record is stored."""
+        row = self._db.row(
+            "SELECT source, source_seq FROM erasures e CROSS JOIN journal_logs ON key = source"
+            " WHERE log = ? AND seq = ? AND e.journal = ? AND eraser = ? AND source_seq < size",
+            (*place, journal, eraser),
+        )
+        return None if row is None else Place(*row)
+
+    def refresh(self, log: Log, start: int, end: int) -> None:
+        """Recompute `unapplied` and `is_erased`, after entries or erasures in a range changed."""
+        rest = (log.name.journal, log.name.author)
+        self._db.execute(
+            f"UPDATE erasures SET unapplied = (SELECT iif(eraser = {_NODE}, 'valid', 'void')"
+            " FROM journal_entries e WHERE e.log = ?4 AND e.seq = erasures.seq)"
+            f" {_IN_RANGE} AND journal = ?5",
+            (log.id, start, end, log.row, *rest),
+        )
+        if self._db.changes():
+            self._db.execute(
+                f"UPDATE journal_tombstones AS t SET is_erased = true {_IN_RANGE} AND NOT is_erased"
+                " AND EXISTS (SELECT 1 FROM erasures e WHERE e.log = ?4 AND e.journal = ?5"
+                f" AND e.seq = t.seq AND eraser IN (x'', {_NODE}))",
+                (log.row, start, end, log.id, *rest),
+            )
+
+
+def named_places(records: Sequence[bytes], start: int = 0) -> Iterator[tuple[int, Place]]:
+    """Yield the index of each record of an erasure log, and the entry that it names."""
+    for seq, data in enumerate(records, start):
+        try:
+            yield seq, Place.parse(Entry.parse(data).text)
+        except JournalError:
+            continue  # the peer that forwarded the record is not at fault
