@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.akshi_mesh.gateways.a2a.external_server import server_agent
 from tests.akshi_mesh.gateways.partner_agents import PLAIN, QUERY, SALES, TOTAL
 from tests.promises import world
 from tests.promises.world import ROOT
@@ -76,9 +75,8 @@ def test_thought_of_adk_server_is_left_out_only_with_the_setting(heard):
 
 def main():
     with world.directory() as parent:
-        url = f"http://127.0.0.1:{SERVER_PORT}"
-        config = "[clients]\nport = 0\n" + server_agent("aloud", url)
-        config += server_agent("quiet", url, "hide_thoughts = true")
+        config = "[clients]\nport = 0\n" + server_agent("aloud", "")
+        config += server_agent("quiet", "hide_thoughts = true")
         allow = []
         for name, code in {"guide": GUIDE, "plain": PLAIN, "sales": SALES}.items():
             (source := parent / f"{name}.py").write_text(code)
@@ -93,6 +91,14 @@ def main():
             heard["large"] = run("adk", parent, plain, token, "text 1000000", "image 80000")
             heard["thoughts"] = ask_adk_server(node, parent)
             print(json.dumps(heard))
+
+
+def server_agent(name, settings):
+    url = f"http://127.0.0.1:{SERVER_PORT}"
+    return (
+        f'[[agents]]\nname = "{name}"\nurl = "{url}"\n{settings}\n'
+        f'[agents.endpoints]\nallowed = ["private {url}"]\n'
+    )
 
 
 def environment(home):
