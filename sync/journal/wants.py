@@ -29,6 +29,9 @@ SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; past this, th
 ASKED_MAX: Final = 8  # concurrent log requests per peer
 WIDE_ASKED_MAX: Final = 32  # the limit for a fast peer that supports pipelining
 AHEAD_MAX: Final = 48  # pipelined requests per peer; their responses fill a link's window
+# A request confirms the entries before it, and so costs an fsync. A full window is therefore
+# refilled with this many requests at a time.
+BURST: Final = 12
 RECENT_S: Final = 1.0
 RETRY_S: Final = 5.0  # then another holder is asked, or the link is asked whether it is slow
 RECHECK_S: Final = 1.0
@@ -141,7 +144,10 @@ class Wants:
         want.asked_at = now_s
         want.retry_at = now_s + RETRY_S
         needed = math.ceil((want.until - size) / count) - want.ahead
-        room = min(2 * self._answers_of(peer, now_s), AHEAD_MAX) - self._ahead[peer]
+        window = min(2 * self._answers_of(peer, now_s), AHEAD_MAX)
+        room = window - self._ahead[peer]
+        if window == AHEAD_MAX and room < BURST and want.ahead >= BURST:
+            return 0, want.until
         requests = max(0, min(needed, room))
         want.ahead += requests
         self._ahead[peer] += requests

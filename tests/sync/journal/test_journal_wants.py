@@ -4,7 +4,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from sync.journal.wants import ASKED_MAX, OF_A_PEER_MAX, RETRY_S, WANTS_MAX, Wants
+from sync.journal.wants import AHEAD_MAX, ASKED_MAX, BURST, OF_A_PEER_MAX, RETRY_S, WANTS_MAX, Wants
 
 peers = st.sampled_from([b"a", b"b", b"c"])
 logs = st.integers(0, 12).map(lambda number: bytes([number]))
@@ -95,3 +95,19 @@ def test_one_peer_cannot_fill_the_table() -> None:
         wants.lost(bytes([peer]))
     wants.lost(b"liar")
     assert len(wants) == 1
+
+
+@pytest.mark.parametrize(("response_s", "refill"), [(0.001, BURST), (0.125, 1)])
+def test_only_a_full_window_is_refilled_in_bursts(response_s, refill):
+    wants = Wants()
+    wants.widen(b"peer")
+    wants.note(b"log", b"peer", 300)
+    assert wants.asks(0.0, lambda *_: True) == [(b"peer", b"log")]
+    sent = []
+    for size in range(1, 301):
+        assert 0 < 2 + sum(sent) - size <= AHEAD_MAX, "the requests that are outstanding"
+        wants.answered(b"log", b"peer", size - 1, size * response_s)
+        sent.append(wants.ahead(b"log", b"peer", size, 1, size * response_s)[0])
+        wants.arrived(b"log", size)
+    assert set(sent[100:200]) - {0} == {refill}
+    assert len(wants) == 0
