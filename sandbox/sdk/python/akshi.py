@@ -131,6 +131,8 @@ _attached: Parts = []  # the files that `task.attach` adds to the current task's
 _BLOCK_BYTES = 128 << 10  # the read size for an open file
 _BLOCKS_MAX = 16
 _SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more memory
+_SQL_ROWS_FIRST = 100
+_SQL_CHARS_MAX = 448 << 10  # fits into a call with the statement, even if escaping doubles it
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
@@ -613,11 +615,7 @@ class database:
         This is much faster than a loop over `execute`. If you catch its `Fault`, some of the
         earlier rows may have been written.
         """
-        remaining = iter(rows)
-        changes = 0
-        while chunk := list(itertools.islice(remaining, _SQL_ROWS_MAX)):
-            changes += _execute_rows(sql, chunk)
-        return changes
+        return sum(_rows(_call(_database.execute, sql, part)).changes for part in _in_calls(rows))
 
     query_async = staticmethod(_async(query))
     execute_async = staticmethod(_async(execute))
@@ -1226,13 +1224,23 @@ def _values(parameters: Sequence[Value]) -> str:
     return json.dumps([{"base64": _base64(v)} if isinstance(v, bytes) else v for v in parameters])
 
 
-def _execute_rows(sql: str, rows: list[Sequence[Value]]) -> int:
-    text = json.dumps(rows, separators=(",", ":"), default=_blob)
-    if len(text) <= _PIECE_BYTES or len(rows) == 1:
-        return _rows(_call(_database.execute, sql, json.dumps({"rows": text}))).changes
-    del text  # agents have little memory
-    middle = len(rows) // 2
-    return _execute_rows(sql, rows[:middle]) + _execute_rows(sql, rows[middle:])
+def _in_calls(rows: Iterable[Sequence[Value]], count: int = _SQL_ROWS_FIRST) -> Iterator[str]:
+    """Yield the parameters of the calls that carry `rows`, beginning with `count` rows.
+
+    Encoding is the main cost in a guest. Each call is therefore sized by the previous one, so that
+    rows rarely have to be encoded twice.
+    """
+    remaining = iter(rows)
+    while chunk := list(itertools.islice(remaining, count)):
+        text = json.dumps(chunk, separators=(",", ":"), default=_blob)
+        count = max(1, min(len(chunk) * _PIECE_BYTES // len(text), _SQL_ROWS_MAX))
+        if len(text) > _SQL_CHARS_MAX and len(chunk) > 1:
+            del text  # agents have little memory
+            yield from _in_calls(chunk, count)
+        else:
+            # The text is printable ASCII, so this gives the result of `json.dumps`, but faster.
+            escaped = text.replace("\\", "\\\\").replace('"', '\\"')
+            yield f'{{"rows": "{escaped}"}}'
 
 
 def _blob(value: object) -> Json:
