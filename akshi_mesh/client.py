@@ -27,7 +27,17 @@ import os
 import sys
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -61,6 +71,7 @@ from akshi_mesh.api.connection import (
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
+from akshi_mesh.batch.api import BatchStopped, MapOptions, MapProgress, MapResult  # noqa: F401
 from akshi_mesh.client_journals import AsyncJournalMixin, EntryStream, JournalMixin
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
@@ -296,6 +307,25 @@ class Client(JournalMixin):
             while True:
                 yield _run(_next_of(pieces))
 
+    def map(
+        self,
+        agent: str,
+        inputs: Iterable[object],
+        *,
+        state: Path | str,
+        **options: Unpack[MapOptions],
+    ) -> Generator[MapResult, None, None]:
+        """Send a task for each input, and yield the results in order. See `AsyncClient.map`."""
+        from akshi_mesh.batch.runner import BatchRunner
+
+        results = BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+        try:
+            with suppress(StopAsyncIteration):
+                while True:
+                    yield _run(_next_of(results))
+        finally:
+            _run(results.aclose())
+
     def upload(self, content: bytes | str) -> dict[str, Any]:
         """Upload content and return a message part for it. See `AsyncClient.upload`."""
         return _run(self._requests.upload(content))
@@ -449,6 +479,34 @@ class AsyncClient(AsyncJournalMixin):
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         return _TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
 
+    def map(
+        self,
+        agent: str,
+        inputs: Iterable[object],
+        *,
+        state: Path | str,
+        **options: Unpack[MapOptions],
+    ) -> AsyncGenerator[MapResult, None]:
+        """Send a task for each input, and yield the results in order, including failures.
+
+        The batch advances only while you iterate. Repeat the call to resume it: every result is
+        yielded again, and no input runs twice. If you leave the loop early, close the generator to
+        unlock `state`. The open tasks continue.
+
+        Args:
+            agent: The target, such as ``@gpu/clerk``.
+            inputs: A string is sent as text, and other values as in `request`.
+            state: The file that records the batch. All inputs are copied to it first.
+
+        Raises:
+            BatchStopped: Twenty inputs failed in a row.
+            UsageError: An input cannot be sent, or `state` belongs to a different batch.
+            Refused: The batch is already running.
+        """
+        from akshi_mesh.batch.runner import BatchRunner
+
+        return BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+
     async def upload(self, content: bytes | str) -> dict[str, Any]:
         """Upload up to 32 MiB of bytes or text, and return a part for `task.send(parts=...)`.
 
@@ -565,13 +623,13 @@ class _Requests:
             (b"authorization", f"Bearer {token}".encode()),
             (b"content-type", b"application/json"),
         ]
-        self._waits = waits
+        self.waits = waits
         self._timeout_s = timeout_s
         self._idle: list[NodeConnection] = []
         self._answered_s = -math.inf
 
     async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
-        async with self._waits.place():
+        async with self.waits.place():
             connection = await self.open(operation, passed)
             try:
                 data = await self._read_all(connection)
@@ -582,13 +640,13 @@ class _Requests:
 
     @property
     def is_crowded(self) -> bool:
-        return self._waits.is_crowded
+        return self.waits.is_crowded
 
     async def upload(self, content: bytes | str) -> dict[str, Any]:
         if isinstance(content, str) and fits_inline(content):
             return {"text": content}
         kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
-        return await self._store(kind, data)
+        return await self.store(kind, data)
 
     async def data_part(self, value: object) -> dict[str, Any]:
         data = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
@@ -597,9 +655,9 @@ class _Requests:
             raise UsageError(why, hint="split it into several tasks")
         if len(data) <= DATA_INLINE_BYTES_MAX:
             return {"data": value}
-        return await self.with_retries(partial(self._store, "data", data))
+        return await self.with_retries(partial(self.store, "data", data))
 
-    async def _store(self, kind: str, data: bytes) -> dict[str, Any]:
+    async def store(self, kind: str, data: bytes) -> dict[str, Any]:
         from akshi_mesh.features.blob.operations import put
 
         upload = int.from_bytes(os.urandom(6))
@@ -680,7 +738,7 @@ class _Requests:
                     missed_s = now_s
                 if now_s - missed_s > self._timeout_s:
                     raise
-            await self._waits.sleep(AGAIN_S)
+            await self.waits.sleep(AGAIN_S)
 
     async def open(
         self, operation: Operation[..., Any], passed: Mapping[str, Any]
@@ -723,7 +781,7 @@ class _Requests:
             self._keep(connection)
             if status != HTTPStatus.TOO_MANY_REQUESTS or time.monotonic() > end_s:
                 raise self._explained(_refusal(status, refusal), operation, sent)
-            await self._waits.sleep(AGAIN_S)
+            await self.waits.sleep(AGAIN_S)
 
     def _explained(
         self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
@@ -753,12 +811,12 @@ class _Requests:
 
         Connections are opened one at a time, because the node limits its time on handshakes.
         """
-        async with self._waits.connecting:
+        async with self.waits.connecting:
             if reusable := self._reusable():
                 return reusable
             with self._place.failures(CONNECT_S):
-                connected = await self._waits.run(self._place.connect)
-        return self._place.connection(connected, self._waits)
+                connected = await self.waits.run(self._place.connect)
+        return self._place.connection(connected, self.waits)
 
     def _reusable(self) -> "NodeConnection | None":
         """Return a pooled connection that is still open, or None."""

@@ -74,6 +74,13 @@ def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
         return data.decode(encoding, "replace"), [Remark(why, _AS_UTF8)]
 
 
+def encoding_of(start: bytes, sample: bytes) -> tuple[str, bool]:
+    """Return a file's encoding and whether it is certain, given a sample of its non-ASCII lines."""
+    if encoding := _wide_encoding(start[:_LOOK_BYTES]):
+        return encoding, True
+    return ("utf-8", True) if _is_utf8(sample) else _guessed(sample)
+
+
 def _wide_encoding(start: bytes) -> str:
     """Detect an encoding from a BOM or from UTF-16's zero bytes. Return "" if there is neither."""
     for mark, encoding in _MARKS:
@@ -162,6 +169,12 @@ def csv_blocks(text: str) -> Iterator[Block]:
     csv.field_size_limit(len(text) + 1)
     if text[:4].lower() == "sep=":  # Excel's hint
         text = text.partition("\n")[2]
+    lines = io.StringIO(text, newline=None).readlines()
+    yield Grid(_csv_rows(lines, csv_delimiter(text)))
+
+
+def csv_delimiter(text: str, candidates: str = _DELIMITERS) -> str:
+    """Return the most likely delimiter of CSV text."""
 
     def fit(delimiter: str) -> tuple[int, int]:
         """Score a CSV delimiter by how consistently it splits the first 50 rows.
@@ -172,8 +185,7 @@ def csv_blocks(text: str) -> Iterator[Block]:
         widths = [len(row) for row in islice(csv.reader(start, delimiter=delimiter), 50)]
         return max(((widths.count(width), width) for width in widths if width > 1), default=(0, 0))
 
-    lines = io.StringIO(text, newline=None).readlines()
-    yield Grid(_csv_rows(lines, max(_DELIMITERS, key=fit)))
+    return max(candidates, key=fit)
 
 
 def _csv_rows(lines: list[str], delimiter: str) -> Iterator[list[str]]:

@@ -24,6 +24,7 @@ from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
+from akshi_mesh.features.task.map_command import map_inputs
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
 from akshi_mesh.presentation.exact import exact
 from akshi_mesh.presentation.questions import reply_command, short_question_id
@@ -104,11 +105,12 @@ Metadata = Annotated[
 
 def register(app: CommandGroup) -> None:
     app.headings = {
-        "Tasks": "send reply get list watch cancel resume replay",
+        "Tasks": "send map reply get list watch cancel resume replay",
         "Conversations": "conversations turns remove",
         "Coding agents": "checkout push forward",
     }
     command(app, "send")(send)
+    command(app, "map")(map_inputs)
     command(app, "reply")(reply)
     command(app, "get")(get)
     command(app, "list")(list_tasks)

@@ -385,6 +385,14 @@ class EndedTasks(TypedDict):
     hint: str
 
 
+class UnexpiredTasks(TypedDict):
+    """How many finished tasks `peer` counts against this node's limit until `until_ms`."""
+
+    peer: str
+    until_ms: int
+    count: int
+
+
 TaskId = Annotated[str, "Id of the task, or its first 8 digits."]
 
 operations = Operations("task")
@@ -502,6 +510,15 @@ async def wait_many(
     return await tasks.bulk.collect(
         task_ids, caller.client, wait_s=wait_s, count=count, gather_s=gather_s, explain=explain
     )
+
+
+@operations.reads(for_clients=True, timeout_s=60.0)
+async def unexpired(tasks: "TaskService", caller: Caller, target: str) -> list[UnexpiredTasks]:
+    """Count the finished tasks that the node or pool of `target` still remembers."""
+    from akshi_mesh.features.task.unexpired import count_unexpired
+
+    like = await tasks.addressed(caller, target, scope=None, expires_s=None)
+    return await count_unexpired(tasks.database, like, tasks.clock().wall_ms)
 
 
 @operations.changes(for_clients=True)

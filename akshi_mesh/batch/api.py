@@ -1,0 +1,95 @@
+"""The public types of `map`, and the definitions that the command and the node share with it."""
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, NotRequired, TypedDict
+
+from akshi_mesh.errors import CommandFailed
+
+JOBS: Final = 64  # keeps a small pool busy, and bounds the inputs that a bad release can fail
+JOBS_MAX: Final = 2_000  # one request waits for all open tasks
+CLEANUP_MS: Final = 600_000  # how often a receiver deletes expired tasks
+RESTART_HINT: Final = "choose another output, or add --restart to run every input again"
+
+
+class MapResult(TypedDict):
+    """The result for one input of a batch.
+
+    Attributes:
+        index: The input's position, from 0.
+        id: The ID of its latest task, or None if that is not known.
+        state: The A2A state, such as ``TASK_STATE_COMPLETED``.
+        data: The answer's data part, or a list if it has several.
+        files: Each has a `name`, a `media_type`, and the `path` of a saved copy or else a `url`.
+        error: Why the task did not complete.
+        code: The error's code, such as ``invalid-input``. With ``unknown``, the task may have run.
+    """
+
+    index: int
+    id: str | None
+    state: str
+    text: NotRequired[str]
+    data: NotRequired[Any]
+    files: NotRequired[list[dict[str, str]]]
+    error: NotRequired[str]
+    code: NotRequired[str]
+
+
+class MapProgress(NamedTuple):
+    """The counts of a batch's inputs, including those of earlier runs.
+
+    Attributes:
+        for_person: How many open tasks wait for an approval, a reply or `task resume`.
+        why: The reason why the batch or one of its tasks is waiting, or empty.
+    """
+
+    total: int
+    completed: int
+    failed: int
+    open: int
+    for_person: int
+    why: str
+    hint: str
+
+
+class MapOptions(TypedDict, total=False):
+    """The keyword arguments of `map`. All but `on_progress` are options of `task map` too.
+
+    Attributes:
+        jobs: The maximum number of open tasks, by default 64.
+        retries: How often to repeat a failure that the agent's node reported, except bad input.
+        at_least_once: Reassign a pool task if its member is lost, and let `retry_failed` repeat
+            unknown outcomes. An input may then run twice.
+        retry_failed: Send the failed inputs again. They may have been corrected.
+        keep_going: Do not stop after 20 failures in a row.
+        restart: Cancel and forget the earlier batch, and run every input again.
+        cancel: Cancel the open tasks, and send nothing.
+        expires_s: Each task's lifetime. The default is a day, or an hour above 10,000 inputs.
+        on_progress: Called at least once a second while the node responds.
+    """
+
+    jobs: int
+    retries: int
+    at_least_once: bool
+    retry_failed: bool
+    keep_going: bool
+    restart: bool
+    cancel: bool
+    expires_s: float | None
+    on_progress: Callable[[MapProgress], object]
+
+
+class BatchStopped(CommandFailed):
+    """Too many inputs failed in a row. The `result` attribute is the last one's `MapResult`."""
+
+    def __init__(self, count: int, result: MapResult) -> None:
+        super().__init__(
+            f"the batch stopped after {count} failures in a row; "
+            f"input {result['index']}: {result['error']}",
+            hint="fix the cause and repeat it with --retry-failed, or add --keep-going",
+        )
+        self.result = result
+
+
+def forgotten_ms(expires_ms: int) -> int:
+    """Return a round time by which a receiver has deleted a task with this expiry."""
+    return (expires_ms // CLEANUP_MS + 2) * CLEANUP_MS

@@ -1,0 +1,186 @@
+"""Read a batch's inputs one at a time, and encode each as the JSON of a message part."""
+
+import csv
+import io
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain, islice
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from akshi_mesh.errors import UsageError
+from identity.blobs import BLOB_BYTES_MAX
+from sandbox.errors import MalformedInput
+from sandbox.formats import guest_json
+from sandbox.reader.text import csv_delimiter, encoding_of, is_text
+
+SAMPLE_BYTES: Final = 32 << 10  # for detecting the encoding
+SAMPLE_LINES: Final = 50  # for detecting the delimiter
+_TOO_LARGE: Final = f"an input may have at most {BLOB_BYTES_MAX >> 20} MiB"
+_AS_UTF8: Final = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+_HINTS: Final = {
+    "lines": "put one input on each line",
+    "jsonl": "put one JSON value on each line; to convert an array: jq -c '.[]' FILE",
+    "csv": "start with one row of column names, remove titles and totals, and put double quotes "
+    "around a cell that contains the delimiter",
+}
+
+
+def encode_inputs(inputs: Iterable[object]) -> Iterator[bytes]:
+    """Yield the parts of an `InputFile`, or of Python values. Only a string is sent as text."""
+    if isinstance(inputs, InputFile):
+        yield from inputs
+        return
+    if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
+        from akshi_schema.convert import to_json
+    else:
+        from sandbox.sdk.python.akshi_schema.convert import to_json
+    if isinstance(inputs, str | bytes | Mapping):
+        raise TypeError(f"expected an iterable of inputs, not a single {type(inputs).__name__}")
+    for index, value in enumerate(inputs):
+        try:
+            data = guest_json.read(guest_json.write(to_json(value)), chars_max=BLOB_BYTES_MAX)
+            yield _encode({"text" if isinstance(value, str) else "data": data})
+        except (TypeError, MalformedInput) as failure:
+            raise UsageError(f"input {index}: {failure}; nothing was sent") from failure
+
+
+def _encode(part: dict[str, Any]) -> bytes:
+    encoded = guest_json.write(part).encode()
+    if len(encoded) > BLOB_BYTES_MAX:
+        raise MalformedInput(_TOO_LARGE)
+    return encoded
+
+
+@dataclass(eq=False)
+class InputFile:
+    """A seekable file of inputs. Iterating raises UsageError at the first malformed line."""
+
+    file: IO[bytes]
+    name: str
+    format: str
+    encoding: str | None
+    note: Callable[[str], object]  # reports what was guessed or skipped
+    _line: int = 0  # the line on which the current input starts
+    _skipped: int = 0
+
+    def __iter__(self) -> Iterator[bytes]:
+        parse = self._rows if self.format == "csv" else self._values
+        try:
+            parts = map(_encode, parse(self._lines()))
+            first = next(parts, None)
+            if first is None:  # usually a failed export, which must not replace a batch
+                raise self._error(1, "the file has no inputs", _HINTS[self.format])
+            yield from chain([first], parts)
+        except (MalformedInput, csv.Error) as failure:
+            why = failure.why if isinstance(failure, MalformedInput) else f"bad quoting: {failure}"
+            raise self._error(self._line, why, _HINTS[self.format]) from None
+        if self._skipped:
+            self.note(f"{self.name}: blank lines are not inputs; skipped {self._skipped:,}")
+
+    def _error(self, line: int, why: str, hint: str) -> UsageError:
+        return UsageError(f"{self.name}, line {line}: {why}; nothing was sent", hint=hint)
+
+    def _detect_encoding(self) -> str:
+        start = self.file.read(SAMPLE_BYTES)
+        if not is_text(start):
+            raise self._error(1, "the file is not text", "export it as CSV or JSON Lines")
+        self.file.seek(0)
+        sample = b""
+        first = 1
+        for number, line in enumerate(iter(partial(self.file.readline, BLOB_BYTES_MAX), b""), 1):
+            if not line.isascii():
+                first = first if sample else number
+                sample += line
+            if len(sample) >= SAMPLE_BYTES:
+                break
+        self.file.seek(0)
+        encoding, is_sure = encoding_of(start, sample or start)
+        if not is_sure:
+            raise self._error(first, f"the text is not UTF-8, and may be {encoding}", _AS_UTF8)
+        if not encoding.startswith("utf"):
+            self.note(f"reading {self.name} as {encoding}; --encoding overrides this")
+        return encoding
+
+    def _lines(self) -> Iterator[str]:
+        encoding = self.encoding or self._detect_encoding()
+        number = 1
+        try:
+            # Bad bytes become surrogates, so that the error is found on its own line.
+            with io.TextIOWrapper(self.file, encoding, "surrogateescape") as text:
+                while line := text.readline(BLOB_BYTES_MAX + 1):
+                    if len(line.encode()) > BLOB_BYTES_MAX:
+                        raise self._error(number, _TOO_LARGE, _HINTS[self.format])
+                    if "\0" in line:
+                        raise self._error(number, "the text has a NUL character", _AS_UTF8)
+                    # Concatenated files have several BOMs, and `copy` on Windows appends Ctrl-Z.
+                    yield line.lstrip("\ufeff").removesuffix("\x1a")
+                    number += 1
+        except UnicodeError:
+            raise self._error(number, f"the text is not valid {encoding}", _AS_UTF8) from None
+        except LookupError:
+            raise UsageError(f"unknown encoding {encoding!r}", hint=_AS_UTF8) from None
+
+    def _values(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
+        for line in lines:
+            self._line += 1
+            if not line.strip():
+                self._skipped += 1
+            elif self.format == "jsonl":
+                yield {"data": guest_json.read(line, chars_max=BLOB_BYTES_MAX)}
+            else:
+                yield {"text": line.removesuffix("\n")}
+
+    def _rows(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
+        csv.field_size_limit(BLOB_BYTES_MAX)
+        start = list(islice(lines, SAMPLE_LINES))
+        first = next((line for line in start if line.strip()), "")
+        has_hint = first[:4].lower() == "sep=" and first[4:5] in set(",;\t|")  # from Excel
+        delimiter = first[4] if has_hint else _delimiter(first, start)
+        if has_hint:
+            start.remove(first)
+        is_spaced = f"{delimiter} " in first
+        reader = csv.reader(
+            chain(start, lines), delimiter=delimiter, skipinitialspace=is_spaced, strict=True
+        )
+        names: list[str] = []
+        self._line = first_line = 2 if has_hint else 1
+        for cells in reader:
+            if not any(map(str.strip, cells)):
+                self._skipped += 1
+            elif names:
+                yield {"data": _row(names, cells), "metadata": {"akshi": {"csv": delimiter}}}
+            else:
+                names = _column_names(cells)
+                self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
+            self._line = first_line + reader.line_num
+
+
+def _delimiter(header: str, lines: list[str]) -> str:
+    """Detect the delimiter, without mistaking punctuation in a single column for one."""
+    if in_header := "".join(sign for sign in ",;\t|" if sign in header):
+        return csv_delimiter("".join(lines), in_header)
+    found = csv_delimiter("".join(lines))
+    is_common = 2 * sum(found in line for line in lines) >= sum(map(bool, map(str.strip, lines)))
+    return found if is_common else ","  # if it is common, the header is a title, and is refused
+
+
+def _column_names(cells: list[str]) -> list[str]:
+    names = [cell.strip() for cell in cells]
+    while not names[-1]:
+        names.pop()
+    if "" in names[1:]:  # pandas and R leave the first column without a name
+        raise MalformedInput(f"column {names.index('', 1) + 1} of the header has no name")
+    if len(set(names)) < len(names):
+        raise MalformedInput(f"the header repeats the name {max(names, key=names.count)[:40]!r}")
+    return names
+
+
+def _row(names: list[str], cells: list[str]) -> dict[str, str]:
+    if len(cells) < len(names) or any(map(str.strip, cells[len(names) :])):
+        raise MalformedInput(
+            f"the number of cells is {len(cells)}, but the header has {len(names)}"
+        )
+    if len(names) > 1 and cells[: len(names)] == names:
+        raise MalformedInput("the header occurs a second time")
+    return dict(zip(names, cells, strict=False))

@@ -1,0 +1,72 @@
+"""Turn an ended task into a `MapResult` that stays complete after the node deletes the task."""
+
+import os
+import re
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Protocol
+
+from akshi_mesh.api.connection import Waits
+from akshi_mesh.api.operation import Operation
+from akshi_mesh.batch.api import MapResult
+from identity import strict_json
+from identity.blobs import kind_of
+from sync.tasks.states import TaskState
+
+
+class NodeRequests(Protocol):
+    """The part of a client that a batch uses."""
+
+    async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any: ...
+    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, Any]]) -> Any: ...
+    async def store(self, kind: str, data: bytes) -> dict[str, Any]: ...
+    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes: ...
+    @property
+    def waits(self) -> Waits: ...
+
+
+def failure(
+    index: int, task_id: str | None, code: str, why: str, state: str = TaskState.FAILED.value
+) -> MapResult:
+    return {"index": index, "id": task_id, "state": state, "error": why, "code": code}
+
+
+async def answer(
+    requests: NodeRequests, index: int, task: Mapping[str, Any], folder: Path
+) -> MapResult:
+    """Download a completed task's answer, and save its files in `folder`."""
+    result: MapResult = {"index": index, "id": task["id"], "state": task["state"]}
+    artifacts = (task["result"] or {}).get("artifacts", ())
+    texts = []
+    values = []
+    for number, part in enumerate(part for artifact in artifacts for part in artifact["parts"]):
+        kind = kind_of(part)
+        content = b"" if kind == "url" else await requests.download(task["id"], part)
+        if kind == "text":
+            texts.append(content.decode(errors="replace"))
+        elif kind == "data":
+            values.append(strict_json.loads(content.decode(errors="replace")))
+        else:
+            file = {"name": part.get("filename", ""), "media_type": part.get("mediaType", "")}
+            if kind == "url":
+                file["url"] = part["url"]
+            else:
+                name = re.sub(r"[^\w.-]", "_", file["name"][-50:])  # the agent chose it
+                path = folder / f"{index}-{task['id'][:8]}-{number}-{name or 'file'}"
+                await requests.waits.run(partial(_save, path, content))
+                file["path"] = str(path)
+            result.setdefault("files", []).append(file)
+    if values:
+        result["data"] = values if len(values) > 1 else values[0]
+    if texts or not (values or "files" in result):
+        result["text"] = "\n".join(texts)
+    return result
+
+
+def _save(path: Path, content: bytes) -> None:
+    path.parent.mkdir(exist_ok=True)
+    with path.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())

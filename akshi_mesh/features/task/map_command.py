@@ -1,0 +1,245 @@
+"""The `task map` command: its options, output file and progress bar."""
+
+import json
+import sys
+import time
+from collections import deque
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Annotated, Final, Literal
+
+from akshi_mesh.batch.api import JOBS, JOBS_MAX, RESTART_HINT, BatchStopped, MapProgress, MapResult
+from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.shortened import same_command
+from akshi_mesh.errors import CommandFailed, Unreachable, UsageError
+from akshi_mesh.presentation.escape import columns
+
+if TYPE_CHECKING:
+    from akshi_mesh.batch.inputs import InputFile
+
+FORMATS: Final = {
+    **dict.fromkeys(("", ".txt"), "lines"),
+    **dict.fromkeys((".jsonl", ".ndjson"), "jsonl"),
+    **dict.fromkeys((".csv", ".tsv"), "csv"),
+}
+STALLED_S: Final = 5.0  # after this long without a result, say why the batch waits
+RATE_SAMPLES: Final = 60  # the time left is based on this many samples, a second or more apart
+BAR_COLUMNS: Final = 20
+
+Target = Annotated[str, Argument("TARGET", help="name/agent, self/agent, or a pool: @tag/agent.")]
+File = Annotated[
+    Path, Argument("FILE", help="A .txt, .jsonl or .csv file, or - for standard input.")
+]
+Output = Annotated[
+    Path, Option("-o", "--output", metavar="PATH", help="Write the results here, as JSON Lines.")
+]
+Format = Annotated[
+    Literal["lines", "jsonl", "csv"] | None,
+    Option("--format", help="Format of FILE. Default: by its extension."),
+]
+Encoding = Annotated[str | None, Option(metavar="NAME", help="Encoding of FILE, such as cp1252.")]
+Jobs = Annotated[int, Option(min=1, max=JOBS_MAX, help="Maximum number of open tasks.")]
+Retries = Annotated[int, Option(min=0, help="Repeat a failed task, unless its input was invalid.")]
+AtLeastOnce = Annotated[
+    bool, Option(help="Let an input run twice if its pool member is lost or its outcome unknown.")
+]
+Expires = Annotated[
+    str | None, Option(metavar="TIME", help="Task lifetime. Default: 24h, or 1h in a large batch.")
+]
+
+
+def map_inputs(
+    session: Session,
+    target: Target,
+    file: File,
+    *,
+    path: Output,
+    file_format: Format = None,
+    encoding: Encoding = None,
+    jobs: Jobs = JOBS,
+    retries: Retries = 0,
+    at_least_once: AtLeastOnce = False,
+    expires: Expires = None,
+    keep_going: Annotated[bool, Option(help="Do not stop after 20 failures in a row.")] = False,
+    retry_failed: Annotated[bool, Option(help="Resend failed inputs, corrected or not.")] = False,
+    restart: Annotated[bool, Option(help="Discard the results, and run all inputs again.")] = False,
+    cancel: Annotated[bool, Option(help="Cancel the open tasks, and send nothing.")] = False,
+) -> None:
+    """Run an agent on each line or CSV row of a file.
+
+    The output has one line per input, in order. Repeat the command to resume it: PATH.state records
+    each task, so no input runs twice.
+
+    To use several peers, tag each with `trust add NAME --tag TAG`, and send to @TAG/AGENT.
+
+    Example: akshi-node task map self/reader questions.txt --output answers.jsonl
+    """
+    from akshi_mesh.client import connect
+
+    if "/" not in target:
+        why = f"target {target!r}: expected NODE/AGENT, self/AGENT or @TAG/AGENT"
+        raise UsageError(why, hint="akshi-node agents list")
+    state = _state_path(file, path, restart=restart)
+    session.node()  # waits for a node that is starting
+    resume = {"restart": None, "cancel": None}
+    try:
+        with ExitStack() as stack:
+            report = stack.enter_context(closing(_Report(path)))
+            results = stack.enter_context(connect(home=session.home.path)).map(
+                target,
+                () if cancel else _open_inputs(stack, file, file_format, encoding, path.parent),
+                state=state,
+                jobs=jobs,
+                retries=retries,
+                at_least_once=at_least_once,
+                retry_failed=retry_failed,
+                keep_going=keep_going,
+                restart=restart,
+                cancel=cancel,
+                expires_s=None if expires is None else span_s(expires),
+                on_progress=report.show,
+            )
+            for result in stack.enter_context(closing(results)):
+                report.write(result)
+    except (KeyboardInterrupt, Unreachable):
+        if report.progress:
+            output.note("the open tasks continue, unless you repeat the command with --cancel")
+            output.hint(f"to resume: {same_command(**resume, retry_failed=None)}")
+        raise
+    except BatchStopped:
+        report.summarize(session)
+        raise
+    if not report.summarize(session):
+        raise report.error(same_command(**resume, retry_failed=True))
+
+
+def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
+    """Return the path of the state file, after checking that the output may be written."""
+    state = Path(f"{path}.state")
+    if str(path) == "-" or not (path.is_file() if path.exists() else path.parent.is_dir()):
+        raise UsageError(f"--output {path}: expected a file in an existing directory")
+    if path.exists() and file.exists() and path.samefile(file):
+        raise UsageError(f"--output {path} is the input file", hint="choose another output")
+    if path.exists() and not restart and not (state.exists() and state.stat().st_size):
+        raise UsageError(f"{path} exists without its state file, {state}", hint=RESTART_HINT)
+    return state
+
+
+def _open_inputs(
+    stack: ExitStack, file: Path, file_format: str | None, encoding: str | None, folder: Path
+) -> "InputFile":
+    import shutil
+    import tempfile
+
+    from akshi_mesh.batch.inputs import InputFile
+
+    is_stdin = str(file) == "-"
+    name = "standard input" if is_stdin else str(file)
+    file_format = file_format or FORMATS.get(file.suffix.lower())
+    if file_format is None:
+        hint = "export it as CSV or JSON Lines, or add --format lines, jsonl or csv"
+        raise UsageError(f"could not tell the format of {file} from its extension", hint=hint)
+    try:
+        source: IO[bytes] = sys.stdin.buffer if is_stdin else stack.enter_context(file.open("rb"))
+    except OSError as failure:
+        raise UsageError(f"could not read {file}: {failure.strerror}") from failure
+    if is_stdin or not source.seekable():
+        copy = stack.enter_context(tempfile.TemporaryFile(dir=folder))  # noqa: SIM115 - on `stack`
+        shutil.copyfileobj(source, copy)
+        copy.seek(0)
+        source = copy
+    return InputFile(source, name, file_format, encoding, output.note)
+
+
+class _Report:
+    """Writes the output file, and tells the user how the batch is going."""
+
+    def __init__(self, path: Path) -> None:
+        self.progress: MapProgress | None = None
+        self._path = path
+        self._file: IO[str] | None = None
+        self._failure: MapResult | None = None
+        self._unknown = 0
+        self._samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES)
+        self._reason = ""
+
+    def show(self, progress: MapProgress) -> None:
+        done = progress.completed + progress.failed
+        now_s = time.monotonic()
+        if self._file is None:  # only now has the batch been accepted
+            self._file = self._path.open("w", buffering=1, encoding="utf-8")
+            self._samples.append((now_s, done))
+            if done == progress.total:
+                output.note("the batch is finished, and nothing was sent")
+            elif done:
+                output.note(f"{done:,} of {progress.total:,} inputs ended in earlier runs")
+        self.progress = progress
+        last_s, last_done = self._samples[-1]
+        reason = "".join(filter(str.isalpha, progress.why))  # without its changing numbers
+        if done > last_done and now_s >= last_s + 1:
+            self._samples.append((now_s, done))
+            self._reason = ""
+        elif now_s >= last_s + STALLED_S and reason not in {"", self._reason}:
+            self._reason = reason
+            _draw("")
+            output.note(f"waiting: {progress.why}")
+            if progress.hint:
+                output.hint(progress.hint)
+        first_s, first_done = self._samples[0]
+        has_rate = len(self._samples) > 1 and not self._reason
+        rate = (done - first_done) / (now_s - first_s) if has_rate else 0.0
+        _draw(progress_line(progress, rate, columns(sys.stderr) - 1))
+
+    def write(self, result: MapResult) -> None:
+        assert self._file is not None, "progress is reported before the first result"
+        self._file.write(f"{json.dumps(result)}\n")
+        if "error" in result:
+            self._failure = self._failure or result
+            self._unknown += result["code"] == "unknown"
+
+    def close(self) -> None:
+        if self._file is not None:
+            _draw("")
+            self._file.close()
+
+    @output.ignoring_closed_pipes()
+    def summarize(self, session: Session) -> bool:
+        """Print the totals, and return whether all inputs completed."""
+        assert self.progress is not None, "the batch has run"
+        total, completed, failed, opened, *_ = self.progress
+        rest = {"failed": failed, "open": opened, "pending": total - completed - failed - opened}
+        others = "".join(f", {count:,} {word}" for word, count in rest.items() if count)
+        session.answer(
+            {"total": total, "completed": completed, **rest, "output": str(self._path)},
+            text=f"{self._path}: {completed:,} of {total:,} completed{others}",
+        )
+        if self._unknown:
+            unknown = output.plural(self._unknown, "input")
+            output.note(f"{unknown} may have run; --retry-failed --at-least-once repeats those too")
+        return completed == total
+
+    def error(self, retry: str) -> CommandFailed:
+        first = self._failure
+        why = f"input {first['index']}: {first['error']}" if first else "the batch was cancelled"
+        return CommandFailed(f"not all inputs completed; {why}", hint=retry)
+
+
+def progress_line(progress: MapProgress, rate: float, width: int) -> str:
+    """Format the progress bar in at most `width` columns. `rate` is in inputs per second."""
+    done = progress.completed + progress.failed
+    text = f"{done:,}/{progress.total:,}, {progress.failed:,} failed"
+    if progress.for_person:
+        text += f", {progress.for_person:,} waiting for a person"
+    if rate:
+        text += f", {output.duration(max(1, (progress.total - done) / rate))} left"
+    size = min(BAR_COLUMNS, width - len(text) - 3)
+    filled = "#" * (size * done // max(1, progress.total))
+    return f"[{filled:-<{size}}] {text}" if size > 0 else text[:width]
+
+
+def _draw(line: str) -> None:
+    if sys.stderr.isatty():
+        print(f"\r{line}\x1b[K", end="", file=sys.stderr, flush=True)

@@ -1,0 +1,130 @@
+"""Files of inputs, as people save them, give the clean file's inputs or an error with a line."""
+
+import csv
+import io
+import json
+import random
+
+import pytest
+
+from akshi_mesh.batch import inputs
+from akshi_mesh.errors import UsageError
+
+CSV = "id,text\n1,Die Größe der Tür ist für uns völlig ungenügend\n2,\n"
+ROWS = list(csv.DictReader(io.StringIO(CSV)))
+
+
+def parts(content, file_format="csv", encoding=None, note=lambda text: None):
+    file = io.BytesIO(content.encode() if isinstance(content, str) else content)
+    return list(map(json.loads, inputs.InputFile(file, "in", file_format, encoding, note)))
+
+
+def values(*args, **options):
+    return [part.get("text", part.get("data")) for part in parts(*args, **options)]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        *(CSV.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252")),
+        *(CSV.replace("\n", end) for end in ("\r\n", "\r", "\r\r\n", ",,\n", "\n,\n")),
+        *(CSV.replace(",", delimiter) for delimiter in (";", "\t", "|", ", ")),
+        "sep=;\n" + CSV.replace(",", ";"),
+        f"\n{CSV}\x1a",
+        CSV.rstrip(),
+    ],
+    ids=lambda _: "",
+)
+def test_saved_csv_gives_the_clean_rows(content):
+    assert values(content) == ROWS
+
+
+def test_row_is_marked_with_its_delimiter_and_its_cells_are_not_converted():
+    row = {"data": {"a": "1,5", "b": "007"}, "metadata": {"akshi": {"csv": ";"}}}
+    assert parts("a;b\n1,5;007\n") == [row]
+
+
+def test_punctuation_in_a_single_column_is_not_a_delimiter():
+    assert values("text\na; b\nc\n") == [{"text": "a; b"}, {"text": "c"}]
+
+
+def test_index_column_of_pandas_is_accepted():
+    assert values(",a\n0,x\n") == [{"": "0", "a": "x"}]
+
+
+def test_lines_end_only_at_line_breaks_and_blank_ones_are_reported():
+    notes = []
+    assert values(" a\u2028b\r\n\nc", "lines", note=notes.append) == [" a\u2028b", "c"]
+    assert notes == ["in: blank lines are not inputs; skipped 1"]
+
+
+def test_json_lines_may_hold_any_value_and_be_concatenated():
+    assert values('\ufeff{"a": 1}\r\n\ufeff[2]\nnull\n"x"', "jsonl") == [{"a": 1}, [2], None, "x"]
+
+
+def test_encoding_is_detected_far_into_the_file_or_can_be_named():
+    late = "x" * 100_000 + "\n" + ROWS[0]["text"]
+    assert values(late.encode("cp1252"), "lines") == late.split("\n")
+    assert values("ж".encode("koi8-r"), "lines", "koi8-r") == ["ж"]
+    with pytest.raises(UsageError, match="unknown encoding"):
+        values("a", "lines", "klingon")
+
+
+@pytest.mark.parametrize(
+    ("file_format", "content", "message"),
+    [
+        ("csv", 'a,b\n"1\n1",2\n3,4,5\n', "line 4: the number of cells is 3"),
+        ("csv", "sep=;\na;b\n1\n", "line 3: the number of cells is 1"),
+        ("csv", 'a,b\n1,"2\n3,4\n', "line 2: bad quoting"),
+        ("csv", "Report\n\na;b\n1;2\n", "line 3: the number of cells"),
+        ("csv", "Report,\na,b\n", "line 2: the number of cells"),
+        ("csv", "Report, May\na;b\n1;2\n", "line 2: the number of cells"),
+        ("csv", "a,b,b\n", "line 1: the header repeats the name 'b'"),
+        ("csv", "a,b\n", "no inputs"),
+        ("lines", "", "no inputs"),
+        ("csv", "a,,b\n", "line 1: column 2"),
+        ("csv", "a,b\n1,2\na,b\n", "line 3: the header occurs"),
+        ("csv", b"PK\3\4\x14\0\0\0\0\0", "line 1: the file is not text"),
+        ("jsonl", '1\n\n{"a": 1},\n', "line 3: not JSON"),
+        ("jsonl", '{"a": NaN}', "line 1: NaN"),
+        ("jsonl", '"\\ud800"', "line 1: a string is not valid"),
+        ("jsonl", "[" * 40 + "]" * 40, "line 1: JSON is nested"),
+        ("lines", "äöüäöü\n".encode() + b"\xe4\n", "line 2: the text is not valid utf-8"),
+        ("lines", "a\n" + "x" * 200_001, "line 2: an input may have at most"),
+        ("lines", '"' * 150_000, "line 1: an input may have at most"),
+    ],
+    ids=lambda value: ascii(value[:20]),
+)
+def test_malformed_file_is_refused_by_line(file_format, content, message, monkeypatch):
+    monkeypatch.setattr(inputs, "BLOB_BYTES_MAX", 200_000)
+    with pytest.raises(UsageError, match=message):
+        parts(content, file_format)
+
+
+def test_any_written_table_is_read_back():
+    chance = random.Random(1)
+    for _ in range(200):
+        names = list("abcd"[: chance.randint(2, 4)])
+        rows = [
+            {name: "".join(chance.choices(' ,;|\t"\né', k=4)) + "x" for name in names}
+            for _ in range(3)
+        ]
+        text = io.StringIO()
+        writer = csv.DictWriter(text, names, delimiter=chance.choice(",;\t|"))
+        writer.writeheader()
+        writer.writerows(rows)
+        assert values(text.getvalue()) == rows
+
+
+@pytest.mark.parametrize("file_format", ["lines", "jsonl", "csv"])
+def test_any_bytes_give_inputs_or_a_line_number(file_format):
+    chance = random.Random(2)
+    pieces = [*(bytes([byte]) for byte in b'a1,;"\n\r []{}\\\0'), b"sep=", b"\xff\xfe", b"\xc3\xa9"]
+    errors = []
+    for _ in range(150):
+        try:
+            parts(b"".join(chance.choices(pieces, k=chance.randint(0, 8))), file_format)
+        except UsageError as error:
+            errors.append(str(error))
+    assert 0 < len(errors) < 150
+    assert all(error.startswith("in, line ") for error in errors)

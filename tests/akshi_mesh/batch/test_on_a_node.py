@@ -1,0 +1,214 @@
+"""`task map` and both clients' `map`, on a real node."""
+
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+
+import anyio
+import pytest
+
+from akshi_mesh.api.errors import NotFound
+from akshi_mesh.client import MapProgress, _Requests, connect
+from akshi_mesh.features.client import operations as clients
+from akshi_mesh.features.task import map_command
+from akshi_mesh.features.task import operations as tasks
+from tests import machines
+from tests.promises import world
+
+pytestmark = pytest.mark.slow("processes")
+
+CLERK = """
+import akshi
+
+def answer(task):
+    if task.text == "fail":
+        raise akshi.GiveUp("bad luck")
+    if task.text == "ask":
+        return str(task.ask("Which?"))
+    if task.text == "files":
+        file = {"raw": "aGk=", "filename": "../../a.txt", "mediaType": "text/plain"}
+        return [file, file, {"url": "https://example.com/a"}, {"data": 1}, {"data": None}]
+    return task.text if task.data is None else {"got": task.data}
+"""
+ON_WINDOWS = """
+import pathlib, akshi_mesh.api.listeners
+akshi_mesh.api.listeners.TABLES = [pathlib.Path("absent")]  # Windows has no /proc
+from akshi_mesh.client import connect
+with connect(sys.argv[1], token=sys.argv[2]) as node:
+    print(len(next(node.map("self/clerk", ["files"], state="state"))["files"]))
+"""
+
+
+@pytest.fixture(scope="module")
+def node():
+    with world.directory() as directory:
+        (directory / "clerk.py").write_text(CLERK)
+        config = "[clients]\nport = 0\n" + world.agent("clerk", directory / "clerk.py")
+        config += world.agent("triage", world.ROOT / "examples/tickets/triage.py")
+        ann = world.node(directory, "ann", config)
+        with world.running(ann):
+            yield ann
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(node, text, *options, target="self/clerk"):
+    return node.type("task", "map", target, "-", "-o", "out", *options, stdin=text.encode())
+
+
+def written():
+    return list(map(json.loads, Path("out").read_text().splitlines()))
+
+
+def test_finished_batch_says_so_and_repairs_its_output(node):
+    assert run(node, "a\nb\n").code == 0
+    first = written()
+    assert [result["text"] for result in first] == ["a", "b"]
+    assert (
+        node.must("task", "get", first[0]["id"], "--json").objects[0]["state"] == first[0]["state"]
+    )
+    Path("out").write_text('{"index": 0, "i')
+    again = run(node, "a\nb\n", "--json", target=f"{node.did}/clerk")
+    assert (again.code, again.objects[0]["completed"], written()) == (0, 2, first)
+    assert "the batch is finished" in again.err
+    assert (run(node, "a\nc\n").code, written()) == (2, first)
+
+
+def test_failure_sets_the_exit_code_and_the_hint_does_not_restart(node):
+    done = run(node, "a\nfail\n", "--restart")
+    assert (done.code, done.out) == (5, "out: 1 of 2 completed, 1 failed\n")
+    assert "bad luck" in written()[1]["error"]
+    assert done.err.endswith("task map --output out --retry-failed -- self/clerk -\n")
+
+
+def test_stopped_batch_shows_the_error(node):
+    done = run(node, "a\n" * 100, "--jobs", "10", target="self/absent")
+    assert done.code == 5
+    assert "20 failures in a row" in done.err
+    assert "absent" in done.err
+    assert "pending" in done.out
+
+
+def test_output_without_its_state_needs_a_restart(node):
+    Path("out").write_text("precious")
+    assert "without its state file" in run(node, "a").err
+    assert "line 2" in run(node, "1\n{", "--format", "jsonl", "--restart").err
+    assert {path.name: path.read_text() for path in Path().iterdir()} == {"out": "precious"}
+    assert run(node, "a", "--restart").code == 0
+
+
+@pytest.mark.parametrize(
+    ("file", "output", "message"),
+    [
+        ("in.txt", "in.txt", "is the input file"),
+        ("in.txt", ".", "expected a file"),
+        ("in.txt", "absent/out", "existing directory"),
+        ("in.xlsx", "out", "--format"),
+        ("absent.txt", "out", "could not read"),
+    ],
+)
+def test_unusable_paths_are_refused(node, file, output, message):
+    Path("in.txt").write_text("a")
+    done = node.type("task", "map", "self/clerk", file, "-o", output, "--restart")
+    assert done.code == 2
+    assert message in done.err
+
+
+def test_incomplete_target_is_explained(node):
+    assert "self/AGENT" in run(node, "a", target="clerk").err
+
+
+def test_large_csv_row_keeps_its_mark(node):
+    table = f"subject;users\n{'x' * 150_000} refund;12\nb;1.234\n"
+    run(node, table, "--format", "csv", target="self/triage")
+    large, ambiguous = written()
+    assert large["data"] == {"team": "billing", "urgent": True}
+    assert ambiguous["code"] == "invalid-input"
+
+
+def test_files_are_saved_inside_the_batchs_directory(node):
+    run(node, "files")
+    (result,) = written()
+    *saved, link = result["files"]
+    contents = {str(path): path.read_text() for path in Path("out.files").iterdir()}
+    assert sorted(contents.items()) == [(file["path"], "hi") for file in saved]
+    assert (link["url"], result["data"]) == ("https://example.com/a", [1, None])
+
+
+def test_unreadable_answer_is_unknown_until_it_is_reread(node, monkeypatch):
+    async def download(*_):
+        raise NotFound("no such blob")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(_Requests, "download", download)
+        assert "1 input may have run" in run(node, "a").err
+    (lost,) = written()
+    assert run(node, "a", "--retry-failed").code == 0
+    assert (lost["code"], lost["id"]) == ("unknown", written()[0]["id"])
+
+
+def test_task_that_waits_for_a_person_is_shown_and_can_be_cancelled(node, monkeypatch):
+    def press_ctrl_c(line):
+        if "1 waiting for a person" in line:
+            raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(map_command, "_draw", press_ctrl_c)
+        patch.setattr(map_command, "STALLED_S", 0)
+        interrupted = run(node, "ask\nb\n", "--jobs", "1")
+    assert interrupted.code == 130
+    assert "task reply" in interrupted.err
+    assert "to resume: akshi-node task map" in interrupted.err
+    monkeypatch.setattr("akshi_mesh.batch.runner.CANCEL_S", world.WAIT_S)
+    assert run(node, "", "--cancel").out == "out: 0 of 2 completed, 1 failed, 1 pending\n"
+    assert [result["state"] for result in written()] == ["TASK_STATE_CANCELED"]
+
+
+def test_progress_bar_fits_any_terminal():
+    progress = MapProgress(2_000, 497, 3, 64, 2, "", "")
+    text = "500/2,000, 3 failed, 2 waiting for a person, 2 min 30 s left"
+    assert map_command.progress_line(progress, 10, 100) == f"[#####---------------] {text}"
+    assert all(len(map_command.progress_line(progress, 10, width)) <= width for width in range(99))
+
+
+@pytest.mark.parametrize("backend", ["trio", "asyncio"])
+def test_async_client_resumes_after_cancellation_with_values_of_any_size(node, backend):
+    @dataclass
+    class Visit:
+        day: date
+
+    inputs = ["é" * 100_000, Visit(date(2026, 1, 2)), ["x" * 100_000]]
+
+    async def main():
+        async with connect(home=node.home) as client:
+            with anyio.CancelScope() as scope:
+                options = {"state": "state", "on_progress": lambda _: scope.cancel()}
+                await anext(client.map("self/clerk", inputs, **options))
+            assert scope.cancelled_caught
+            return [result async for result in client.map("self/clerk", inputs, state="state")]
+
+    text, small, large = anyio.run(main, backend=backend)
+    assert text["text"] == inputs[0]
+    assert (small["data"], large["data"]) == ({"got": {"day": "2026-01-02"}}, {"got": inputs[2]})
+
+
+def test_api_client_on_windows_runs_a_batch_and_counts_only_its_own_tasks(node):
+    def unexpired(client, target="self/clerk"):
+        return sum(row["count"] for row in client.call(tasks.unexpired, target))
+
+    owner = node.process.client
+    run(node, "a")
+    added = owner.call(clients.add, "editor", allow=["a2a:self/clerk"])
+    url = added.client.urls[0].partition("/a2a")[0]
+    argv = (sys.executable, "-c", machines.WINDOWS + ON_WINDOWS, url, added.token)
+    assert subprocess.check_output(argv, text=True) == "3\n"
+    with connect(url, token=added.token) as client:
+        assert unexpired(client) == 1 < unexpired(owner)
+        with pytest.raises(NotFound):
+            unexpired(client, "self/triage")
