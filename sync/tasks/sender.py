@@ -607,10 +607,12 @@ class TaskSender:
             or account.queued_bytes + size > share * limits.outbox_bytes_max
         ):
             waiting = f"{account.queued} tasks ({account.queued_bytes} bytes)"
-            raise OutboxFull(
-                f"the outbox is full: {waiting} are already queued for this peer",
-                hint="wait until the peer is back, or cancel tasks: akshi-node task cancel ID",
-            )
+            kind = "pool" if tag_of(order.peer) else "peer"
+            hint = "send many tasks as a batch: akshi-node task map TARGET FILE --output PATH"
+            if kind == "peer" and not self._outbox.delivery.is_up(order.peer):
+                hint = f"wait until the peer is back, cancel some tasks, or {hint}"
+            why = f"the outbox is full: {waiting} are already queued for this {kind}"
+            raise OutboxFull(why, hint=hint)
 
     def _end(
         self, task: SentTask, event: SenderEvent, outcome: Outcome, now: Moment

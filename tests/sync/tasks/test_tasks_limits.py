@@ -46,6 +46,18 @@ def test_full_outbox_refuses_a_task() -> None:
     ann.submit(bob)
 
 
+@pytest.mark.parametrize("is_online", [True, False])
+def test_full_outbox_suggests_a_batch_and_blames_only_an_offline_peer(is_online: bool) -> None:
+    ann, bob = pair(TaskLimits(outbox_rows_max=1))
+    if is_online:
+        linked(ann, bob)
+    ann.submit(bob)
+    with pytest.raises(errors.OutboxFull) as caught:
+        ann.submit(bob)
+    assert "akshi-node task map" in caught.value.hint
+    assert ("peer is back" in caught.value.hint) != is_online
+
+
 def test_traceparent_is_dropped_if_the_task_would_exceed_the_size_limit() -> None:
     """A task that only just fits is sent without its `traceparent`."""
     ann, bob = pair()
