@@ -104,6 +104,7 @@ nav:
           - Command line: docs/reference/cli.md
           - runtime.toml: docs/reference/runtime-toml.md
           - Python SDK: docs/reference/python-sdk.md
+          - Typed agents: docs/reference/typed-agents.md
           - Python client: docs/reference/python-client.md
           - HTTP API: docs/reference/operations.md
           - Log events: docs/reference/events.md

@@ -4,7 +4,7 @@ Ids are lower-case hex. Fields that end in `_ms` are milliseconds since 1970 UTC
 in `_s` are seconds.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.readiness import Lack
 
@@ -120,6 +120,8 @@ class AgentInfo(TypedDict):
         writable_journals: The named journals that the agent may append to.
         timezone: The agent's time zone setting: an IANA name, "local", or empty.
         tier: The isolation tier.
+        input_schema: The JSON Schema of a typed agent's input. `output_schema` is its result's.
+        schema_problem: Why the schemas of a typed agent could not be derived.
     """
 
     name: str
@@ -159,6 +161,9 @@ class AgentInfo(TypedDict):
     folders: NotRequired[list[str]]
     writable: NotRequired[list[str]]
     writable_journals: NotRequired[list[str]]
+    input_schema: NotRequired[dict[str, Any]]
+    output_schema: NotRequired[dict[str, Any]]
+    schema_problem: NotRequired[str]
     timezone: NotRequired[str]
 
 

@@ -92,7 +92,10 @@ class DirectoryProvider(Protocol):
         """Ask `peer` for the state of its agents, and wait briefly."""
 
     def keep_card(self, agent: str, card: Profile) -> None:
-        """Store the agent card of a local agent that is an A2A server."""
+        """Store the agent card of a local agent that is an A2A server, or its schemas."""
+
+    def card_of(self, agent: str) -> Profile:
+        """Return what `keep_card` has stored for a local agent."""
 
 
 class MailProvider(Protocol):

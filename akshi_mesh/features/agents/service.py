@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
@@ -368,6 +368,8 @@ class AgentService(StoppedAgents):
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
     early_call: Callable[[str], str] = lambda _: ""  # see `WasmRuntime.early_call`
     reading: Callable[[str], str] = lambda _: ""  # returns document indexing progress
+    schemas: Callable[[str], dict[str, Any]] = lambda _: {}  # see `Profile.parsed_schemas`
+    schema_problem: Callable[[str], str | None] = lambda _: None  # by content ID
 
     def __post_init__(self) -> None:
         self._developed: set[str] = set()  # agents that are not in runtime.toml
@@ -565,7 +567,7 @@ class AgentService(StoppedAgents):
         usage = agent.usage
         # Accepted tasks wait in the database until a worker is free.
         unfinished = self.unfinished(agent.name)
-        return {
+        info: AgentInfo = {
             "name": agent.name,
             "did": str(self.did_of(agent.name)),
             "state": agent.condition.value,
@@ -605,6 +607,12 @@ class AgentService(StoppedAgents):
             "reading": self.cleaned(self.reading(agent.name)),
             "tier": spec.tier,
         }
+        if schemas := self.schemas(agent.name):
+            info["input_schema"] = schemas["input_schema"]
+            info["output_schema"] = schemas["output_schema"]
+        if problem := self.schema_problem(agent.cid):
+            info["schema_problem"] = self.cleaned(problem)
+        return info
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:

@@ -2,14 +2,14 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass, field
+from dataclasses import astuple, dataclass, field, replace
 from typing import Any, Final
 
 from akshi_mesh.features.directory.operations import AgentHealth
 from identity import cbor
 from identity.errors import Malformed
 from sandbox.agent_spec import VERSION_PATTERN
-from sandbox.formats.a2a.profile import Profile
+from sandbox.formats.a2a.profile import UNKNOWN_SCHEMAS, Profile, schemas_in
 from sandbox.rules.names import NAME_PATTERN
 
 DIRECTORY: Final = 0x34  # message type
@@ -20,6 +20,7 @@ ENTRIES_BYTES_MAX: Final = 24 << 10  # bounds how long parsing blocks the event 
 ANSWER_BYTES_MAX: Final = ENTRIES_BYTES_MAX + 1_024
 _ENTRY_BYTES: Final = 32  # per-entry overhead, excluding name, description and skills
 _HEALTH_KEY_BYTES: Final = 7
+_SCHEMAS_KEY_BYTES: Final = 13  # with a string header, and UNKNOWN_SCHEMAS
 _STATE: Final = re.compile(r"[a-z-]{1,20}")
 
 
@@ -52,8 +53,19 @@ def pack_answer(
     for done, name in enumerate(sorted(names, key=lambda name: _weight(agents[name]))):
         entries[name], used = _entry(name, agents[name], room // (len(names) - done))
         room -= used
+    _add_schemas(entries, agents, room)
     listed = [entries[name] | told.get(name, {}) for name in names]
     return ANSWER + cbor.dumps({"agents": listed, "more": len(agents) > len(names)})
+
+
+def _add_schemas(entries: dict[str, Any], agents: dict[str, Profile], room: int) -> None:
+    """Use the remaining `room` to mark the typed agents, and then for the smallest schemas."""
+    sizes = {name: len(agents[name].schemas.encode()) for name in entries if agents[name].schemas}
+    marked = sorted(sizes, key=sizes.__getitem__)[: room // _SCHEMAS_KEY_BYTES]
+    room -= len(marked) * _SCHEMAS_KEY_BYTES
+    for name in marked:
+        room -= sizes[name]
+        entries[name]["schemas"] = agents[name].schemas if room >= 0 else UNKNOWN_SCHEMAS
 
 
 def unpack_answer(body: bytes) -> DirectoryAnswer:
@@ -74,7 +86,7 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
         name = entry.get("name") if isinstance(entry, dict) else None
         if not isinstance(name, str) or not NAME_PATTERN.fullmatch(name):
             raise Malformed("directory", "an agent has no valid name")
-        agents[name] = Profile.read(entry)
+        agents[name] = replace(Profile.read(entry), schemas=schemas_in(entry))
         if told := _health(entry.get("health")):
             health[name] = told
     return DirectoryAnswer(agents, fields.get("more") is True, health)

@@ -1,7 +1,7 @@
 """List the available agents on this and other nodes, with their descriptions."""
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from akshi_mesh.api.operation import Caller, Operations
 from sandbox.formats.a2a.profile import Skill
@@ -46,6 +46,8 @@ class ListedAgent:
         description: one line, or empty.
         health: None if it was not reported recently, or if the caller is an API client.
         is_own_documents: it is the built-in documents agent, here or on an unrestricted device.
+        is_typed: it uses `akshi.typed`. `input_schema` and `output_schema` are then its JSON
+            schemas, or None if its node could not derive them or had no room to list them.
     """
 
     address: str
@@ -53,6 +55,9 @@ class ListedAgent:
     skills: tuple[Skill, ...]
     health: AgentHealth | None = None
     is_own_documents: bool = False
+    is_typed: bool = False
+    input_schema: dict[str, Any] | None = None
+    output_schema: dict[str, Any] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,8 @@
 
 Each comes from the first source that has it: runtime.toml, the agent card of the backing A2A
 server, or the source docstring. Cards are stored, because a server may be offline, and a native
-agent with an `a2a_port` only runs while it has tasks.
+agent with an `a2a_port` only runs while it has tasks. A typed agent's schemas are stored as its
+card, so that they stay known while it is stopped.
 """
 
 import json
@@ -22,7 +23,7 @@ from sandbox.capabilities.http_fetch import HttpPort, OutboundRequest
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.formats.a2a.card import card_urls, is_card
-from sandbox.formats.a2a.profile import Profile
+from sandbox.formats.a2a.profile import Profile, schemas_in
 from sandbox.formats.a2a.protocol import V1_0, VERSION_HEADER
 from sandbox.pacing.background import Background
 from sandbox.rules.approvals import RULE_DEFAULT
@@ -104,11 +105,18 @@ class AgentProfiles:
         card = self._without_secrets(card)
         if card != reading.card:
             reading.card = card
-            row = agent, _server_of(reading.spec), json.dumps(card.as_json())
+            schemas = {"schemas": card.schemas} if card.schemas else {}
+            row = agent, _server_of(reading.spec), json.dumps(card.as_json() | schemas)
             with suppress(StorageUnavailable), self.database.transaction():
                 self.database.execute("INSERT OR REPLACE INTO agent_cards VALUES (?, ?, ?)", row)
 
+    def card_of(self, agent: str) -> Profile:
+        return self._reading(self.agents[agent]).card
+
     def _without_secrets(self, profile: Profile) -> Profile:
+        if profile.schemas:
+            schemas = schemas_in({"schemas": self.cleaned(profile.schemas)})
+            return replace(self._without_secrets(replace(profile, schemas="")), schemas=schemas)
         text = json.dumps(profile.as_json(), ensure_ascii=False)
         try:
             return profile if (clean := self.cleaned(text)) == text else _read(clean)
@@ -192,4 +200,5 @@ def _server_of(spec: AgentSpec) -> str:
 
 
 def _read(text: str) -> Profile:
-    return Profile.read(json.loads(text))
+    stored = json.loads(text)
+    return replace(Profile.read(stored), schemas=schemas_in(stored))

@@ -181,6 +181,9 @@ class DirectoryService:
     def keep_card(self, agent: str, card: Profile) -> None:
         self.profiles.keep_card(agent, card)
 
+    def card_of(self, agent: str) -> Profile:
+        return self.profiles.card_of(agent)
+
     def state_there(self, peer: bytes, agent: str) -> str:
         health = self.exchange.health_of(peer).get(agent)
         return "" if health is None else health.state
@@ -224,6 +227,8 @@ class DirectoryService:
                 profile.skills,
                 health.get(name),
                 caller.agents is None and self.providers.documents.is_own_agent(key, name),
+                bool(profile.schemas),
+                **profile.parsed_schemas,
             )
             for name, profile in agents.items()
             if is_allowed(name)

@@ -33,6 +33,7 @@ EXTENSIONS: Final = {  # docs/spec/a2a-binding.md
     "urn:akshi:a2a:idempotent-send:1": "resending a message returns the same task",
 }
 MESH: Final = "urn:akshi:a2a:mesh:1"  # docs/spec/a2a-binding.md
+SCHEMAS: Final = "urn:akshi:a2a:schemas:1"
 
 
 @dataclass(eq=False, repr=False)
@@ -74,9 +75,7 @@ class Cards:
             (listing,) = await self.api.call(reader, directory.agents, target.partition("/")[0])
         except ControlError:
             return Profile()
-        return next(
-            (Profile(agent.description, agent.skills) for agent in listing.agents), Profile()
-        )
+        return next(map(_profile_of, listing.agents), Profile())
 
     def _write(
         self, name: str, target: str, profile: Profile, is_new: bool
@@ -111,8 +110,19 @@ async def described_agents(api: Api, caller: Caller) -> list[Json]:
             found[agent.address] = {
                 "agent": agent.address,
                 **(profile if any(profile.values()) else {}),
+                **_schemas_of(agent),
             }
     return list(found.values())
+
+
+def _schemas_of(agent: directory.ListedAgent) -> Json:
+    if agent.input_schema is None:
+        return {}
+    return {"input_schema": agent.input_schema, "output_schema": agent.output_schema}
+
+
+def _profile_of(agent: directory.ListedAgent) -> Profile:
+    return Profile(agent.description, agent.skills, json.dumps(_schemas_of(agent)))
 
 
 class _LateResponse(Response):
@@ -136,6 +146,11 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
     skills = [skill.as_json() for skill in profile.skills or (Skill(name[:128], about, "task"),)]
     interfaces = ((url, RPC, V1_0), (url, REST, V1_0), (url, RPC, V0_3))
     extensions: list[Json] = [{"uri": uri, "description": text} for uri, text in EXTENSIONS.items()]
+    if schemas := profile.parsed_schemas:
+        # They are text, because a signed card cannot contain numbers or empty values.
+        texts = {key: json.dumps(schema, ensure_ascii=False) for key, schema in schemas.items()}
+        description = "JSON Schemas of the data parts that the agent takes and returns"
+        extensions.append({"uri": SCHEMAS, "description": description, "params": texts})
     # The mesh address is an extension because Google's ADK rejects a card that has an interface on
     # a different origin.
     in_mesh = {"description": "the address of the agent in the mesh", "params": {"url": target}}

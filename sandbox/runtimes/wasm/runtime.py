@@ -19,6 +19,7 @@ from sandbox.runtimes.python.source import agent_source, released_a2a_order
 from sandbox.runtimes.wasm.compiler import Compiler, WasmImage, read_wasm, shared_parts
 from sandbox.runtimes.wasm.forks import FORKS_MAX, Template
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
+from sandbox.runtimes.wasm.schemas import SchemaQueries, may_be_typed
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
 from sandbox.worker import settings
 from sandbox.worker.control import Purpose
@@ -69,7 +70,9 @@ class WasmRuntime:
         kept: KeptCode | None = None,
         *,
         on_features: Callable[[str, frozenset[str]], None] = lambda _agent, _features: None,
+        schemas: SchemaQueries | None = None,
     ) -> None:
+        self._schemas = schemas
         self._on_features = on_features
         self._zygote = zygote
         self._compiler = compiler
@@ -90,10 +93,13 @@ class WasmRuntime:
     async def prepare(self, agent: AgentSpec) -> WasmImage | PythonImage:
         code = await trio.to_thread.run_sync(_read_code, agent)
         code_id = await self._keep(agent.name, code)
-        image = await self._image(agent, code)
+        is_marked = await trio.to_thread.run_sync(may_be_typed, code)
+        image = replace(await self._image(agent, code), code_id=code_id)
         features = image.features if isinstance(image, WasmImage) else frozenset()
         self._on_features(agent.name, features)
-        return replace(image, code_id=code_id)
+        if self._schemas is not None and not agent.url:  # a server has a card of its own
+            self._schemas.expect(agent.name, image, may_be_typed=is_marked)
+        return image
 
     async def kept(self, agent: AgentSpec, code_id: str) -> Image:
         """Return an image of the stored code `code_id`. The caller must not close it.
@@ -182,6 +188,13 @@ class WasmRuntime:
         return self._early_calls.get(cid, "")
 
     async def start(self, image: Image, limits: AttemptLimits) -> Worker:
+        worker = await self._start(image, limits)
+        if self._schemas is not None and await self._schemas.derive(image, worker, limits):
+            # `image` may have been closed meanwhile. The caller tries again if it still needs it.
+            raise StartFailed(why="the worker was used to derive the schemas", how=Exit())
+        return worker
+
+    async def _start(self, image: Image, limits: AttemptLimits) -> Worker:
         assert isinstance(image, WasmImage | PythonImage)
         try:
             if isinstance(image, PythonImage):

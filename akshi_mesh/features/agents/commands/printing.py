@@ -1,5 +1,7 @@
 """Print an agent's state, resource usage and capabilities in human-readable form."""
 
+import json
+
 from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.cli import output
@@ -27,6 +29,7 @@ def print_usage(agent: AgentInfo) -> None:
             *((("responses", "up to 1 MiB"),) if has_small_responses else ()),
             *((("gzip files", "decoded, except tarballs"),) if decodes_gzip else ()),
             ("module", agent["wasm_cid"] or "-"),
+            *_schema_rows(agent),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
             *((("reading", agent["reading"]),) if agent.get("reading") else ()),
             *(("reads", cap) for cap in agent["capabilities"] if cap.startswith("journal:")),
@@ -67,6 +70,16 @@ def print_usage(agent: AgentInfo) -> None:
     if has_old_defaults:
         key = f'set defaults = "{NEW_DEFAULTS}" in the [[agents]] table of {agent["name"]}'
         output.hint(f"to use the current defaults, {key}, then: akshi-node reload")
+
+
+def _schema_rows(agent: AgentInfo) -> list[tuple[str, str]]:
+    if "schema_problem" in agent:
+        return [("schemas", f"not published: {agent['schema_problem']}")]
+    return [
+        (side, json.dumps(agent.get(f"{side}_schema"), ensure_ascii=False))
+        for side in ("input", "output")
+        if "input_schema" in agent
+    ]
 
 
 def print_caps(agent: AgentCaps) -> None:

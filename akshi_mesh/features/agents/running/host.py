@@ -48,6 +48,7 @@ from sandbox.agents.readers import Readers
 from sandbox.agents.supervisor import Supervisor
 from sandbox.audit import AuditEvent
 from sandbox.errors import JailMissing, SandboxError, UnknownAgent
+from sandbox.formats.a2a.profile import Profile
 from sandbox.pacing.spans import Tracer
 from sandbox.ports import ApprovalPort, PermissionsPort, Ports
 from sandbox.runtimes.native.microvm import MicrovmHost
@@ -56,6 +57,7 @@ from sandbox.runtimes.tiered import TieredRuntime
 from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.kept import KeptCode
 from sandbox.runtimes.wasm.runtime import WasmRuntime
+from sandbox.runtimes.wasm.schemas import SchemaQueries
 from sandbox.runtimes.wasm.zygote import Zygote
 from sync.errors import StorageUnavailable
 from sync.tasks.events import AgentReady, AgentRemoved
@@ -293,7 +295,12 @@ class AgentHost:
         )
         kept = KeptCode(node.home.code_path)
         on_features = partial(note_features, node.database)
-        wasm = self._wasm = WasmRuntime(self.zygote, compiler, kept, on_features=on_features)
+        self._schemas = SchemaQueries(
+            lambda agent, schemas: node.directory.keep_card(agent, Profile(schemas=schemas))
+        )
+        wasm = self._wasm = WasmRuntime(
+            self.zygote, compiler, kept, on_features=on_features, schemas=self._schemas
+        )
         self._trials = WasmRuntime(self.zygote, compiler)  # test runs do not store their code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
@@ -334,6 +341,8 @@ class AgentHost:
             lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
             reading=lambda agent: node.documents.progress(agent),
             early_call=self._wasm.early_call,
+            schemas=lambda agent: node.directory.card_of(agent).parsed_schemas,
+            schema_problem=self._schemas.problems.get,
         )
         service.local = self._local(service)
         return service

@@ -1,7 +1,4 @@
-"""Validate the input and the result of a function that is decorated with `akshi.typed`.
-
-The node looks for this module's file name in a component, to learn that the agent may be typed.
-"""
+"""Validate the input and the result of a function that is decorated with `akshi.typed`."""
 
 import inspect
 from collections.abc import Callable
@@ -11,6 +8,8 @@ from typing import Any, get_type_hints
 from akshi_schema.cells import row_to_json
 from akshi_schema.convert import INPUT, OUTPUT, RESULT, Mismatch, data_in, shape_of, to_json
 from akshi_values import BadInput, GiveUp, Parts, Task
+
+COMPONENT_MARK = "akshi:typed-agent:1"  # the node asks a component that contains this for schemas
 
 
 class TypedSignature:

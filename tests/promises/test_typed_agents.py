@@ -1,0 +1,125 @@
+"""A typed agent on real nodes: its calls, its bad input and its published schemas."""
+
+import json
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from akshi_mesh.gateways.a2a.card import SCHEMAS
+from tests.promises import world
+
+pytestmark = pytest.mark.slow("processes")
+
+PAGE = (Path(__file__).parents[2] / "docs/reference/typed-agents.md").read_text()
+SALES, MESSAGE = re.findall(r"```(?:python|text)\n(.*?)\n```", PAGE, re.DOTALL)
+CALLER = """
+import asyncio, decimal
+from akshi import Fault, a2a, typed
+
+type Amounts = dict[str, decimal.Decimal]
+
+@typed
+async def answer(queries: list[dict]) -> list[float | str]:
+    calls = [a2a.request_async("ada/sales", query, returns=Amounts) for query in queries]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    return [each.code if isinstance(each, Fault) else float(each["amount"]) for each in results]
+"""
+REGION = {"type": "string", "enum": ["north", "south"]}
+
+
+@pytest.fixture(scope="module")
+def mesh():
+    with world.directory() as parent:
+        (parent / "sales.py").write_text(SALES)
+        (parent / "caller.py").write_text(CALLER)
+        caller = world.agent("caller", parent / "caller.py", capabilities=["a2a"], peers=["ada"])
+        ada = world.node(parent, "ada", world.agent("sales", parent / "sales.py"))
+        bob = world.node(parent, "bob", f"[clients]\nport = 0\n{caller}")
+        with world.running(ada, bob):
+            ada.trust(bob, "a2a:sales", address=False)
+            bob.trust(ada)
+            bob.wait_linked(ada)
+            ada.wait_agents_ready()
+            world.wait_until(lambda: not bob.type("agents", "list", "ada").code, "ada's agents")
+            yield SimpleNamespace(ada=ada, bob=bob)
+
+
+def schemas_in(listed):
+    return {key: listed[key] for key in ("input_schema", "output_schema")}
+
+
+def test_bad_input_names_the_field_and_leaves_the_agent_healthy(mesh):
+    for _ in range(4):
+        result = mesh.bob.ask("ada/sales", '{"year": "2026"}')["result"]
+        assert result["metadata"]["code"] == "invalid-input"
+        assert result["status"]["message"]["parts"] == [{"text": MESSAGE}]
+    assert mesh.ada.must("agents", "show", "sales", "--json").objects[0]["failed_in_row"] == 0
+    (listed,) = mesh.bob.must("agents", "list", "ada", "--json").objects
+    assert listed["health"]["state"] == "ready"
+    assert "Traceback" not in mesh.ada.must("agents", "logs", "sales").out
+
+
+def test_agent_calls_a_typed_agent_on_another_node(mesh):
+    queries = [{"region": "north"}, {"region": "north", "year": 1999}]
+    task = mesh.bob.ask("self/caller", json.dumps(queries))
+    assert not task["why"]
+    assert task["result"]["artifacts"][0]["parts"] == [{"data": [12.5, "invalid-input"]}]
+
+
+def test_every_listing_has_the_same_schemas(mesh):
+    schemas = schemas_in(mesh.ada.must("agents", "list", "--json").objects[0])
+    assert schemas["input_schema"]["properties"]["region"] == REGION
+    assert schemas["output_schema"]["required"] == ["amount"]
+    assert '"south"' in mesh.ada.must("agents", "show", "sales").out
+    assert schemas_in(mesh.bob.must("agents", "list", "ada", "--json").objects[0]) == schemas
+
+    (added,) = mesh.bob.must("client", "add", "app", "--allow", "a2a:ada/sales", "--json").objects
+    headers = {"authorization": f"Bearer {added['token']}"}
+    url = added["mcp_url"].removesuffix("mcp")
+    with httpx.Client(base_url=url, headers=headers, timeout=world.WAIT_S) as http:
+        card = http.get("a2a/ada/sales/.well-known/agent-card.json").json()
+        call = {
+            "jsonrpc": "2.0",
+            "id": 1,
+            "method": "tools/call",
+            "params": {"name": "list_agents"},
+        }
+        (listed,) = http.post("mcp", json=call).json()["result"]["structuredContent"]["agents"]
+    assert schemas_in(listed) == schemas  # and not those of bob's own agent
+    (texts,) = (
+        item["params"] for item in card["capabilities"]["extensions"] if item["uri"] == SCHEMAS
+    )
+    assert {key: json.loads(text) for key, text in texts.items()} == schemas
+
+
+def test_schemas_follow_the_approved_code_and_survive_a_restart():
+    with world.directory() as parent:
+        source = parent / "sales.py"
+        source.write_text(SALES)
+        node = world.node(parent, "cy", world.agent("sales", source))
+
+        def shown():
+            return node.must("agents", "show", "sales", "--json").objects[0]
+
+        def approve():
+            node.must("agents", "reload", "sales", "--approve")
+            node.wait_agents_ready()
+            return shown()
+
+        with world.running(node):
+            node.wait_agents_ready()
+            source.write_text(SALES.replace("south", "west"))
+            node.start()
+            assert shown()["state"] == "stopped"
+            assert shown()["input_schema"]["properties"]["region"] == REGION
+            assert "west" in approve()["input_schema"]["properties"]["region"]["enum"]
+
+            source.write_text(SALES.replace("amount: Decimal", "amount: bytes"))
+            assert "input_schema" not in approve()
+            assert "Total.amount" in node.must("agents", "show", "sales").out
+
+            source.write_text("def answer(task): return 'untyped'")
+            assert not approve().keys() & {"input_schema", "schema_problem"}
