@@ -55,7 +55,19 @@ def pack_answer(
         room -= used
     _add_schemas(entries, agents, room)
     listed = [entries[name] | told.get(name, {}) for name in names]
-    return ANSWER + cbor.dumps({"agents": listed, "more": len(agents) > len(names)})
+    answer = {"agents": listed, "more": len(agents) > len(names)}
+    excess = _count_values(answer) - cbor.VALUES_MAX  # a reader would reject the whole response
+    for key in ("schemas", "skills", "health"):
+        for entry in reversed(listed):
+            if excess > 0 and key in entry:
+                excess -= 1 + _count_values(entry.pop(key))
+    return ANSWER + cbor.dumps(answer)
+
+
+def _count_values(value: object) -> int:
+    if isinstance(value, dict):
+        return 1 + len(value) + sum(map(_count_values, value.values()))
+    return 1 + sum(map(_count_values, value)) if isinstance(value, list) else 1
 
 
 def _add_schemas(entries: dict[str, Any], agents: dict[str, Profile], room: int) -> None:

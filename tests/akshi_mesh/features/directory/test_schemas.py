@@ -14,7 +14,9 @@ from sync.storage.database import Database
 
 
 def schemas(default):
-    return read_schemas(json.dumps({"input_schema": {"default": default}, "output_schema": {}}))
+    return read_schemas(
+        json.dumps({"input_schema": {"default": default}, "output_schema": {}}, ensure_ascii=False)
+    )
 
 
 def test_largest_schemas_are_dropped_first():
@@ -26,9 +28,10 @@ def test_largest_schemas_are_dropped_first():
 
 def test_schemas_leave_the_rest_of_any_response_unchanged():
     rng = random.Random(1)
-    for count in (1, 5, 20, 60, 150, 300):
+    for count in (1, 5, 20, 60, 140, 150, 300):
         plain = {
-            f"a{at:0{rng.randrange(63)}}": Profile("x" * rng.randrange(400)) for at in range(count)
+            f"a{at:0{rng.randrange(63)}}": Profile("x" * rng.randrange(9_000 // count))
+            for at in range(count)
         }
         health = dict.fromkeys(plain, AgentHealth("ready", "1.0", 1, 2))
         typed = {
