@@ -10,6 +10,7 @@ import pytest
 
 from akshi_mesh.gateways.a2a.card import SCHEMAS
 from tests.promises import world
+from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -27,6 +28,16 @@ async def answer(queries: list[dict]) -> list[float | str]:
     results = await asyncio.gather(*calls, return_exceptions=True)
     return [each.code if isinstance(each, Fault) else float(each["amount"]) for each in results]
 """
+NATIVE = """
+from akshi_agent import BadInput, serve
+
+def answer(task):
+    if task.data is None:
+        raise BadInput("send a list")
+    return {"count": len(task.data)}
+
+serve(answer)
+"""
 REGION = {"type": "string", "enum": ["north", "south"]}
 
 
@@ -35,7 +46,9 @@ def mesh():
     with world.directory() as parent:
         (parent / "sales.py").write_text(SALES)
         (parent / "caller.py").write_text(CALLER)
-        caller = world.agent("caller", parent / "caller.py", capabilities=["a2a"], peers=["ada"])
+        caller = world.agent(
+            "caller", parent / "caller.py", capabilities=["a2a"], peers=["ada/sales"]
+        )
         ada = world.node(parent, "ada", world.agent("sales", parent / "sales.py"))
         bob = world.node(parent, "bob", f"[clients]\nport = 0\n{caller}")
         with world.running(ada, bob):
@@ -123,3 +136,16 @@ def test_schemas_follow_the_approved_code_and_survive_a_restart():
 
             source.write_text("def answer(task): return 'untyped'")
             assert not approve().keys() & {"input_schema", "schema_problem"}
+
+
+@needs_jail
+def test_native_agent_reads_data_of_any_size_and_raises_bad_input():
+    with world.directory() as parent:
+        (parent / "count").mkdir()
+        (parent / "count/main.py").write_text(NATIVE)
+        config = f'name = "count"\ntier = 2\nsource = "{parent}/count"\n'
+        config += 'command = ["python3", "main.py"]\n'
+        node = world.node(parent, "di", f"[[agents]]\n{config}")
+        with world.running(node):
+            assert node.process.client.request("self/count", ["ø" * 99] * 3_000) == {"count": 3_000}
+            assert node.ask("self/count", "hello")["result"]["metadata"]["code"] == "invalid-input"

@@ -48,6 +48,14 @@ def answer(task):
 
 WitWorld = akshi.agent(answer)
 """
+# Building a component is slow, so the same one also shows that a component can be typed.
+AS_TYPED = """
+@akshi.typed
+def typed_answer(text: str, task: akshi.Task) -> None:
+    akshi.task.attach({"text": answer(task)})
+
+WitWorld = akshi.agent(typed_answer)
+"""
 TEST = """
 import akshi_testing
 
@@ -104,7 +112,7 @@ def new_project(folder, python=sys.executable):
     return folder
 
 
-def answer_of_component(project):
+def answer_of_component(project, input_schema=None):
     """Build a project, and return its answer on a node."""
     node = Node(project.with_name("home"))
     path = cached_compilers.search_path(project.parent)
@@ -115,7 +123,9 @@ def answer_of_component(project):
     agent = f'[[agents]]\nname = "old"\nwasm_path = "{project}/old.wasm"\nlimits.memory_mb = 64\n'
     (node.home / "runtime.toml").write_text(f'[mesh]\nlisten = "off"\n{agent}')
     with node.running():
-        return node.ask("self/old", "to be")
+        answer = node.ask("self/old", "to be")
+        assert node.post("agents_show", agent="old").get("input_schema") == input_schema
+        return answer
 
 
 @pytest.mark.parametrize("options", [(), ("--plain",)], ids=["sandbox", "plain"])
@@ -128,8 +138,8 @@ def test_agent_imports_every_name_under_its_old_module(importer, options, tmp_pa
 @needs_compiler
 def test_component_imports_every_name_under_its_old_module(importer, tmp_path):
     project = new_project(tmp_path / "project")
-    (project / "agent.py").write_text(importer)
-    assert answer_of_component(project) == "imported"
+    (project / "agent.py").write_text(importer + AS_TYPED)
+    assert answer_of_component(project, {"type": "string"}) == "imported"
 
 
 @pytest.mark.parametrize("is_refreshed", [False, True], ids=["own SDK", "new SDK copied over it"])

@@ -96,6 +96,8 @@ class Task:
         for part in self.parts:
             if "data" in part:
                 return part["data"]
+            if part.get("url", "").startswith("akshi-blob:data/"):
+                return json.loads(_read_blob(part["url"], self.id))
         with suppress(ValueError, RecursionError):
             return json.loads(self.text)
         return None
@@ -365,6 +367,18 @@ def _parts(result: Any) -> list[Any]:
     if isinstance(result, list):
         return result
     return [{"data": result}] if isinstance(result, dict) else [{"text": str(result)}]
+
+
+def _read_blob(url: str, task_id: str) -> bytearray:
+    from urllib.request import Request, urlopen
+
+    _, cid, size = url.split("/")
+    content = bytearray()
+    while len(content) < int(size):
+        request = Request(f"http://blobs.{HOST}/{cid}/{len(content)}", headers={_HEADER: task_id})
+        with urlopen(request) as response:  # noqa: S310 - the scheme is fixed
+            content += response.read()
+    return content
 
 
 def _request(path: str, name: str, body: object = None, host: str = HOST) -> Any:
