@@ -77,6 +77,7 @@ def row(cells, delimiter=","):
         [{"data": NORTH | {"year": 2026.0}}],
         [{"text": json.dumps(NORTH)}],
         [row({"region": " north", "year": "2026", "days": " ", "extra": "1,234"})],
+        [row({"Re-gion ": "north", "year": "2026", "Year": "1"})],
     ],
 )
 def test_input_is_the_data_part_or_else_the_text(akshi, run, parts):
@@ -102,6 +103,7 @@ def test_string_input_needs_no_quotes(akshi, run, text):
         ({"data": None}, "expected an object with region, year, days, but got null"),
         ({"text": "hi"}, 'expected an object with region, year, days, but the text "hi" is not'),
         (row({"region": "north", "year": ""}), "year: is missing"),
+        (row({"region": "north", "Year": "2026", "YEAR": "2025"}), "year: several columns"),
     ],
 )
 def test_bad_input_names_the_field_and_the_expected_type(akshi, run, part, message):

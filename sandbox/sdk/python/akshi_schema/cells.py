@@ -19,8 +19,9 @@ _MAYBE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 def row_to_json(row: Json, schema: Json, delimiter: str) -> Json:
     """Return the cells that are not empty, converted. Raises `Mismatch` for an ambiguous number."""
     objects = [option for option in _options(schema) if option.get("type") == "object"]
+    names = {name for option in objects for name in option.get("properties", ())}
     converted = {}
-    for column, cell in row.items():
+    for column, cell in _renamed(row, names).items():
         if not isinstance(cell, str):
             converted[column] = cell
         elif cell.strip():
@@ -34,6 +35,22 @@ def row_to_json(row: Json, schema: Json, delimiter: str) -> Json:
             except Mismatch as mismatch:
                 raise mismatch.under(column) from None
     return converted
+
+
+def _renamed(row: Json, names: set[str]) -> Json:
+    """Give each field that has no column of its exact name a similar one, such as "User Count"."""
+    renamed = dict(row)
+    for name in sorted(names - row.keys()):
+        similar = [key for key in row if key not in names and _folded(key) == _folded(name)]
+        if len(similar) > 1:
+            raise Mismatch((name, "several columns have this name; rename all but one"))
+        if similar:
+            renamed[name] = row[similar[0]]
+    return renamed
+
+
+def _folded(name: str) -> str:
+    return "".join(name.casefold().replace("_", " ").replace("-", " ").split())
 
 
 def _options(schema: Json) -> list[Json]:
