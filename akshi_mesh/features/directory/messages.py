@@ -9,7 +9,8 @@ from akshi_mesh.features.directory.operations import AgentHealth
 from identity import cbor
 from identity.errors import Malformed
 from sandbox.agent_spec import VERSION_PATTERN
-from sandbox.formats.a2a.profile import UNKNOWN_SCHEMAS, Profile, schemas_in
+from sandbox.formats.a2a.profile import Profile
+from sandbox.formats.agent_schemas import UNKNOWN_SCHEMAS, schemas_in
 from sandbox.rules.names import NAME_PATTERN
 
 DIRECTORY: Final = 0x34  # message type
@@ -55,7 +56,7 @@ def pack_answer(
         room -= used
     _add_schemas(entries, agents, room)
     listed = [entries[name] | told.get(name, {}) for name in names]
-    answer = {"agents": listed, "more": len(agents) > len(names)}
+    answer: dict[str, Any] = {"agents": listed, "more": len(agents) > len(names)}
     excess = _count_values(answer) - cbor.VALUES_MAX  # a reader would reject the whole response
     for key in ("schemas", "skills", "health"):
         for entry in reversed(listed):

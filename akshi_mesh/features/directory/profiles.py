@@ -23,8 +23,9 @@ from sandbox.capabilities.http_fetch import HttpPort, OutboundRequest
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.formats.a2a.card import card_urls, is_card
-from sandbox.formats.a2a.profile import Profile, schemas_in
+from sandbox.formats.a2a.profile import Profile
 from sandbox.formats.a2a.protocol import V1_0, VERSION_HEADER
+from sandbox.formats.agent_schemas import schemas_in
 from sandbox.pacing.background import Background
 from sandbox.rules.approvals import RULE_DEFAULT
 from sandbox.rules.endpoint import Url

@@ -8,8 +8,6 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from sandbox.errors import MalformedInput
-from sandbox.formats import guest_json
 from sandbox.formats.a2a.protocol import Json
 from sandbox.formats.plain_text import truncate
 
@@ -19,9 +17,6 @@ NAME_CHARS_MAX: Final = 128  # also applies to IDs and tags
 EXAMPLE_CHARS_MAX: Final = 256
 SKILLS_MAX: Final = 32
 LISTED_MAX: Final = 8  # tags or examples per skill
-SCHEMAS_BYTES_MAX: Final = 16 << 10  # for both; about 300 fields, and fits a directory response
-UNKNOWN_SCHEMAS: Final = "{}"  # the agent is typed, but its schemas are not available
-SCHEMA_KEYS: Final = ("input_schema", "output_schema")
 # Whitespace, control characters, bidi controls and surrogates.
 _BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]+")
 
@@ -60,7 +55,7 @@ class Skill:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """An agent's description, skills and schemas (from `read_schemas`). All are optional."""
+    """An agent's description, skills and schemas (as JSON text). All are optional."""
 
     description: str = ""
     skills: tuple[Skill, ...] = ()
@@ -68,7 +63,7 @@ class Profile:
 
     @property
     def parsed_schemas(self) -> dict[str, Json]:
-        """The schemas by their `SCHEMA_KEYS`, if they are known."""
+        """`input_schema` and `output_schema`, if they are known."""
         return dict(json.loads(self.schemas)) if self.schemas else {}
 
     @classmethod
@@ -97,30 +92,6 @@ class Profile:
             self.skills or other.skills,
             self.schemas or other.schemas,
         )
-
-
-def read_schemas(text: str) -> str:
-    """Validate untrusted JSON with a typed agent's two schemas, and return it in compact form.
-
-    Raises:
-        MalformedInput: It is invalid, too large or too deeply nested.
-    """
-    if len(text.encode()) > SCHEMAS_BYTES_MAX:
-        raise MalformedInput(f"the schemas exceed {SCHEMAS_BYTES_MAX >> 10} KiB; use smaller types")
-    guest_json.check_depth("[" * 8 + text)  # leave room for the listing around them
-    found = guest_json.read(text)
-    if not isinstance(found, dict) or any(type(found.get(key)) is not dict for key in SCHEMA_KEYS):
-        raise MalformedInput(f"expected the objects {' and '.join(SCHEMA_KEYS)}")
-    return guest_json.write({key: found[key] for key in SCHEMA_KEYS})
-
-
-def schemas_in(entry: Json) -> str:
-    """Return the `schemas` of an untrusted or stored entry, in the form of `Profile.schemas`."""
-    text = entry.get("schemas")
-    try:
-        return read_schemas(text) if isinstance(text, str) and text else ""
-    except MalformedInput:
-        return UNKNOWN_SCHEMAS
 
 
 def _skill(found: object) -> Skill | None:

@@ -15,7 +15,7 @@ import trio
 
 from sandbox.capabilities.task import RANDOM_BYTES_MAX
 from sandbox.errors import AgentFault, MalformedInput
-from sandbox.formats.a2a.profile import UNKNOWN_SCHEMAS, read_schemas
+from sandbox.formats.agent_schemas import UNKNOWN_SCHEMAS, read_schemas
 from sandbox.hostcall import Answer, AttemptLimits, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.base import Image, StartFailed, Worker
 from sandbox.runtimes.wasm.kept import Code

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from sandbox.errors import WorkerLost
-from sandbox.formats.a2a.profile import UNKNOWN_SCHEMAS
+from sandbox.formats.agent_schemas import UNKNOWN_SCHEMAS
 from sandbox.hostcall import AttemptLimits, Call, GuestReturned
 from sandbox.runtimes.base import Exit, StartFailed
 from sandbox.runtimes.wasm.kept import Code, CodePart

@@ -9,7 +9,8 @@ from akshi_mesh.features.directory.operations import AgentHealth
 from akshi_mesh.features.directory.profiles import AgentProfiles
 from identity import cbor
 from sandbox.agent_spec import AgentSpec
-from sandbox.formats.a2a.profile import SCHEMA_KEYS, UNKNOWN_SCHEMAS, Profile, read_schemas
+from sandbox.formats.a2a.profile import Profile
+from sandbox.formats.agent_schemas import SCHEMA_KEYS, UNKNOWN_SCHEMAS, read_schemas
 from sync.storage.database import Database
 
 
