@@ -66,7 +66,7 @@ __all__ = [
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+!-]{0,39}")
 
 MEMORY_MB_MAX = 2_048  # in WebAssembly; beyond this, pointers do not fit a signed 32-bit integer
-# The most that a package can request, and what a deployed agent gets. Older nodes refuse more.
+# What a deployed agent gets by default, and the most that a package of format 1 can request.
 PACKAGE_MEMORY_MB: Final = 64
 PYTHON_MEMORY_MB = 64  # the default for a `source`; only memory in use counts
 NATIVE_MEMORY_MB = 512  # the default for a `command`; common Python frameworks use 90 to 120

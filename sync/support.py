@@ -57,6 +57,7 @@ class Feature(Enum):
     ALWAYS = ("always", "always allow a request from another node")
     READINESS = ("readiness", "recognize that a pool member is failing or not ready")
     DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")
+    PACKAGE_MEMORY = ("package-memory", "install a package that requests more than 64 MiB")
     STEPS = ("steps", "store a coding agent's steps")
     CONFIRMATIONS = ("confirmations", "show the changes that an assistant has made")
     DEVICES = ("devices", "continue the conversation of another device")

@@ -7,6 +7,7 @@ from akshi_mesh.features.deploy import operations as deploy
 from akshi_mesh.features.metrics import operations as metrics
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
+from tests.akshi_mesh.features.deploy.packing import package
 from tests.brokers import needs_broker
 from tests.promises import world
 from tests.stories.worker_fleet import worker_fleet
@@ -77,3 +78,14 @@ def test_sender_counts_failures_and_new_code_resets_the_member(fleet):
     assert f"{count} failed (akshi-node why {failed[-1][:8]}" in fleet.hq.must("status").out
     series = f'akshi_pool_tasks_total{{pool="@gpu",state="failed"}} {count}\n'
     assert series in fleet.call(metrics.read)
+
+
+def test_package_gets_more_memory_only_within_the_members_ceiling(fleet):
+    source = "def answer(task):\n    return str(len(bytearray(60_000_000)))\n"
+    greedy = package(fleet.folder, "clerk", "7", source=source, limits=WantedLimits(memory_mb=257))
+    said = fleet.hq.must("agents", "deploy", greedy, "--to", "@gpu")
+    assert "memory_mb=257 is beyond the ceiling" in said.out
+    fleet.deploy("8", source, limits=WantedLimits(memory_mb=256))
+    assert ended(fleet, send(fleet, "hi"))["text"] == "60000000"
+    fleet.deploy("9", source)
+    assert "out of memory" in ended(fleet, send(fleet, "hi"))["why"]

@@ -16,14 +16,16 @@ RIGHTS = "--deploy clerk --allow a2a:clerk --limit wall_clock_s=600 --limit memo
 
 
 class WorkerFleet:
-    def __init__(self, folder, fleet, stack):
+    def __init__(self, folder, fleet, stack, options):
         self.folder = folder
         self.hq = world.Node(fleet.registrar)
         self.workers = []
         self._fleet = fleet
         self._stack = stack
         self._numbers = count(1)
-        self._line = self.hq.must(*f"fleet invite --tag gpu --uses 99 {RIGHTS}".split()).out
+        self._line = self.hq.must(
+            *f"fleet invite --tag gpu --uses 99 {RIGHTS}".split(), *options
+        ).out
 
     def call(self, *arguments, **options):
         return self.hq.process.client.call(*arguments, **options)
@@ -48,8 +50,8 @@ class WorkerFleet:
         again = configured_broker(Path(self._fleet.configs[0]))
         self._fleet.brokers.append(self._stack.enter_context(again))
 
-    def deploy(self, version, source, to="@gpu", **wishes):
-        file = package(self.folder, "clerk", version, source=source, **wishes)
+    def deploy(self, version, source, *wants, to="@gpu", **wishes):
+        file = package(self.folder, "clerk", version, *wants, source=source, **wishes)
         self.hq.must("agents", "deploy", file, "--to", to)
         return self.versions()
 
@@ -60,13 +62,15 @@ class WorkerFleet:
         return [versions[worker.did] for worker in self.workers]
 
     def pool(self):
-        return next(iter(self.call(node_api.status)["pools"]), {"completed": 0})
+        (pool,) = self.call(node_api.status)["pools"]
+        return pool
 
 
 @contextmanager
-def worker_fleet(size):
+def worker_fleet(size, *options):
+    """Run `size` workers, whose invitation has these further `options`."""
     with world.directory() as folder, running_fleet(folder, {}) as running, ExitStack() as stack:
-        fleet = WorkerFleet(folder, running, stack)
+        fleet = WorkerFleet(folder, running, stack, options)
         for _ in range(size):
             fleet.add_worker()
         yield fleet

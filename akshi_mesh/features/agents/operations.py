@@ -646,13 +646,19 @@ async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgen
 
 @operations.changes(offline=True, timeout_s=RELOAD_S)
 async def pack(
-    agents: "StoppedAgents", agent: str, *, version: str | None = None, include: Sequence[str] = ()
+    agents: "StoppedAgents",
+    agent: str,
+    *,
+    version: str | None = None,
+    include: Sequence[str] = (),
+    memory_mb: int | None = None,
 ) -> PackedAgent:
     """Return an agent's package, signed by this node.
 
     `include` lists patterns of non-code files in the agent's directory to pack as well.
+    `memory_mb` is the memory that the package requests.
     """
-    return await agents.pack(agent, version, include)
+    return await agents.pack(agent, version, include, memory_mb)
 
 
 @operations.changes(offline=True)

@@ -279,7 +279,9 @@ class StoppedAgents:
     conversations: ConversationTable | None = field(default=None, kw_only=True)  # for `purge`
     local: "EditedNode" = field(init=False)  # edits runtime.toml; set after construction
 
-    async def pack(self, name: str, version: str | None, include: Sequence[str]) -> PackedAgent:
+    async def pack(
+        self, name: str, version: str | None, include: Sequence[str], memory_mb: int | None
+    ) -> PackedAgent:
         """Build a signed package from an agent's current files, and write an audit log entry.
 
         Raises BadRequest if the agent cannot be packed, for example because a file holds a secret.
@@ -290,7 +292,7 @@ class StoppedAgents:
         if spec.release_defaults != TODAY:  # so that it is reported as not packed
             written = {"defaults": spec.defaults, **written}
         written = {**old_settings(spec), **written}
-        packed = await self.files.pack(spec, written, version, include)
+        packed = await self.files.pack(spec, written, version, include, memory_mb)
         detail = f"{packed.version} {packed.digest}"
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="packed", detail=detail)
         return packed

@@ -38,6 +38,7 @@ from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.deploy.view import DeploymentViews
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
+from sandbox.agent_spec import PACKAGE_MEMORY_MB
 from sandbox.formats.hints import RunOn
 from sync.errors import PeerTooOld
 from sync.support import Feature
@@ -78,6 +79,10 @@ class DeployService(StoppedDeploy):
             raise BadRequest("specify the target nodes: --to NODE, or --to @TAG")
         names = await self._find(to)
         await self._dial(names)
+        if seen.wishes.limits.get("memory_mb", 0) > PACKAGE_MEMORY_MB:
+            # An offline node may have been upgraded. If not, it refuses the package's format.
+            for peer in filter(self.sender.is_linked, names):
+                self.node.mesh.support.require(peer, Feature.PACKAGE_MEMORY, name=names[peer])
         try:
             file = Uploads(self.node.home).path(upload)
             await self.sender.deploy(seen.name, seen.version, file, names, _tags_in(to))

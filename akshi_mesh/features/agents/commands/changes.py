@@ -363,6 +363,10 @@ def pack(
         list[str] | None,
         Option(metavar="PATTERN", help="Also pack data files that match this pattern. Repeatable."),
     ] = None,
+    memory: Annotated[
+        int | None,
+        Option(metavar="MIB", help="Request this much memory. A deployed agent otherwise gets 64."),
+    ] = None,
 ) -> None:
     """Pack an agent into one signed file.
 
@@ -372,7 +376,7 @@ def pack(
     """
     from akshi_mesh.features.agents.commands import packages
 
-    packages.pack(session, agent, out, version, include or ())
+    packages.pack(session, agent, out, version, include or (), memory_mb=memory)
 
 
 def update(

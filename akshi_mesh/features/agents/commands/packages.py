@@ -30,7 +30,7 @@ from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.runtimes.files import read_file
 
 SUFFIX: Final = ".akshi"
@@ -39,13 +39,21 @@ _URL: Final = re.compile(r"https?://", re.IGNORECASE)
 
 
 def pack(
-    session: Session, agent: str, out: Path | None, version: str | None, include: Sequence[str]
+    session: Session,
+    agent: str,
+    out: Path | None,
+    version: str | None,
+    include: Sequence[str],
+    *,
+    memory_mb: int | None,
 ) -> None:
     """Write an agent's package file. An existing file is overwritten only if it is a package."""
     specs = {spec.name: spec for spec in session.last_config().agents}
     if agent not in specs and (Path(agent).exists() or agent.endswith((".py", ".wasm"))):
         agent = _agent_of(Path(agent), specs.values())
-    packed = session.call(operations.pack, agent, version=version, include=tuple(include))
+    packed = session.call(
+        operations.pack, agent, version=version, include=tuple(include), memory_mb=memory_mb
+    )
     out = out or Path(f"{packed.name}-{packed.version}{SUFFIX}")
     if out.exists() and not _begins_as_package(out):
         raise UsageError(f"{out} already exists and is not a package; choose another --out")
@@ -65,6 +73,8 @@ def pack(
     describe(seen)
     if agent in specs and specs[agent].is_python:
         note_unallowed(specs[agent])
+    if agent in specs:
+        _note_limits(specs[agent], seen.wishes)
     if packed.not_packed:
         output.note(
             f"not packed, so each owner must configure these: {'; '.join(packed.not_packed)}"
@@ -75,6 +85,26 @@ def pack(
         if more > 0:
             named += f" and {more} more"
         output.note(f"skipped files that are not code: {named}; add them with --include PATTERN")
+
+
+def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
+    """Warn if a deployed agent would have lower limits than here, or needs a higher ceiling."""
+    memory_mb = wishes.limits.get("memory_mb", 0)
+    if memory_mb > PACKAGE_MEMORY_MB:
+        output.note(
+            "each node must approve that much memory, or allow it with "
+            f"`deploy allow --limit memory_mb={memory_mb}`"
+        )
+    elif not memory_mb and spec.memory_mb > PACKAGE_MEMORY_MB:
+        output.note(
+            f"{spec.name} has {spec.memory_mb} MiB of memory here, but only {PACKAGE_MEMORY_MB} "
+            f"MiB when deployed; if it needs more, pack it with --memory {spec.memory_mb}"
+        )
+    if "fuel" not in wishes.limits and spec.fuel > FUEL_DEFAULT:
+        output.note(
+            f"when deployed, a task gets {FUEL_DEFAULT / spec.fuel:.0%} of the CPU time that it "
+            f"has here; if it needs more, set fuel = {spec.fuel} in [agents.limits] and pack again"
+        )
 
 
 def _agent_of(file: Path, specs: Iterable[AgentSpec]) -> str:

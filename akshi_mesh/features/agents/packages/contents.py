@@ -24,7 +24,7 @@ from akshi_mesh.features.agents.packages.format import (
     listed,
 )
 from identity.trust import Capability
-from sandbox.agent_spec import PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
+from sandbox.agent_spec import MEMORY_MB_MAX, PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, read_source
@@ -132,13 +132,15 @@ def manifest_of(
     contents: Contents,
     signer: bytes,
     version: str | None,
+    *,
+    memory_mb: int | None = None,
 ) -> Manifest:
     """Build a manifest that requests the permissions that the agent has on this node.
 
     `written` is the agent's table in runtime.toml.
 
     Raises:
-        BadRequest: the version is invalid.
+        BadRequest: the version or `memory_mb` is invalid.
     """
     if version is None:
         version = spec.version or _project_version(spec) or VERSION_DEFAULT
@@ -152,6 +154,10 @@ def manifest_of(
     limits.pop("database_mb", None)  # disk usage is up to each node's owner
     if limits.get("memory_mb", 0) >= PACKAGE_MEMORY_MB:  # a packaged agent gets that much anyway
         del limits["memory_mb"]
+    if memory_mb is not None:
+        if not 1 <= memory_mb <= MEMORY_MB_MAX:
+            raise BadRequest(f"--memory {memory_mb}: expected 1 to {MEMORY_MB_MAX}, in MiB")
+        limits["memory_mb"] = memory_mb
     schedule = {
         key: value
         for key, value in written.get("schedule", {}).items()
@@ -165,7 +171,7 @@ def manifest_of(
     )
 
 
-def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
+def not_packed(spec: AgentSpec, written: Mapping[str, Any], *, has_memory: bool) -> tuple[str, ...]:
     """Describe the agent's settings that cannot be included in its package.
 
     `written` is the agent's table in runtime.toml.
@@ -177,7 +183,7 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
         found.append("the time zone and notifications of its schedule")
     if "database_mb" in written.get("limits", {}):
         found.append("the size of its database")
-    if written.get("limits", {}).get("memory_mb", 0) > PACKAGE_MEMORY_MB:
+    if not has_memory and written.get("limits", {}).get("memory_mb", 0) > PACKAGE_MEMORY_MB:
         found.append(f"memory_mb = {spec.memory_mb}")
     if written.get("default_limits", NEW_LIMITS) != NEW_LIMITS:  # `agents add` writes those again
         found.append("its default_limits")

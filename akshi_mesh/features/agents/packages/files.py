@@ -4,6 +4,7 @@ import hashlib
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.errors import BadRequest
@@ -42,6 +43,7 @@ class AgentFiles:
         written: Mapping[str, Any],
         version: str | None,
         include: Sequence[str],
+        memory_mb: int | None,
     ) -> PackedAgent:
         """Build and sign an agent's package. `written` is the agent's table in runtime.toml.
 
@@ -62,7 +64,12 @@ class AgentFiles:
         cleaned = self.cleaner()
         contents = await trio.to_thread.run_sync(contents_of, spec, include)
         manifest = await trio.to_thread.run_sync(
-            manifest_of, spec, written, contents, key.public_key, version
+            partial(manifest_of, memory_mb=memory_mb),
+            spec,
+            written,
+            contents,
+            key.public_key,
+            version,
         )
         text = manifest.schedule and manifest.schedule.text
         about = "\n".join([manifest.description, text or "", *manifest.wants]).encode()
@@ -84,7 +91,7 @@ class AgentFiles:
             digest,
             contents.left_out,
             data,
-            not_packed(spec, written),
+            not_packed(spec, written, has_memory=memory_mb is not None),
         )
 
     def purge(self, name: str) -> list[str]:

@@ -19,6 +19,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import (
     ALLOWED_MAX,
     FUEL_MAX,
+    MEMORY_MB_MAX,
     PACKAGE_MEMORY_MB,
     QUEUE_MAX,
     SERVER_NAME,
@@ -37,6 +38,7 @@ from sandbox.runtimes.python.source import FILES_MAX
 
 FORMAT: Final = "package"
 MAGIC: Final = SignedFormat.PACKAGE.value + b"1\n"
+MAGIC_2: Final = SignedFormat.PACKAGE.value + b"2\n"  # only with more than PACKAGE_MEMORY_MB
 CONTENT_BYTES_MAX: Final = WASM_BYTES_MAX  # also the size limit for source plus libraries
 MANIFEST_BYTES_MAX: Final = 1 << 20
 HEAD_BYTES_MAX: Final = len(MAGIC) + 4 + MANIFEST_BYTES_MAX + SIGNATURE_BYTES
@@ -63,7 +65,7 @@ class PackedFile(Record):
 class WantedLimits(Record):
     """The resource limits that an agent package requests. A limit that it does not set is None."""
 
-    memory_mb: Annotated[int | None, 1, Between(1, PACKAGE_MEMORY_MB)] = None
+    memory_mb: Annotated[int | None, 1, Between(1, MEMORY_MB_MAX)] = None
     fuel: Annotated[int | None, 2, Between(1, FUEL_MAX)] = None
     wall_clock_s: Annotated[int | None, 3, Between(1, int(WALL_CLOCK_S_MAX))] = None
     workers: Annotated[int | None, 4, Between(1, WORKERS_MAX)] = None
@@ -123,6 +125,11 @@ class Manifest(Record):
     @property
     def did(self) -> str:
         return str(Did(self.signer))
+
+    @property
+    def magic(self) -> bytes:
+        """The first line of the oldest format that can hold this manifest."""
+        return MAGIC_2 if table_of(self.limits).get("memory_mb", 0) > PACKAGE_MEMORY_MB else MAGIC
 
     @property
     def libraries(self) -> list[str]:
@@ -191,7 +198,7 @@ def write_package(manifest: Manifest, files: Mapping[str, bytes], key: SigningKe
     encoded = manifest.encode()
     # Decode the manifest to validate it, so that we never sign what readers would reject.
     Manifest.decode(encoded)
-    signed = MAGIC + len(encoded).to_bytes(4, "big") + encoded
+    signed = manifest.magic + len(encoded).to_bytes(4, "big") + encoded
     contents = (files[file.path] for file in manifest.files)
     return b"".join([signed, key.sign_as(SignedFormat.PACKAGE, signed), *contents])
 
@@ -223,13 +230,15 @@ def read_head(data: bytes) -> tuple[Manifest, int]:
     """
     if not data.startswith(SignedFormat.PACKAGE.value):
         raise Malformed(FORMAT, "the file does not start with a package header")
-    if not data.startswith(MAGIC):
+    if not data.startswith((MAGIC, MAGIC_2)):
         raise Malformed(FORMAT, "the package was written by a later release; upgrade this node")
     start = len(MAGIC) + 4
     end = start + int.from_bytes(data[len(MAGIC) : start], "big")
     if end + SIGNATURE_BYTES > min(len(data), HEAD_BYTES_MAX):
         raise Malformed(FORMAT, "the package's manifest is truncated or too long")
     manifest = Manifest.decode(data[start:end])
+    if not data.startswith(manifest.magic):
+        raise Malformed(FORMAT, "the package's format does not match the memory that it requests")
     try:
         verify(manifest.signer, data[:end], data[end : end + SIGNATURE_BYTES])
     except BadSignature as wrong:

@@ -12,6 +12,7 @@ from akshi_mesh.features.agents.packages.format import (
     MAGIC,
     Manifest,
     PackedFile,
+    WantedLimits,
     listed,
     read_package,
     write_package,
@@ -46,6 +47,20 @@ def test_spec_vector_round_trips():
     package = read_package(vector)
     assert (package.manifest, package.files) == (MANIFEST, FILES)
     assert package.digest in SPEC.read_text()
+
+
+@pytest.mark.parametrize(("memory_mb", "number"), [(64, b"1"), (65, b"2"), (2_048, b"2")])
+def test_only_more_memory_needs_format_2(memory_mb, number):
+    manifest = replace(MANIFEST, limits=WantedLimits(memory_mb=memory_mb))
+    data = write_package(manifest, FILES, KEY)
+    assert data.startswith(b"akshi.package/" + number)
+    assert read_package(data).manifest == manifest
+
+
+def test_format_1_cannot_request_more_memory():
+    manifest = replace(MANIFEST, limits=WantedLimits(memory_mb=65))
+    with pytest.raises(Malformed, match="does not match"):
+        read_package(signed(manifest.encode(), FILES["echo.py"]))
 
 
 def test_read_package_detects_any_changed_missing_or_added_byte():

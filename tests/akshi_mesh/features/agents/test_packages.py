@@ -274,7 +274,20 @@ def test_api_adds_package_in_chunks_and_is_restricted_to_owner(nodes):
             getattr(operations, name).admit(client)
 
 
-def test_memory_limit_above_format_maximum_is_not_packed(nodes):
+def test_pack_warns_about_lower_limits_unless_memory_is_requested(nodes):
+    ann, _ = nodes
+    project(ann, "hungry")
+    pack = ("agents", "pack", "hungry", "--out", str(ann.home.parent / "hungry.akshi"))
+    said = " ".join(ann.must(*pack).err.split())
+    assert "--memory 256" in said
+    assert "fuel = 50000000000" in said
+    said = " ".join(ann.must(*pack, "--memory", "128").err.split())
+    assert "--limit memory_mb=128" in said
+    assert "--memory 256" not in said
+    assert [ann.type(*pack, "--memory", size).code for size in ("0", "2049")] == [2, 2]
+
+
+def test_memory_limit_above_default_is_not_packed(nodes):
     ann, bob = nodes
     project(ann, "roomy")
     with ann.process.config.open("a") as file:
