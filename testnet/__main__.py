@@ -41,6 +41,7 @@ def simulate(arguments: Sequence[str]) -> int:
     journals.add_argument(
         "--consumers", action="store_true", help="add consumers, retention and all-writers links"
     )
+    journals.add_argument("--erasures", action="store_true", help="erase journal entries")
     journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
@@ -56,6 +57,7 @@ def simulate(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     for seed in range(options.seed, options.seed + options.seeds):
         plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
+        plan = replace(plan, erasures=options.erasures)
         world = World(
             seed, nodes=options.nodes, plan=plan.with_consumers() if options.consumers else plan
         )
@@ -66,6 +68,7 @@ def simulate(arguments: Sequence[str]) -> int:
             print("\n".join(world.trace.last(options.trace or LINES, about=options.about)))
             print(f"broken: {broken}")
             again = replay(seed, options.nodes, forked=options.forked, shared=options.shared)
+            again += " --erasures" if options.erasures else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:

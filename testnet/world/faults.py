@@ -41,6 +41,7 @@ class Plan:
         read_only: Whether one node refuses entries that all other nodes store and offer to it.
         written_back: The probability that a commit reaches the disk without an fsync.
         consumers: Whether the nodes also consume a journal. Set it through `with_consumers`.
+        erasures: Whether the nodes also erase journal entries.
     """
 
     name: str
@@ -62,6 +63,7 @@ class Plan:
     faults_s: float = 90.0
     down_s_max: float = 5.0
     consumers: bool = False
+    erasures: bool = False
 
     @classmethod
     def of(cls, seed: int) -> Self:

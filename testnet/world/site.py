@@ -29,6 +29,7 @@ AGENTS = (BOSS, WORKER)
 JOURNALS = (BOSS, WORKER, NOTES)  # the journal of an agent has the agent's name
 NEWS = "news"  # with `Plan.read_only`, the first node shares it read-only with the last
 READINGS = "readings"  # see `consumer.py`
+SECRETS = "secrets"  # see `eraser.py`
 SLOTS = 2
 BACKUPS_KEPT = 3
 OUTSIDE = EndpointRule.parse("stub.example")

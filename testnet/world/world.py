@@ -17,12 +17,22 @@ from sync.tasks.messages import text_parts
 from sync.tasks.questions import NewReply
 from sync.tasks.sender import NewTask as TaskOrder
 from testnet.world import stored
+from testnet.world.eraser import SimulatedErasures
 from testnet.world.faults import Faults, Plan
 from testnet.world.guest import text_of
 from testnet.world.network import Network
 from testnet.world.oracle import Oracle, PromiseBroken
 from testnet.world.process import Process
-from testnet.world.site import NEWS, NOTES, READINGS, Crashed, NoteRequest, Site, TaskRequest
+from testnet.world.site import (
+    NEWS,
+    NOTES,
+    READINGS,
+    SECRETS,
+    Crashed,
+    NoteRequest,
+    Site,
+    TaskRequest,
+)
 
 EPOCH_MS = 1_800_000_000_000  # the wall clock at the start; any fixed time works
 LINES_KEPT = 4_000  # Older trace lines only contribute to the digest.
@@ -77,6 +87,8 @@ class World:
             self._connect_disk(site)
             if self.plan.read_only:
                 site.journals += (NEWS,)
+            if self.plan.erasures:
+                site.journals += (SECRETS,)
             if self.plan.consumers:
                 site.journals += (READINGS,)
                 site.base = self.sites[0].me
@@ -84,6 +96,7 @@ class World:
             self.sites[0].reader = self.sites[-1].me
         self._by_key = {site.me: site for site in self.sites}
         self.faults = Faults(self)
+        self.erasures = SimulatedErasures(self.sites)
 
     def run(self) -> RunReport:
         """Inject faults, let the mesh recover, and check all invariants.

@@ -136,6 +136,12 @@ def test_blocked_node_deletes_nothing(mesh, is_admitted):
     mesh.assert_has(bob, TEXTS)
     assert not ann.engine.confirmations.of("notes", [secret]).get(bob.id)
 
+    bob.policy.blocked.clear()
+    mesh.perform(bob, bob.handle(PolicyChanged(), mesh.now))
+    mesh.settle(30)
+    assert release(bob, ann) == int(is_admitted)
+    mesh.assert_has(bob, OTHERS, erased=1)
+
 
 def test_blocked_node_cannot_erase_by_posing_as_an_agent(mesh):
     ann, bob, _ = mesh.nodes

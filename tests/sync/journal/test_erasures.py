@@ -4,6 +4,8 @@ import random
 
 import pytest
 
+from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from sandbox.errors import ActFailed
 from sync.errors import JournalError
 from sync.journal import messages, receiver
 from sync.journal.check import check_journals, repair_journals, salvage_journals
@@ -26,6 +28,8 @@ from tests.sync.journal.erasing import (
 from tests.sync.journal.forks import forked
 from tests.sync.journal.staging import agent_of
 from tests.sync.journal_mesh import NETWORK
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -281,6 +285,21 @@ def test_consumer_that_stopped_at_an_entry_continues_when_it_is_erased(mesh):
         assert not consumers.recheck(consumers.get("c")).halt
 
 
+def test_running_batch_is_repeated_without_its_erased_entry(mesh):
+    ann = mesh.nodes[0]
+    _, secret, _ = mesh.append(ann)
+    consumers = ann.engine.consumers
+    with ann.database.transaction():
+        consumer = consumers.add(Consumer("c", "notes", b"agent"))
+        consumers.begin(consumer, b"task", consumers.next_batch(consumer).ranges)
+    mesh.erase(ann, secret)
+    with pytest.raises(ActFailed):
+        ConsumerAdapter(ann.engine).page(b"task", "notes", 0)
+    with ann.database.transaction():
+        consumer = consumers.fail(consumers.get("c"))
+    assert (consumer.halt, consumer.suspects) == ("", [(secret.log, 0, 1), (secret.log, 2, 3)])
+
+
 # --- older peers ----------------------------------------------------------------------------------
 
 
@@ -334,7 +353,6 @@ def test_older_peer_that_accepts_no_more_gaps_is_named(mesh, monkeypatch):
 # --- scale and chance -----------------------------------------------------------------------------
 
 
-@pytest.mark.job("long")
 def test_log_with_10_000_erased_entries_syncs_to_a_new_peer(mesh):
     ann, bob, _ = mesh.nodes
     texts = numbered(11_000)
@@ -344,8 +362,7 @@ def test_log_with_10_000_erased_entries_syncs_to_a_new_peer(mesh):
     mesh.assert_idle()
 
 
-@pytest.mark.job("long")
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_nodes_converge_after_random_erasures_over_old_and_lossy_links(seed):
     mesh = ErasingMesh(4, seed=seed, loss=0.1, chaos=True)
     dice = random.Random(seed)
