@@ -224,7 +224,7 @@ export function verifyCheckpoint(data, entries, { network } = {}) {
   const { kind, author, audience, topic, expires, replyTo, body } = openEnvelope(data, { network });
   need(kind === "checkpoint" && [audience, topic, expires, replyTo].every((v) => v === undefined), "not a checkpoint");
   const { 1: journal, 2: epoch, 3: size, 4: root } = fields(body, "a malformed checkpoint", {
-    1: (v) => isText(v) && /^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$/.test(v),
+    1: (v) => isText(v) && /^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}(\/erasures)?$/.test(v),
     2: (v) => isBytes(v, 16),
     3: (v) => isUint(v) && v > 0,
     4: (v) => isBytes(v, 32),
