@@ -26,6 +26,7 @@ from sync.tasks.rows import (
 )
 
 RecordT = TypeVar("RecordT", bound=Row)
+SentStage = Literal["unplaced", "open", "ended"]
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
 Place = tuple[int, int]  # pagination cursor: a task's last update time and row number
 # Omits artifacts and history, which can be large.
@@ -276,12 +277,13 @@ def _page(
     return Page([rows.read(row[1:]) for row in found], max(0, last), [row[0] for row in found])
 
 
-def ended_by_id(
+def stages_of(
     database: SqlConnection, task_ids: Iterable[bytes], client: str | None
-) -> dict[bytes, bool]:
-    """Return whether each sent task has ended. Omit unknown ones, and those not of `client`."""
+) -> dict[bytes, SentStage]:
+    """Return how far each sent task has come. Omit unknown ones, and those not of `client`."""
     rows = database.rows(
-        "SELECT sent.id, ended_ms IS NOT NULL FROM json_each(?1) CROSS JOIN tasks_sent AS sent"
+        "SELECT sent.id, iif(ended_ms NOT NULL, 'ended', iif(peer = pool, 'unplaced', 'open'))"
+        " FROM json_each(?1) CROSS JOIN tasks_sent AS sent"
         " ON sent.id = unhex(value) WHERE ?2 IS NULL OR client = ?2",
         (json.dumps([task_id.hex() for task_id in task_ids]), client),
     )

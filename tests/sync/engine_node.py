@@ -96,9 +96,9 @@ class Heard:
 
 
 class Node:
-    def __init__(self, key: SigningKey) -> None:
+    def __init__(self, key: SigningKey, path: str = ":memory:") -> None:
         dice = random.Random(key.seed)
-        self.database = Database.open(":memory:", schemas=[*SCHEMA, *JOURNALS_SCHEMA])
+        self.database = Database.open(path, schemas=[*SCHEMA, *JOURNALS_SCHEMA])
         author = Author(key, network=NETWORK, nonce=lambda: dice.randbytes(16))
         policy = Everything()
         self.heard = Heard()

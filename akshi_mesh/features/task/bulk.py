@@ -1,10 +1,12 @@
 """Submit many tasks in one call, and collect the finished ones in another."""
 
+import math
 import re
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from operator import countOf
 from typing import Final
 
 import trio
@@ -26,7 +28,7 @@ from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.errors import OutboxFull, UnknownTask
 from sync.tasks.dialogue import compact
-from sync.tasks.lists import ended_by_id
+from sync.tasks.lists import SentStage, stages_of
 from sync.tasks.marks import current_mark, has_all_since
 from sync.tasks.pools import node_of
 from sync.tasks.sender import NewTask, require_movable
@@ -112,15 +114,15 @@ class BulkTasks:
         if not all(map(_TASK_ID.fullmatch, task_ids)):
             raise BadRequest("each task id must have 64 lowercase hex digits")
         wanted = list(dict.fromkeys(map(bytes.fromhex, task_ids)))
-        has_ended = ended_by_id(self.node.database, wanted, client)
-        missing = [task_id.hex() for task_id in wanted if task_id not in has_ended]
+        stages = stages_of(self.node.database, wanted, client)
+        missing = [task_id.hex() for task_id in wanted if task_id not in stages]
         if wait_s > 0 and not missing:
             with trio.move_on_after(wait_s):
-                await self._wait(has_ended, count=min(count, len(wanted)), gather_s=gather_s)
+                await self._wait(stages, count=min(count, len(wanted)), gather_s=gather_s)
         found = EndedTasks(ended=[], missing=missing, for_person=0, why="", hint="")
         results_chars = 0
         until_s = time.perf_counter() + TURN_S
-        for task_id in filter(has_ended.__contains__ if explain else has_ended.get, wanted):
+        for task_id in [key for key, stage in stages.items() if explain or stage == "ended"]:
             with suppress(UnknownTask):  # it was just deleted, which the next call reports
                 view = self.node.mesh.tasks.views.get(task_id, "sent")
                 if not view.is_ended:
@@ -133,21 +135,25 @@ class BulkTasks:
                 until_s = time.perf_counter() + TURN_S
         return found
 
-    async def _wait(self, has_ended: dict[bytes, bool], *, count: int, gather_s: float) -> None:
-        """Update `has_ended` until `count` tasks have ended, or for `gather_s` after the first."""
+    async def _wait(self, stages: dict[bytes, SentStage], *, count: int, gather_s: float) -> None:
+        """Update `stages` until `count` tasks have ended, or for `gather_s` after the first."""
         changed: set[bytes] = set()
         signal = Signal()
+        until_s = math.inf
 
         def note_change(task_id: bytes) -> None:
             changed.add(task_id)
             signal.notify()
 
-        with self.node.router.watching(has_ended, note_change), trio.CancelScope() as gathering:
-            while (ended := sum(has_ended.values())) < count:
+        with self.node.router.watching(stages, note_change), trio.CancelScope() as gathering:
+            while (ended := countOf(stages.values(), "ended")) < count:
                 if ended:
-                    gathering.deadline = min(gathering.deadline, trio.current_time() + gather_s)
+                    until_s = min(until_s, trio.current_time() + gather_s)
+                # While the pool has a backlog, the caller gains nothing by sending more.
+                if "unplaced" not in stages.values():
+                    gathering.deadline = until_s
                 await signal.wait()
-                has_ended.update(ended_by_id(self.node.database, changed, None))
+                stages.update(stages_of(self.node.database, changed, None))
                 changed.clear()
 
     def _explain(self, view: TaskView, found: EndedTasks) -> None:

@@ -504,7 +504,9 @@ async def wait_many(
 ) -> EndedTasks:
     """Return those of up to 2,000 sent tasks that have ended, or about 512 KB of their results.
 
-    Wait until `count` have ended, but at most `gather_s` after the first, and `wait_s` in all.
+    Wait up to `wait_s` until `count` have ended. Return with fewer if `gather_s` has passed since
+    the first ended, and none of the others is still waiting for a pool member.
+
     With `explain`, also count the open tasks that wait for a person, and say why one task waits.
     """
     return await tasks.bulk.collect(

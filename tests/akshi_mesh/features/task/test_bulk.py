@@ -104,9 +104,14 @@ def test_outcome_says_whether_a_task_may_have_run(node):
 
 
 def test_waiting_task_delays_others_only_by_the_gather_time(node):
-    task_ids = [*send(node, "a", target="@away/clerk"), *send(node, "b")]
+    task_ids = [*send(node, "a", target=f"{OFFLINE}/clerk"), *send(node, "b")]
     found = node.call(tasks.wait_many, task_ids, wait_s=86_400, count=2, gather_s=0.01)
     assert [ended["task"]["text"] for ended in found["ended"]] == ["b"]
+
+
+def test_results_are_gathered_for_longer_while_the_pool_has_a_backlog(node):
+    task_ids = [*send(node, "a", target="@away/clerk"), *send(node, *["b"] * 20)]
+    assert len(node.call(tasks.wait_many, task_ids, wait_s=WAIT_S, count=20)["ended"]) == 20
 
 
 def test_explanation_prefers_the_task_that_waits_for_a_person(node):
