@@ -45,6 +45,7 @@ IDLE_S = 10.0
 SHORT_TASKS = 50
 ECHO_TURNS = 8  # Each turn sends `SHORT_TASKS` tasks to each of the two agents.
 VS_DBOS = "tasks_1000_vs_dbos"  # takes a median at each wait, and reports the worst of them
+BULK_VS_DBOS = "tasks_1000_bulk_vs_dbos"  # the same, with `send_many` and `wait_many`
 MEDIANS = ("python_echo_cpu",)  # this ratio varies most from run to run
 
 
@@ -73,7 +74,7 @@ class Rig:
         here = NodeProcess.create("here", folder / "here", "")
         routes = '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
         routes += f'base_url = "{url}"\n'
-        is_small = bool(only) and set(only) <= {VS_DBOS, *MEDIANS}
+        is_small = bool(only) and set(only) <= {VS_DBOS, BULK_VS_DBOS, *MEDIANS}
         names = ("prompter", "plain") if is_small else (*PYTHON_AGENTS, *NATIVE_AGENTS)
         configured = routes + _agents(folder / "agents", names)
         there = NodeProcess.create("there", folder / "there", configured)
@@ -96,14 +97,15 @@ class Rig:
         self.many = cache(self.time_tasks)
         self.of_others = cache(self.time_others)
 
-    def beside_dbos(self, count: int, wait_s: float) -> Sample:
+    def beside_dbos(self, count: int, wait_s: float, *, is_bulk: bool = False) -> Sample:
         """Time `count` concurrent tasks that wait `wait_s`, with DBOS as the baseline.
 
         Both are measured again on every call.
         """
         text = f"wait {wait_s}"
         dbos_s = self.time_others("dbos", count, text)
-        return Sample(self.time_tasks("prompter", count, text), dbos_s)
+        timed = self.time_bulk if is_bulk else self.time_tasks
+        return Sample(timed("prompter", count, text), dbos_s)
 
     def timed(self, agent: str, text: str) -> float:
         """Return the duration of one task in seconds, after a warm-up task."""
@@ -182,6 +184,25 @@ class Rig:
         self._send_all(agent, text, int(count * self.scale), until="TASK_STATE_COMPLETED")
         return time.perf_counter() - began_s
 
+    def time_bulk(self, agent: str, count: int, text: str) -> float:
+        """Like `time_tasks`, but submit and collect the tasks in bulk."""
+        self.client.ask(f"there/{agent}", "wait 0")
+        began_s = time.perf_counter()
+        messages = [
+            tasks.BulkMessage(os.urandom(16).hex(), [{"text": text}])
+            for _ in range(int(count * self.scale))
+        ]
+        sent = self.client.call(tasks.send_many, f"there/{agent}", messages)
+        left = {task["id"] for task in sent["tasks"]}
+        while left:
+            found = self.client.call(
+                tasks.wait_many, list(left), wait_s=WAIT_S, count=len(left), gather_s=0.5
+            )
+            for ended in found["ended"]:
+                assert ended["task"]["text"] == text, ended["task"]["why"]
+                left.remove(ended["task"]["id"])
+        return time.perf_counter() - began_s
+
     def cpu_s_per_task(self, agent: str, count: int, text: str) -> float:
         """Return the mean CPU seconds of the tasks of `time_tasks`, across both nodes."""
         work = partial(self.time_tasks, agent, count, text)
@@ -252,6 +273,9 @@ def promises(rig: Rig, rounds: int) -> tuple[Promise, ...]:
     def dbos(count: int) -> Callable[[], Sample]:
         return lambda: Sample(rig.of_others("dbos", count), rig.of_others("a2a", count))
 
+    def beside_dbos(*, is_bulk: bool) -> Callable[[], Sample]:
+        return lambda: worst_wait(partial(rig.beside_dbos, 1_000, is_bulk=is_bulk), rounds)
+
     def questions() -> Sample:
         return Sample(rig.questions_cpu_s(150, 1), rig.questions_cpu_s(15, 3))
 
@@ -273,9 +297,8 @@ def promises(rig: Rig, rounds: int) -> tuple[Promise, ...]:
         Promise("tasks_200_dbos", "s", NO_GOAL, NO_GOAL, dbos(200)),
         Promise("tasks_1000", "s", 3, 2.5, many("prompter", 1_000)),
         Promise("tasks_1000_dbos", "s", NO_GOAL, NO_GOAL, dbos(1_000)),
-        Promise(
-            VS_DBOS, "s", 0.75, 0.5, lambda: worst_wait(partial(rig.beside_dbos, 1_000), rounds)
-        ),
+        Promise(VS_DBOS, "s", 0.75, 0.5, beside_dbos(is_bulk=False)),
+        Promise(BULK_VS_DBOS, "s", 0.75, 0.5, beside_dbos(is_bulk=True)),
         Promise("tasks_1000_mb", "MB", 1_500, 500, lambda: Sample(rig.peak_mb("prompter", 1_000))),
         Promise("native_tasks_200", "s", 2.5, 1.3, many("native_prompter", 200)),
         Promise("gathered_10", "s", 1.5, 1.1, gathered("gatherer")),

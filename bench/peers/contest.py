@@ -24,6 +24,7 @@ ENVIRONMENTS = ROOT / ".venv-peers"
 REQUIREMENTS = {
     "a2a": ("a2a-sdk[http-server]==1.4.1", "uvicorn==0.54.0"),
     "agentdojo": ("agentdojo==0.1.35",),
+    "celery": ("celery[redis]==5.7.0",),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
     "uagents": ("uagents==0.26.1",),
 }

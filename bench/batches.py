@@ -1,0 +1,199 @@
+"""Compare `task map` on a pool of two workers with Celery, and with `ask` on the previous release.
+
+Each measurement starts its own servers, warms them up, and then runs one client process on a file
+of inputs. CPU time covers every process, and both times include the client's startup.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import cache, partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from akshi_mesh.features.trust import operations as trust
+from bench.figure import NO_GOAL, Promise, Sample
+from bench.local_node import cpu_s, temporary_directory, tree_cpu_s
+from bench.peers import contest, model
+from bench.peers.orders import TEXT
+from bench.previous_release import RELEASE, command_at
+from bench.real_work import AGENTS, WAIT, model_server
+from testnet.processes import COMMAND, NodeProcess, Testnet, wait_for
+
+TASKS: Final = 2_000
+WARM_UP_TASKS: Final = 32
+WORKERS: Final = ("one", "two")
+WAITING_AT_ONCE: Final = 64
+POLL_S: Final = 0.02
+REAPED_S: Final = 0.3  # a child's CPU time is added to its parent's only once it is reaped
+REDIS: Final = "redis-server=8.8.0"
+
+ClientCommand = Callable[[Path], Sequence[str | Path]]  # runs the inputs in a file
+Contestant = Callable[[Path, str], AbstractContextManager[ClientCommand]]  # takes an agent's name
+
+
+class Cost(NamedTuple):
+    """What one batch cost. `cpu_ms` is per task, and `peak_mb` is the client's."""
+
+    elapsed_s: float
+    cpu_ms: float
+    peak_mb: float
+
+
+@contextmanager
+def running_pool(
+    folder: Path, agent: str, command: Sequence[str] = COMMAND
+) -> Iterator[list[NodeProcess]]:
+    """Yield a sender, followed by the members of its pool `@workers`."""
+    (folder / agent).mkdir()
+    source = shutil.copy(AGENTS / f"{agent}.py", folder / agent)
+    config = (
+        '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
+        f'base_url = "{os.environ[model.URL_VARIABLE]}"\n'
+        f'[[agents]]\nname = "{agent}"\nsource = "{source}"\n'
+        "capabilities = { inference = true }\n"
+    )
+    sender = NodeProcess.create("sender", folder / "sender", "")
+    workers = [NodeProcess.create(name, folder / name, config) for name in WORKERS]
+    for node in (sender, *workers):
+        node.command = command
+    with Testnet([sender, *workers]).running():
+        for worker in workers:
+            worker.client.call(trust.add, sender.did, caps=["inference"])
+            sender.client.call(trust.add, worker.did, tags=["workers"])
+            sender.client.ask(f"{worker.name}/{agent}", "wait 0")
+        yield [sender, *workers]
+
+
+@contextmanager
+def _with_map(folder: Path, agent: str) -> Iterator[ClientCommand]:
+    jobs = ["--jobs", str(WAITING_AT_ONCE)] if agent == "prompter" else []
+    with running_pool(folder, agent) as (sender, *_):
+        command = [*COMMAND, "--home", str(sender.home.path), "task", "map", f"@workers/{agent}"]
+        yield lambda inputs: [*command, inputs, "--output", inputs.with_suffix(".jsonl"), *jobs]
+    for inputs in folder.glob("*.txt"):
+        results = inputs.with_suffix(".jsonl").read_text().splitlines()
+        assert [json.loads(line)["text"] for line in results] == inputs.read_text().splitlines()
+
+
+@contextmanager
+def _with_ask(folder: Path, agent: str) -> Iterator[ClientCommand]:
+    release = command_at(RELEASE, contest.ENVIRONMENTS)
+    script = contest.ROOT / "bench/peers/with_ask.py"
+    with running_pool(folder, agent, release) as (sender, *_):
+        yield lambda inputs: [release[0], script, sender.home.path, f"@workers/{agent}", inputs]
+
+
+@contextmanager
+def _with_celery(folder: Path, agent: str) -> Iterator[ClientCommand]:
+    socket = folder / "redis.sock"
+    python = ["env", f"BENCH_REDIS_URL=redis+socket://{socket}", contest.environment("celery")]
+    module = "bench.peers.with_celery"
+    worker = [*python, "-m", "celery", "--app", module, "worker"]
+    if agent == "prompter":
+        worker += ["--pool", "threads", "--concurrency", str(WAITING_AT_ONCE // len(WORKERS))]
+    with ExitStack() as running:
+
+        def start(name: str, *command: str | Path) -> None:
+            log = running.enter_context((folder / f"{name}.log").open("w"))
+            process = subprocess.Popen(command, cwd=contest.ROOT, stdout=log, stderr=log)
+            running.callback(running.enter_context(process).terminate)
+
+        def are_ready() -> bool:
+            ping = [*python, "-m", "celery", "--app", module, "inspect", "ping"]
+            replies = subprocess.run(ping, cwd=contest.ROOT, capture_output=True, check=False)
+            return replies.stdout.count(b"pong") == len(WORKERS)
+
+        durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
+        start("redis", _redis(), "--port", "0", "--unixsocket", socket, "--dir", folder, *durable)
+        wait_for(socket.exists, "Redis")
+        for name in WORKERS:
+            start(name, *worker, "--hostname", name)
+        wait_for(are_ready, "Celery's workers")
+        yield lambda inputs: [*python, "-m", module, agent, inputs]
+
+
+def _redis() -> str | Path:
+    """Return the `redis-server` on the path, or else install conda-forge's."""
+    if found := shutil.which("redis-server"):
+        return found
+    path = contest.ENVIRONMENTS / "redis"
+    if not (path / "bin/redis-server").exists():
+        install = ("micromamba", "create", "-y", "-q", "-p", path, "-c", "conda-forge", REDIS)
+        subprocess.run(install, check=True, stdout=sys.stderr)
+    return path / "bin/redis-server"
+
+
+def measure(contestant: Contestant, agent: str, count: int) -> Cost:
+    with temporary_directory() as folder, model_server() as url:
+        os.environ[model.URL_VARIABLE] = url
+        (folder / "warm-up.txt").write_text("wait 0\n" * WARM_UP_TASKS)
+        (folder / "inputs.txt").write_text(f"{WAIT if agent == 'prompter' else TEXT}\n" * count)
+        with contestant(folder, agent) as client:
+            _run(client(folder / "warm-up.txt"))
+            before_s = _descendants_cpu_s()
+            began_s = time.perf_counter()
+            peak_mb = _run(client(folder / "inputs.txt"))
+            elapsed_s = time.perf_counter() - began_s
+            return Cost(elapsed_s, 1e3 * (_descendants_cpu_s() - before_s) / count, peak_mb)
+
+
+def _descendants_cpu_s() -> float:
+    time.sleep(REAPED_S)
+    return tree_cpu_s(os.getpid()) - cpu_s(os.getpid())
+
+
+def _run(command: Sequence[str | Path]) -> float:
+    """Run a client, and return its peak memory in MB. `ru_maxrss` would include this process's."""
+    peak_mb = 0.0
+    with subprocess.Popen(command, cwd=contest.ROOT, stdout=sys.stderr) as process:
+        while process.poll() is None:
+            status = Path(f"/proc/{process.pid}/status").read_text()
+            if peak := re.search(r"VmHWM:\s*(\d+)", status):
+                peak_mb = int(peak[1]) / 1024
+            time.sleep(POLL_S)
+    assert process.returncode == 0, command
+    return peak_mb
+
+
+def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
+    """Return the batch benchmarks. Each reports the median of `rounds` pairs of measurements."""
+    count = round(TASKS * scale)
+    small = partial(measure, _with_map, "plain", count)
+    large = partial(measure, _with_map, "plain", 10 * count)
+    with_ask = partial(measure, _with_ask, "plain", count)
+    with_celery = partial(measure, _with_celery, "plain", count)
+    waiting = partial(measure, _with_map, "prompter", count)
+    celery_waiting = partial(measure, _with_celery, "prompter", count)
+
+    @cache
+    def pairs(ours: Callable[[], Cost], baseline: Callable[[], Cost]) -> list[tuple[Cost, Cost]]:
+        return [(ours(), baseline()) for _ in range(rounds)]
+
+    def median(field: str, ours: Callable[[], Cost], baseline: Callable[[], Cost]) -> Sample:
+        samples = (
+            Sample(*(getattr(cost, field) for cost in pair)) for pair in pairs(ours, baseline)
+        )
+        return sorted(samples, key=lambda sample: sample.ratio)[rounds // 2]
+
+    return (
+        Promise("map_cpu_vs_ask", "ms", 0.9, 0.5, partial(median, "cpu_ms", small, with_ask)),
+        Promise(
+            "map_cpu_vs_celery", "ms", NO_GOAL, 2.5, partial(median, "cpu_ms", small, with_celery)
+        ),
+        Promise(
+            "map_waiting_vs_celery",
+            "s",
+            1.15,
+            1,
+            partial(median, "elapsed_s", waiting, celery_waiting),
+        ),
+        Promise("map_cpu_growth", "ms", 1.2, 1, partial(median, "cpu_ms", large, small)),
+        Promise("map_memory_growth", "MB", 1.2, 1, partial(median, "peak_mb", large, small)),
+    )
