@@ -247,11 +247,15 @@ class RunningTasks:
         return [task_id for (task_id,) in rows]
 
     def prevent_recordings(self, agent: str) -> None:
-        """Keep no recording of an agent's unfinished tasks that have already made a host call."""
+        """Keep no recording of an agent's unfinished tasks that may have made a host call.
+
+        A running task counts even without a stored call, because its results may be buffered.
+        """
         self._db.execute(
             "REPLACE INTO task_traces (task_id, trace) SELECT id, x'' FROM tasks_received"
             " WHERE agent = ? AND finished_ms IS NULL"
-            " AND EXISTS (SELECT 1 FROM task_calls WHERE task_id = id)",
+            " AND (id IN (SELECT task_id FROM tasks_running)"
+            " OR EXISTS (SELECT 1 FROM task_calls WHERE task_id = id))",
             (agent,),
         )
 

@@ -2,7 +2,7 @@
 
 A task's recording holds the results of its host calls. If the task read the memory, that includes
 facts and passages of other conversations, which would otherwise outlive their deletion. The same
-goes for the entries of a removed journal.
+goes for journal entries that are removed or erased.
 
 Searching the recordings takes too long for the transaction that erases the text. So the erasure
 only stores a request, which survives a crash. A request is a row of `agent_records`, whose value
@@ -44,7 +44,7 @@ class RecordedCopies:
         self._request(agent, _CONVERSATION_ERASED)
 
     def journal_erased(self, agent: str) -> None:
-        """Call this in the transaction that removes entries from the agent's journal."""
+        """Call this in the transaction that deletes entries of a journal that `agent` reads."""
         self._request(agent, _JOURNAL_ERASED)
 
     def is_pending(self) -> bool:

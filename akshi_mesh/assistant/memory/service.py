@@ -189,7 +189,12 @@ class MemoryService:
 
 
 def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
-    node.hooks.on_journal_removed.append(copies.journal_erased)
+    def journal_erased(journal: str) -> None:
+        readers = {name for name, spec in node.agents.items() if spec.may_read_journal(journal)}
+        for agent in readers | {journal}:  # the journal's own agent may have been removed
+            copies.journal_erased(agent)
+
+    node.hooks.on_journal_removed.append(journal_erased)
     node.erasure.steps.append(copies.erase)
     if copies.is_pending():
         node.erasure.finish_soon()

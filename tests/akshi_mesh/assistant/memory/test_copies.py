@@ -42,12 +42,16 @@ async def test_only_recordings_that_may_hold_the_text_are_deleted(erased, agent,
     assert tuple(filter(None, map(recordings.find, task_ids))) == TRACES[:kept]
 
 
-async def test_task_that_was_running_leaves_no_recording():
+@pytest.mark.parametrize("is_call_buffered", [False, True])
+async def test_task_that_was_running_leaves_no_recording(is_call_buffered):
     ann, bob = linked_pair()
     task_id = ann.submit(bob)
     pass_time(1, ann, bob)
     with bob.db.transaction():
-        bob.store.running.remember(task_id, 0, b"hash", b"a fact")
+        if is_call_buffered:
+            bob.store.running.began(task_id)
+        else:
+            bob.store.running.remember(task_id, 0, b"hash", b"a fact")
     copies = RecordedCopies(bob.db)
     copies.fact_erased("echo")
     await copies.erase()
