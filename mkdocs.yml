@@ -86,6 +86,7 @@ nav:
       - Build:
           - Python agents: docs/howto/python-agents.md
           - Shared journals: docs/howto/journals.md
+          - Erase an entry: docs/howto/erase-entries.md
           - Capabilities: docs/howto/capabilities.md
           - Long-running tasks: docs/howto/waiting.md
           - Other languages: docs/howto/other-languages.md

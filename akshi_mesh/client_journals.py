@@ -10,7 +10,12 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.journal.operations import EntryInfo, FeedBatch, FeedEntry
+    from akshi_mesh.features.journal.operations import (
+        EntryInfo,
+        ErasureReport,
+        FeedBatch,
+        FeedEntry,
+    )
 
 OnRemoved = Callable[[int], object]
 
@@ -26,6 +31,13 @@ class JournalMixin:
 
         entry: EntryInfo = self.call(operations.append, journal, text, tag=tag)
         return entry
+
+    def erase(self, journal: str, *entries: str) -> "ErasureReport":
+        """Permanently erase entries of a journal. See `AsyncClient.erase`."""
+        from akshi_mesh.features.journal import operations
+
+        report: ErasureReport = self.call(operations.erase, journal, entries)
+        return report
 
     def read(
         self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False
@@ -74,6 +86,17 @@ class AsyncJournalMixin:
 
         entry: EntryInfo = await self.call(operations.append, journal, text, tag=tag)
         return entry
+
+    async def erase(self, journal: str, *entries: str) -> "ErasureReport":
+        """Permanently erase up to 256 entries, each named by its `id` or `place`.
+
+        Peers also erase the entries that this node wrote. Call this again to see which of them
+        have confirmed, in the report's `peers`. Only the node's owner may erase.
+        """
+        from akshi_mesh.features.journal import operations
+
+        report: ErasureReport = await self.call(operations.erase, journal, entries)
+        return report
 
     async def read(
         self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False

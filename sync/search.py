@@ -31,7 +31,7 @@ from typing import Any, Final, Protocol, Self, TypeVar
 
 from identity.errors import NewerFormat
 from sync.errors import DatabaseDamaged, MalformedQuery
-from sync.journal.entry import NONCE_BYTES, Entry
+from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
@@ -133,7 +133,7 @@ class SearchIndex:
         self._logs: dict[int, _Log] = {}
         self._journals: set[int] = set()  # journals that have a full-text table
         self._filled: dict[int, int] = {}  # the column `filled` of `holes`, by log
-        self._erased: dict[int, int] = {}  # each journal's removed bytes at the last `erase`
+        self._erased: dict[int, list[int]] = {}  # what each journal had lost at the last `erase`
 
     @classmethod
     def at(cls, cache: Path | None, embedder: "Embedder", *, embeds: bool = True) -> Self:
@@ -175,20 +175,26 @@ class SearchIndex:
             self._feeding.release()
 
     def erase(self, source: Database) -> bool:
-        """Delete every trace of removed entries from the index's files.
+        """Delete every trace of removed and erased entries from the index's files.
 
         Return False if a search is still reading the old pages. Raises StoreError.
         """
-        sql = "SELECT journal, sum(removed_bytes) FROM journal_logs WHERE removed GROUP BY journal"
-        removed: dict[int, int] = dict(source.rows(sql))
+        rows = source.rows(
+            "SELECT journal, sum(removed_bytes), sum(erased) FROM journal_logs"
+            " WHERE removed OR erased GROUP BY journal"
+        )
+        removed = {journal: totals for journal, *totals in rows}
         if removed == self._erased:
             return True
         with self._feeding:
             database = self._opened()
             self._follow_holes(database, source, math.inf)
-            for journal, size_bytes in removed.items():
+            for journal, totals in removed.items():
+                if totals == self._erased.get(journal):
+                    continue
+                self._forget_erased(database, source, journal)
                 table = f"words_{journal}"
-                if size_bytes != self._erased.get(journal) and database.has_table(table):
+                if database.has_table(table):
                     with database.transaction():  # only a merge drops the words of deleted rows
                         database.execute(f"INSERT INTO {table} ({table}) VALUES ('optimize')")  # noqa: S608
             if not database.empty_log():
@@ -216,7 +222,7 @@ class SearchIndex:
         passes = [self._add_words, self._add_vectors] if embeds else [self._add_words]
         for add in passes:
             for log, key, journal, size, name in rows:
-                if name in self.skipped:
+                if name in self.skipped or is_erasures(name):
                     continue
                 known = self._logs.setdefault(log, _Log(key))
                 while add(database, source, log, journal, known, size):
@@ -236,7 +242,7 @@ class SearchIndex:
             before = seen.get(log, [0, 0])
             if now == before:
                 continue
-            while self._forget(database, source, log, journal, now[0]):
+            while self._forget(database, source, log, journal, range(now[0])):
                 if time.monotonic() >= until_s:
                     return False
             with database.transaction():
@@ -249,13 +255,26 @@ class SearchIndex:
                 return False
         return True
 
+    def _forget_erased(self, database: Database, source: Database, journal: int) -> None:
+        is_indexed = (
+            "SELECT 1 FROM ids WHERE log = ?1 AND seq = ?2 UNION ALL"
+            " SELECT 1 FROM vectors WHERE journal = ?3 AND log = ?1 AND seq = ?2"
+        )
+        for log, seq in source.rows(
+            "SELECT log, seq FROM journal_tombstones WHERE is_erased"
+            " AND log IN (SELECT id FROM journal_logs WHERE journal = ?)",
+            (journal,),
+        ):
+            while database.rows(is_indexed, (log, seq, journal)):
+                self._forget(database, source, log, journal, range(seq, seq + 1))
+
     def _forget(
-        self, database: Database, source: Database, log: int, journal: int, end: int
+        self, database: Database, source: Database, log: int, journal: int, span: range
     ) -> bool:
-        """Unindex one batch of a log's entries before `end`. Return False if none remain."""
+        """Unindex one batch of a log's entries in `span`. Return False if none remain."""
         table = f"words_{journal}"
-        sql = "SELECT seq FROM ids WHERE log = ? AND seq < ? ORDER BY seq LIMIT ?"
-        seqs = [seq for (seq,) in database.rows(sql, (log, end, _SLICE))]
+        sql = "SELECT seq FROM ids WHERE log = ? AND seq >= ? AND seq < ? ORDER BY seq LIMIT ?"
+        seqs = [seq for (seq,) in database.rows(sql, (log, span.start, span.stop, _SLICE))]
         form = database.value("SELECT sql FROM sqlite_schema WHERE name = ?", (table,)) or ""
         is_empty = not source.value("SELECT 1 FROM journal_entries WHERE journal = ?", (journal,))
         # FTS5 keeps a deleted row's words until it merges, and older tables cannot delete rows at
@@ -274,10 +293,10 @@ class SearchIndex:
             for seq in seqs:
                 row_id = log << _SEQ_BITS | seq
                 database.execute(f"DELETE FROM {table} WHERE rowid = ?", (row_id,))  # noqa: S608
-            end = seqs[-1] + 1 if seqs else end
-            database.execute("DELETE FROM ids WHERE log = ? AND seq < ?", (log, end))
-            sql = "DELETE FROM vectors WHERE journal = ? AND log = ? AND seq < ?"
-            database.execute(sql, (journal, log, end))
+            done = (log, span.start, seqs[-1] + 1 if seqs else span.stop)
+            database.execute("DELETE FROM ids WHERE log = ? AND seq >= ? AND seq < ?", done)
+            sql = "DELETE FROM vectors WHERE journal = ? AND log = ? AND seq >= ? AND seq < ?"
+            database.execute(sql, (journal, *done))
         return bool(seqs)
 
     def _add_words(  # noqa: PLR0917 - as `_add_vectors`

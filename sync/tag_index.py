@@ -5,6 +5,7 @@ change which entry that is. Like the search index, it is a file of derived data,
 checked against node.db.
 """
 
+import json
 import re
 import threading
 from collections.abc import Callable
@@ -81,7 +82,7 @@ class TagIndex:
         return self._use(query)
 
     def erase(self, source: Database) -> bool:
-        """Delete the tags of removed entries from the files. Return False to be called again."""
+        """Delete the tags of removed and erased entries. Return False to be called again."""
         return not self._path.exists() or self._use(partial(_erase, source=source))
 
     def _use(self, work: Callable[[Database], ResultT]) -> ResultT:
@@ -139,7 +140,7 @@ def _erase(index: Database, source: Database) -> bool:
     removed = source.rows(
         # The last removal from a forked log also deletes the entries after the fork.
         "SELECT id, iif(removed = size, ?, removed), removed_bytes FROM journal_logs"
-        " WHERE removed ORDER BY id",
+        " WHERE removed OR erased ORDER BY id",
         (SIZE_MAX,),
     )
     if removed != index.rows("SELECT * FROM removed ORDER BY log"):
@@ -149,6 +150,12 @@ def _erase(index: Database, source: Database) -> bool:
                 index.execute("INSERT INTO removed VALUES (?, ?, ?)", row)
             sql = "DELETE FROM tags WHERE seq < (SELECT stop FROM removed WHERE log = tags.log)"
             index.execute(sql)
+            erased = source.rows("SELECT log, seq FROM journal_tombstones WHERE is_erased")
+            index.execute(
+                "DELETE FROM tags WHERE (log, seq) IN"
+                " (SELECT value ->> 0, value ->> 1 FROM json_each(?))",
+                (json.dumps(erased),),
+            )
     return index.empty_log()
 
 

@@ -46,7 +46,7 @@ class NodeHooks:
         self.on_device_removed: list[Callable[[RemovedDevice], None]] = []
         # Each returns what the device with this key has changed here, and is still in effect.
         self.device_changes: list[Callable[[bytes], Iterable[DeviceChange]]] = []
-        # Called with a journal's name, in each transaction of `journal remove`.
+        # Called with a journal's name, in each transaction of `journal remove` or of an erasure.
         self.on_journal_removed: list[Callable[[str], None]] = []
         # Called on a registrar when a member has joined or has started.
         self.on_member_seen: list[Callable[[], None]] = []

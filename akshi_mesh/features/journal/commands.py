@@ -27,6 +27,7 @@ from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.batches import batches_of
+from akshi_mesh.features.journal.erase_command import erase
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
@@ -44,7 +45,7 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 
 def register(app: CommandGroup) -> None:
     app.headings = {
-        "Entries": "append read follow search list writers",
+        "Entries": "append read follow search list writers erase",
         "Sharing": "share accept unshare",
         "Maintenance": "verify refetch proof remove",
     }
@@ -52,6 +53,7 @@ def register(app: CommandGroup) -> None:
     command(app, "read")(read)
     command(app, "follow")(follow)
     command(app, "search")(search)
+    command(app, "erase")(erase)
     command(app, "verify")(verify)
     derived_command(app, operations.writers, _show_writers)
     operation_command(app, operations.list_, _print_journals)
@@ -308,6 +310,8 @@ def follow(
                 if batch.removed:
                     removed = output.plural(batch.removed, "entry")
                     output.note(f"skipping {removed} that this node has removed")
+                if batch.erased:
+                    output.note(f"omitting {output.plural(batch.erased, 'erased entry')}")
                 page = EntryPage(entries=[*batch.entries], after=None, notes=batch.notes)
                 _print(session, page, ids=ids)
                 position = batch.cursor

@@ -1,32 +1,197 @@
-"""Complete the removal of journal entries in the rounds of `storage/erasure.py`."""
+"""Erase single entries for the owner, and report how far each erasure has spread.
 
-import math
-from dataclasses import dataclass, field
+`sync/journal/erasures.py` signs and applies erasures, and `purging.py` deletes the derived copies.
+"""
 
+import hashlib
+import re
+import shlex
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
 import trio
 
-from akshi_mesh.features.journal.search import JournalSearch
-from akshi_mesh.storage.erasure import ROUND_S, Erasure
+from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.cli.output import plural
+from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.notes import SHOWN_MAX
+from akshi_mesh.features.journal.operations import (
+    ErasedEntry,
+    ErasurePeer,
+    ErasureReport,
+    ErasureState,
+)
+from akshi_mesh.features.journal.reader import JournalReader
+from akshi_mesh.process.machine_clock import now
+from sync.engine import SyncEngine
+from sync.journal.entry import Place, check_name
+from sync.journal.erasures import DAILY_MAX, ERASED_MAX
+from sync.support import Feature
+
+log = structlog.get_logger()
+
+CONFIRM_S: Final = 3.0  # how long `erase` waits for connected peers
+CHECK_S: Final = 0.05
+_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
+_DETAILS: Final[dict[ErasureState, str]] = {
+    "confirmed": "has erased its copy",
+    "deferred": "has not applied the erasure; its owner must approve it, or has barred this node",
+    "pending": "has not answered yet",
+    "offline": "gets the erasure when it next syncs",
+    "unshared": "does not sync this journal, and keeps any copy that it has",
+    "unsupported": "runs an older release, and keeps its copy until it is upgraded",
+    "stalled": "keeps its copy, and gets no later entries of that log, until it is upgraded",
+}
 
 
 @dataclass(eq=False, repr=False)
-class JournalErasure:
-    """Erases removed entries from the search index."""
+class JournalEraser:
+    """Serves `journal erase` on a running node."""
 
-    erasure: Erasure
-    search: JournalSearch
-    _requested_at: float = field(default=-math.inf, init=False)
+    mesh: SyncEngine
+    trust: TrustedNodes
+    database_path: Path
+    ask: Callable[[Callable[[JournalReader], Any]], Awaitable[Any]]  # see `JournalService.ask`
 
-    async def erase(self) -> None:
-        if not await self.search.erase():
-            self.erasure.finish_soon()
+    def __post_init__(self) -> None:
+        self._engine = self.mesh.journals
+        self._db = self._engine.store.database
 
-    def note_expiry(self) -> None:
-        """Request a round, at most once an hour. The hourly round covers the expiries in between.
+    async def report(self, journal: str, names: Sequence[str]) -> ErasureReport:
+        """Describe the entries with these IDs or places. Raises if any of them is unknown."""
+        places = await self._places(check_name(journal), names)
+        erasures = self._engine.erasures
+        own = [place for place in places if erasures.is_own(erasures.locate(journal, place))]
+        stored = await self.ask(lambda reader: [reader.stored(journal, place) for place in places])
+        entries = [
+            ErasedEntry(str(place), entry, place in own, erasures.is_erased(journal, place))
+            for place, entry in zip(places, stored, strict=True)
+        ]
+        path = self.database_path
+        patterns = (f"{path.name}.format-*", f"{path.name}.damaged-*")
+        copies = sorted(str(copy) for pattern in patterns for copy in path.parent.glob(pattern))
+        is_erased = all(entry.is_erased for entry in entries)
+        peers = self._peers(journal, own) if is_erased else []
+        return ErasureReport(journal, entries, peers, copies)
 
-        A busy journal expires entries every few seconds, and each round rewrites its keyword index.
-        """
-        self.search.wake()
-        if trio.current_time() - self._requested_at >= ROUND_S:
-            self._requested_at = trio.current_time()
-            self.erasure.finish_soon()
+    async def erase(self, journal: str, names: Sequence[str]) -> ErasureReport:
+        """Erase all of the entries or none, and wait briefly for the connected peers."""
+        targets = (await self.report(journal, names)).entries
+        places = [Place.parse(target.place) for target in targets]
+        with self.mesh.transaction():
+            self.mesh.after_commit(self._engine.erase(journal, places, now()))
+            for target in targets:
+                if target.entry is not None:
+                    row = (journal, _digest(target.entry["id"]), target.place)
+                    self._db.execute("INSERT OR IGNORE INTO erased_ids VALUES (?, ?, ?)", row)
+        if count := sum(not target.is_erased for target in targets):
+            log.info("journal.erased", journal=journal, entries=count)
+        own = [Place.parse(target.place) for target in targets if target.everywhere]
+        with trio.move_on_after(CONFIRM_S):
+            while any(peer.state == "pending" for peer in self._peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
+                await trio.sleep(CHECK_S)
+        return await self.report(journal, [target.place for target in targets])
+
+    async def _places(self, journal: str, names: Sequence[str]) -> list[Place]:
+        """Resolve IDs and places. A writer can copy an ID, so an ID may name several entries."""
+        if not 0 < len(names) <= ERASED_MAX:
+            raise BadRequest(f"expected 1 to {ERASED_MAX} entries, but got {len(names):,}")
+        hint = f"akshi-node journal read {journal} --ids"
+        ids = {name.lower() for name in names if ":" not in name}
+        if not all(map(_ID.fullmatch, ids)):  # not quoted, since it may be the entry's secret text
+            raise BadRequest("expected each entry's ID (32 hex digits), or LOG:INDEX", hint=hint)
+        places = [Place.parse(name) for name in names if ":" in name]
+        stored = await self.ask(lambda reader: reader.places_of(journal, ids)) if ids else {}
+        sql = "SELECT place FROM erased_ids WHERE journal = ? AND digest = ?"
+        for entry_id, found in sorted(stored.items()):
+            erased = self._db.rows(sql, (journal, _digest(entry_id)))
+            if not (found or erased):
+                raise NotFound(
+                    f"journal {journal!r} has no entry {entry_id} here; if a peer still has it, "
+                    "pass the `place` that `journal read --json` shows there",
+                    hint=hint,
+                )
+            places += [*found, *(Place.parse(place) for (place,) in erased)]
+        places = list(dict.fromkeys(places))
+        if len(places) > ERASED_MAX:
+            raise BadRequest(f"over {ERASED_MAX} entries have these IDs; pass LOG:INDEX instead")
+        return places
+
+    def _peers(self, journal: str, own: Sequence[Place]) -> list[ErasurePeer]:
+        """Return the state of the erasures of `own` on each peer that shares `journal`."""
+        if not own:
+            return []
+        peers = self._engine.peers
+        answers = self._engine.confirmations.of(journal, own)
+        stalled = peers.stalled(journal)
+        linked = peers.announced()
+        known = {*linked, *peers.former, *(entry.public_key for entry in self.trust.store)}
+        sharing = {
+            peer
+            for peer in known
+            if peers.may_write(peer, journal) or self.trust.covers(peer, "reader", journal)
+        }
+        found = []
+        for peer in sorted(sharing.union(answers), key=self.trust.name_of):
+            state: ErasureState = "offline"
+            if peer in answers:
+                state = "confirmed" if answers[peer] else "deferred"
+            elif self.mesh.support.lacks(peer, Feature.JOURNAL_ERASURES):
+                state = "stalled" if peer in stalled else "unsupported"
+            elif peer in linked:
+                state = "pending" if journal in peers.shared_with(peer) else "unshared"
+            found.append(ErasurePeer(self.trust.name_of(peer), state, _DETAILS[state]))
+        return found
+
+    def waiting(self, journal: str, who: str) -> int:
+        """Return how many erasures of the node `who` wait for the owner. Raises NotFound."""
+        count = self._engine.erasures.waiting().get((journal, self._find(who)))
+        if not count:
+            why = f"no erasures of {who} are waiting in journal {journal[:64]!r}"
+            raise NotFound(why, hint="akshi-node status")
+        return count
+
+    async def approve(self, journal: str, who: str, count: int) -> int:
+        """Apply the waiting erasures of `who`, unless more than the `count` that the owner saw."""
+        if self.waiting(journal, who) > count:
+            raise BadRequest(f"nothing was erased: {who} has sent more erasures; review them again")
+        node = self._find(who)
+        total = 0
+        while total < count:
+            with self.mesh.transaction():
+                applied, effects = self._engine.release_erasures(journal, node)
+                self.mesh.after_commit(effects)
+            if not applied:
+                break
+            total += applied
+            await trio.lowlevel.checkpoint()
+        log.info("journal.erased", journal=journal, entries=total)
+        return total
+
+    def _find(self, who: str) -> bytes:
+        return self.mesh.me if who == "self" else self.trust.find(who)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the lines of `status` on waiting erasures, and on the peers that have stalled."""
+        for (journal, node), count in sorted(self._engine.erasures.waiting().items())[:SHOWN_MAX]:
+            name = "self" if node == self.mesh.me else self.trust.name_of(node)
+            yield (
+                f"{name} wants to erase {plural(count, 'more entry')} of {journal!r}, beyond the "
+                f"limit of {DAILY_MAX} a day; unless that node was stolen, run: "
+                f"akshi-node journal erase {journal} --from {shlex.quote(name)}"
+            )
+        peers = self._engine.peers
+        for journal in sorted(set[str]().union(*map(peers.shared_with, peers.announced()))):
+            for name in map(self.trust.name_of, peers.stalled(journal)[:SHOWN_MAX]):
+                yield (
+                    f"{name} no longer gets all entries of {journal!r}, because its release cannot "
+                    f"skip this many erased ones; upgrade {name}"
+                )
+
+
+def _digest(entry_id: str) -> bytes:
+    """Hash an ID. With the ID itself, a short text could be guessed from its entry's leaf hash."""
+    return hashlib.sha256(entry_id.encode()).digest()[:8]

@@ -12,6 +12,7 @@ from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.transport.demand import IDLE_S
 from sync.journal.entry import check_name
 from sync.journal.feed import JournalFeed, Position
+from sync.journal.view import JournalView
 
 # A batch is read on the event loop, which these limit to about 5 ms.
 ENTRIES_MAX: Final = 100
@@ -40,6 +41,7 @@ class JournalFollowers:
         fetch_at = trio.current_time() + FETCH_S
         end = math.inf if wait else feed.head().number
         sent_notes: list[Note] = []
+        erased = 0 if after.number else JournalView(self.reader().database).erased(journal)
         while True:
             page = feed.read(after, limit=ENTRIES_MAX, bytes_max=BYTES_MAX)
             new_notes = [note for note in notes if note not in sent_notes]
@@ -48,7 +50,8 @@ class JournalFollowers:
                 after = page.after
                 entries = self.reader().arrived(journal, page.arrivals, tag=tag)
                 await self.flushed()  # a power cut must not take back a position
-                yield FeedBatch(str(after), entries, page.removed, new_notes)
+                yield FeedBatch(str(after), entries, page.removed, new_notes, erased)
+                erased = 0
                 await trio.lowlevel.checkpoint()
             elif wait:
                 with trio.move_on_at(fetch_at):

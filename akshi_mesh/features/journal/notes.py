@@ -2,6 +2,7 @@
 
 forked     an author signed two versions of its log            known from the database
 lacking    old entries were removed before they came here     known from the database
+erased     their author or this node's owner erased entries    known from the database
 ahead      entries are dated later than this node's clock      known from the database
 refused    peers have entries of authors that are not trusted  known from the links
 local      a peer shares the journal, but this node does not   known from the links
@@ -47,6 +48,9 @@ def stored_notes(
             f"{lacking:,} older entries are not here: no peer has sent them, and they may have "
             "been deleted"
         )
+        notes.append({"text": text, "hint": ""})
+    if erased := JournalView(database).erased(journal):
+        text = "1 entry was erased" if erased == 1 else f"{erased:,} entries were erased"
         notes.append({"text": text, "hint": ""})
     ahead = database.row(
         "SELECT count(*), min(time) FROM journal_entries WHERE time > ?"

@@ -28,6 +28,7 @@ class EntryInfo(TypedDict):
         writer: the author's display name, as NODE for a node or NODE/AGENT for an agent.
         originator: the party on whose behalf the author claims to have written the entry.
         originator_name: the originator's display name.
+        place: the entry's log and index, as LOG:INDEX. It is the same on every node.
     """
 
     id: str
@@ -37,6 +38,7 @@ class EntryInfo(TypedDict):
     writer: str
     epoch: str
     seq: int
+    place: str
     at_ms: int
     tag: str
     text: str
@@ -85,12 +87,14 @@ class FeedBatch:
         cursor: the position after this batch.
         removed: the number of entries since the previous position that are no longer stored.
         notes: new reasons why entries may be missing.
+        erased: the number of erased entries, in the first batch of a call without `after`.
     """
 
     cursor: str
     entries: list[FeedEntry]
     removed: int
     notes: list[Note]
+    erased: int = 0
 
 
 class WriterInfo(TypedDict):
@@ -157,6 +161,50 @@ class RefetchedJournal:
     entries: int
     missing: int
     keep: str
+
+
+@dataclass(frozen=True, slots=True)
+class ErasedEntry:
+    """An entry that is erased, or is about to be.
+
+    Attributes:
+        entry: its content, or null if this node does not store it.
+        everywhere: whether this node wrote it, and so can erase it on its peers too.
+    """
+
+    place: str
+    entry: EntryInfo | None
+    everywhere: bool
+    is_erased: bool
+
+
+ErasureState = Literal[
+    "confirmed", "deferred", "pending", "offline", "unshared", "unsupported", "stalled"
+]
+
+
+@dataclass(frozen=True, slots=True)
+class ErasurePeer:
+    """The state of an erasure on a direct peer. `detail` explains the state to a user."""
+
+    name: str
+    state: ErasureState
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
+class ErasureReport:
+    """How far the erasure of some entries has come.
+
+    Attributes:
+        peers: their states for the entries that this node wrote, once all are erased here.
+        copies: the paths of old copies of this node's database, which an erasure does not change.
+    """
+
+    journal: str
+    entries: list[ErasedEntry]
+    peers: list[ErasurePeer]
+    copies: list[str]
 
 
 # Each entry can be 96 KB of JSON, and a page is serialized without yielding to the event loop.
@@ -258,6 +306,32 @@ async def unshare(
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
     """Remove a journal's entries from this node only."""
     return await journals.drop(journal)
+
+
+@operations.reads(timeout_s=PATIENT_S)
+async def erasure(
+    journals: "JournalService", journal: str, entries: Sequence[str]
+) -> ErasureReport:
+    """Show what `erase` would erase, or which peers have confirmed the erasure."""
+    return await journals.eraser.report(journal, entries)
+
+
+@operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
+async def erase(journals: "JournalService", journal: str, entries: Sequence[str]) -> ErasureReport:
+    """Erase up to 256 entries by ID or LOG:INDEX, on every peer if this node wrote them."""
+    return await journals.eraser.erase(journal, entries)
+
+
+@operations.reads()
+async def waiting_erasures(journals: "JournalService", journal: str, peer: str) -> int:
+    """Count the erasures of a node that exceed its daily limit, and wait for approval."""
+    return journals.eraser.waiting(journal, peer)
+
+
+@operations.changes(timeout_s=PATIENT_S, erases=True)
+async def approve_erasures(journals: "JournalService", journal: str, peer: str, count: int) -> int:
+    """Apply a node's waiting erasures, and return their number. Fails if over `count` wait."""
+    return await journals.eraser.approve(journal, peer, count)
 
 
 @operations.changes(timeout_s=PATIENT_S)

@@ -1,6 +1,6 @@
 """Read and verify the journals in a database, and resolve their authors' display names."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 
@@ -25,7 +25,7 @@ from identity.membership import Membership
 from identity.permissions import matches
 from identity.trust import Fleet
 from sync.journal.check import LogCheck, check_journals, kept_membership
-from sync.journal.entry import wall_of
+from sync.journal.entry import Cursor, Entry, Place, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
@@ -96,6 +96,32 @@ class JournalReader:
         more = str(seen[-1].cursor) if seen and len(seen) == limit else None
         entries = [self.entry(journal, viewed) for viewed in seen]
         return {"entries": entries, "after": more, "notes": [] if after else self.notes(journal)}
+
+    def places_of(self, journal: str, ids: Collection[str]) -> dict[str, list[Place]]:
+        """Find the entries with each of `ids`. This scans, since the index may be off or behind."""
+        found: dict[str, list[Place]] = {entry_id: [] for entry_id in ids}
+        has_id = " OR ".join(["instr(e.data, unhex(?))"] * len(ids))
+        for log, seq, data in self.database.execute(
+            "SELECT l.key, e.seq, e.data FROM journal_logs l JOIN journal_entries e ON e.log = l.id"  # noqa: S608
+            f" WHERE l.journal = (SELECT id FROM journal_names WHERE name = ?) AND ({has_id})",
+            (journal, *ids),
+        ):
+            if (entry_id := Entry.parse(data).nonce.hex()) in found:
+                found[entry_id].append(Place(log, seq))
+        return found
+
+    def stored(self, journal: str, place: Place) -> EntryInfo | None:
+        """Return the entry at `place`, even if a fork or its timestamp hides it."""
+        row = self.database.row(
+            "SELECT l.author, l.epoch, e.time, e.data FROM journal_logs l"
+            " JOIN journal_entries e ON e.log = l.id WHERE l.key = ? AND e.seq = ?",
+            (place.log, place.seq),
+        )
+        if row is None:
+            return None
+        author, epoch, time, data = row
+        cursor = Cursor(time, place.log, place.seq)
+        return self.entry(journal, ViewedEntry(cursor, author, epoch, Entry.parse(data)))
 
     def writers(self, journal: str, *, skip: int = 0) -> list[WriterInfo]:
         return [
@@ -170,6 +196,7 @@ class JournalReader:
             "writer": self._writer(seen.author),
             "epoch": seen.epoch.hex(),
             "seq": seen.cursor.seq,
+            "place": str(Place(seen.cursor.log, seen.cursor.seq)),
             "at_ms": wall_of(seen.entry.time),
             "tag": seen.entry.tag,
             "text": seen.entry.text,

@@ -47,6 +47,7 @@ from sync.tag_index import TagIndex
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
     from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
@@ -65,7 +66,12 @@ _REMOVALS: Final = """CREATE TABLE IF NOT EXISTS journal_removals (
     lost_ms INTEGER NOT NULL,   -- when that last happened
     is_dropped INTEGER NOT NULL -- by `journal remove`, and not refetched since
 ) STRICT, WITHOUT ROWID"""
-TABLES: Final = (*JOURNALS_SCHEMA, _HANDED_OVER, _REMOVALS)
+# An erasure deletes the entry's ID. Its digest lets the owner repeat `journal erase ID`.
+_ERASED_IDS: Final = """CREATE TABLE IF NOT EXISTS erased_ids (
+    journal TEXT NOT NULL, digest BLOB NOT NULL, place TEXT NOT NULL,
+    PRIMARY KEY (journal, digest, place)
+) STRICT, WITHOUT ROWID"""
+TABLES: Final = (*JOURNALS_SCHEMA, _HANDED_OVER, _REMOVALS, _ERASED_IDS)
 
 
 @dataclass(eq=False, repr=False)
@@ -88,6 +94,7 @@ class JournalService:
     followers: "JournalFollowers | None" = None  # None if the node is stopped
     encoder: Encoder | None = None
     sharing: JournalSharing = field(init=False)  # only set on a running node
+    eraser: "JournalEraser" = field(init=False)  # only set on a running node
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -374,16 +381,10 @@ class JournalService:
 
 
 def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
-    from akshi_mesh.features.journal.erasing import JournalErasure
+    from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.gaps import JournalGaps
+    from akshi_mesh.features.journal.purging import JournalPurger
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
-
-    def author_name(public_key: bytes) -> str:
-        """Return the display name of the node or local agent that has `public_key`."""
-        for name, key in node.agent_keys.items():
-            if key.public_key == public_key:
-                return f"self/{name}"
-        return "self" if public_key == node.me else node.trust.store.name_of(public_key)
 
     def use(config: Config) -> None:
         service.journals = config.journals
@@ -392,15 +393,16 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
     cache = node.home.cache_path
     search = JournalSearch(node.database, SearchIndex.at(cache, embedder), TagIndex(cache))
-    erasure = JournalErasure(node.erasure, search)
-    node.erasure.steps.append(erasure.erase)
+    purger = JournalPurger(node.database, node.erasure, search, node.hooks.on_journal_removed)
+    node.erasure.steps.append(purger.purge_indexes)
+    node.mesh.journals.erasures.on_erased.fill(lambda journal, _: purger.note_erasure(journal))
     trimmer = JournalTrimmer(
         node.mesh,
         JournalView(node.database),
         journals=lambda: service.journals,
         settled_ms=settled_ms,
         is_shared=lambda journal: service.is_shared(journal),  # defined below
-        on_expiry=erasure.note_expiry,
+        on_expiry=purger.note_expiry,
         on_drop=node.hooks.on_journal_removed,
     )
     gaps = JournalGaps(
@@ -414,7 +416,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         node.config.journals,
         network=node.network,
         clock=now,
-        name_of=author_name,
+        name_of=partial(_author_name, node),
         trusted=lambda: node.trust.store,
         keepers=keepers,
         mesh=node.mesh,
@@ -423,13 +425,23 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         gaps=gaps,
         encoder=embedder if isinstance(embedder, OnnxEmbedder) else None,
     )
+    service.eraser = JournalEraser(node.mesh, node.trust, node.home.database_path, service.ask)
+    node.warnings.append(service.eraser.warnings)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)
     quota_mb = node.config.section(QuotaConfig).journal_mb
     node.warnings.append(lambda: quota_warnings(node.database, quota_mb, node.name_of))
-    node.runs += search.run, trimmer.run
+    node.runs += search.run, trimmer.run, purger.run
     node.follow(use)
     return service
+
+
+def _author_name(node: "NodeContext", public_key: bytes) -> str:
+    """Return the display name of the node or local agent that has `public_key`."""
+    for name, key in node.agent_keys.items():
+        if key.public_key == public_key:
+            return f"self/{name}"
+    return "self" if public_key == node.me else node.trust.store.name_of(public_key)
 
 
 def _build_followers(node: "NodeContext", service: JournalService) -> None:

@@ -1,4 +1,4 @@
-"""The pages for reading, searching, verifying and appending to journals."""
+"""The pages for reading, searching, verifying, appending to and erasing from journals."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -144,9 +144,23 @@ async def append(view: View) -> Response:
     return view.go(f"/journals/{name}", flash="Written.")
 
 
+async def erasure(view: View) -> Response:
+    """Ask whether to erase an entry, or show which peers have erased it."""
+    name = view.path["name"]
+    report = await view.call(operations.erasure, name, [view.path["place"]])
+    return view.page("journal_erase.j2", name=name, report=report, target=report.entries[0])
+
+
+async def erase(view: View) -> Response:
+    report = await view.call(operations.erase, view.path["name"], [view.path["place"]])
+    return view.go(f"/journals/{report.journal}/erase/{report.entries[0].place}")
+
+
 ROUTES = (
     Get("/journals", journals),
     Get("/journals/{name}", journals),
     Post("/journals/{name}", append),
     Post("/journals/{name}/verify", verify),
+    Get("/journals/{name}/erase/{place}", erasure),
+    Post("/journals/{name}/erase/{place}", erase, is_slow=True),
 )

@@ -74,7 +74,8 @@ class Fleet(Mesh):
             assert self.trust[here].members.take(there.id, self.chains[there]) is None
         super().connect(one, two)
         for here, there in ((one, two), (two, one)):
-            here.handle(PeerSupports(there.id, True, True, reads_members), self.now)
+            supports = PeerSupports(there.id, True, True, reads_members, erasures=True)
+            self.perform(here, here.handle(supports, self.now))
 
     def meet(self, one, two):
         """Link two nodes; return whether the first learns that they are in sync."""

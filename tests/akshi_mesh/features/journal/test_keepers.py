@@ -11,6 +11,7 @@ from akshi_mesh.features.journal.keepers import PAUSE_MAX_S, READ_S, ROUND_S, Ke
 from akshi_mesh.features.journal.service import TABLES
 from akshi_mesh.transport.demand import IDLE_S
 from akshi_mesh.transport.errors import NoAddressAnswers
+from sync.journal.entry import Place
 from tests.akshi_mesh.features.journal.fleet import Fleet
 
 
@@ -92,6 +93,19 @@ async def test_a_writer_dials_one_keeper_and_only_for_new_entries(fleet, nursery
     with ann.service(nursery):  # as after a restart
         await trio.sleep(60)
         assert ann.dials == [keeper]
+
+
+async def test_a_writer_dials_a_keeper_for_an_erasure(fleet, nursery, autojump_clock):
+    ann = Site(fleet, fleet.ann)
+    with ann.service(nursery) as keepers:
+        await ann.write("secret")
+        fleet.cut_all()
+        (log,) = fleet.ann.view.logs("notes")
+        with fleet.ann.database.transaction():
+            fleet.ann.engine.erase("notes", [Place(log.log, 0)], fleet.now)
+        keepers.grew("notes")
+        await trio.sleep(60)
+        assert fleet.at(ann.dials[0]) == []
 
 
 async def test_unsynced_entries_reach_any_keeper_after_restart(fleet, nursery, autojump_clock):

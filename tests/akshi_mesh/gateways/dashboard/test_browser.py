@@ -390,3 +390,15 @@ def test_accessibility_check_sees_changes_and_later_documents(chromium: Browser)
         page.locator("button").evaluate("button => button.textContent = ''")
         assert "button-name" in violations(page)
     page.close()
+
+
+def test_a_journal_entry_is_erased_after_a_question(page: Page, node: Node) -> None:
+    node.process.client.append("slips", f"hunter2 {SCRIPT}")
+    page.goto(f"{home_of(page)}/journals/slips")
+    page.get_by_role("link", name="Erase…").click()
+    expect(page.get_by_role("form", name="Erasure")).to_contain_text(f"hunter2 {SCRIPT}")
+    page.get_by_role("button", name="Erase permanently").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("The entry is erased here")
+    page.get_by_role("link", name="Journal slips").click()
+    expect(page.get_by_role("main")).to_contain_text("1 entry was erased")
+    expect(page.get_by_role("main")).not_to_contain_text("hunter2")

@@ -25,6 +25,7 @@ AT_ONCE = (*ADDS_OR_READS, *ANSWERS_A_QUESTION, *IS_REVERSED_ON_THE_SAME_PAGE)
 # Other buttons that act at once, by template and whole label.
 EXCEPTIONS = {
     ("agent_remove.j2", "Remove …"): "the page is the question",
+    ("journal_erase.j2", "Erase permanently"): "the page is the question",
     ("chat_edit.j2", "Delete the conversation"): "the page is the question",
     ("chat.j2", "Stop"): "Ask again repeats the message",
     ("chat.j2", "Interrupt and send"): "the agent gets the interrupted message again",

@@ -13,7 +13,7 @@ JOURNAL = {"name": "notes", "entries": 50}
 
 def entry(text: str) -> dict[str, Any]:
     who = {"author": "did:key:zA", "writer": "self", "originator": "", "originator_name": ""}
-    return {**who, "text": text, "tag": "north", "at_ms": 0}
+    return {**who, "text": text, "tag": "north", "at_ms": 0, "place": "ab:0"}
 
 
 async def pages(path: str, *texts: str, scheduled=()) -> tuple[str, FakeApi]:

@@ -1,0 +1,81 @@
+"""`journal erase`: show the entries, ask, erase them, and say which peers have confirmed."""
+
+import sys
+from typing import Annotated
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.journal import operations
+from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
+from sandbox.formats.plain_text import truncate
+
+TEXT_CHARS_SHOWN = 200
+
+
+def erase(
+    session: Session,
+    journal: Annotated[str, Argument("JOURNAL")],
+    entries: Annotated[
+        list[str] | None, Argument("ID", help="An ID from read --ids, or LOG:INDEX.")
+    ] = None,
+    *,
+    peer: Annotated[
+        str | None, Option("--from", metavar="PEER", help="Apply this node's waiting erasures.")
+    ] = None,
+    yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Erase entries, on every peer if this node wrote them.
+
+    Other nodes' entries are erased only here. Repeat the command to see which peers have confirmed.
+
+    Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
+    """
+    if bool(entries) == (peer is not None):
+        hint = f"akshi-node journal read {journal} --ids"
+        raise UsageError("expected either the IDs of entries, or --from PEER", hint=hint)
+    if peer is not None:
+        count = session.call(operations.waiting_erasures, journal, peer)
+        if not yes:
+            _confirm(f"permanently erase {output.plural(count, 'entry')} that {peer} wrote?")
+        count = session.call(operations.approve_erasures, journal, peer, count)
+        text = f"{journal}: {output.plural(count, 'entry')} erased"
+        session.answer({"journal": journal, "entries": count}, text=text)
+        return
+    targets = session.call(operations.erasure, journal, entries or []).entries
+    new = [target for target in targets if not target.is_erased]
+    if new and not yes:
+        for target in new:
+            output.note(_preview(target))
+        _confirm(f"permanently erase {output.plural(len(new), 'entry')} from {journal}?")
+    _show(session, session.call(operations.erase, journal, [target.place for target in targets]))
+
+
+def _confirm(question: str) -> None:
+    if not (sys.stdin.isatty() and click.confirm(question, err=True)):
+        why = "nothing was erased, because the erasure was not confirmed"
+        raise Refused(why, hint="to erase without a question, add --yes")
+
+
+def _preview(target: ErasedEntry) -> str:
+    where = "to erase everywhere" if target.everywhere else "to erase only here"
+    if (entry := target.entry) is None:
+        return f"{where}: {target.place}, which is not stored here"
+    text = truncate(entry["text"], TEXT_CHARS_SHOWN)
+    return f"{where}: {output.when(entry['at_ms'])}  {entry['writer']}  {text!r}"
+
+
+def _show(session: Session, report: ErasureReport) -> None:
+    lines = [f"{report.journal}: {output.plural(len(report.entries), 'entry')} erased here"]
+    lines += [f"{peer.name}: {peer.state} ({peer.detail})" for peer in report.peers]
+    session.answer(report, text=lines)
+    if count := sum(not target.everywhere for target in report.entries):
+        kept = output.plural(count, "entry")
+        output.note(f"peers keep {kept}, since only the author's node can erase everywhere")
+    for path in report.copies:
+        output.note(f"an old copy of the database may still have the text; delete it: {path}")
+    output.note("backups, task results and agents' databases keep their copies")
+    output.hint("if the text had a password or a key, change it")

@@ -1,0 +1,44 @@
+"""A peer on release 0.8 keeps syncing after an erasure, and catches up when it is upgraded."""
+
+import sys
+
+import pytest
+
+from tests.promises.journal_erasing import files_with, new_secret
+from tests.releases import record
+from tests.releases.copies_home import LISTEN, append
+from tests.releases.nodes import wait_for
+
+pytestmark = pytest.mark.slow("processes")
+
+
+def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
+    ada = record.new_node(tmp_path / "ada")
+    old = record.new_node(tmp_path / "old", "68c61b45")
+    ada.command("trust", "add", old.did, "--name", "old", "--allow", "journal:notes")
+    old.command("trust", "add", ada.did, "--allow", "journal:notes")
+    secret = new_secret()
+
+    def erase(entry_id):
+        return ada.command("journal", "erase", "notes", entry_id, "--yes")
+
+    with ada.running(*LISTEN):
+        entry = ada.post("journal_append", journal="notes", text=secret)
+        with old.running(*record.dialling(ada)):
+            wait_for(lambda: old.texts("notes") == [secret])
+            assert "old: unsupported" in erase(entry["id"])
+        batch = ada.post("journal_append_batch", journal="notes", texts=["gap", "unseen", "next"])
+        assert "old: unsupported" in erase(batch["ids"][1])
+        with old.running(*record.dialling(ada)):
+            append(ada, "notes", "later")
+            wait_for(lambda: old.texts("notes") == [secret, "next", "later"])
+            old.command("journal", "verify")
+
+        old.python = sys.executable
+        with old.running(*record.dialling(ada)):
+            wait_for(lambda: old.texts("notes") == ["gap", "next", "later"])
+            (copy,) = old.home.glob("node.db.format-*")
+            wait_for(lambda: files_with(old, secret) == {copy.name})
+            wait_for(lambda: "old: confirmed" in erase(entry["id"]))
+            assert str(copy) in old.run("journal", "erase", "notes", entry["place"]).stderr
+            old.command("journal", "verify")
