@@ -353,18 +353,14 @@ class EntryReceiver:
         head = batch.frontier.extended(leaves_of(rest))
         if over != Checkpoint(log.name, head.size, head.root, log.previous):
             return None
-        # If the rest reaches into another gap, the checkpoint before that gap covers the batch.
-        spans_gaps = any(hole.end <= gap.start < message.end for gap in holes)
         if message.end >= hole.end and not (
-            batch.frontier == hole.after
-            and (spans_gaps or self._store.entries.matches(log, hole.end, rest))
+            batch.frontier == hole.after and self._store.entries.matches(log, hole.end, rest)
         ):
             return None  # these entries are from a different history than our later ones
         claimed = self._claim(log.name, log, batch, source)
         if not isinstance(claimed, Batch):
             return claimed if isinstance(claimed, Full) else None
-        filled = self._store.fill(log, hole, edge, claimed, None if spans_gaps else over)
-        return Stored(filled, tuple(batch.times))
+        return Stored(self._store.fill(log, hole, edge, claimed, over), tuple(batch.times))
 
     def _claim(
         self, name: LogName, log: Log | None, batch: Batch, source: EntrySource

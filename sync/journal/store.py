@@ -383,20 +383,17 @@ class JournalStore:
         )
         return self._replace_holes(log, (), [Hole(log.frontier, base)])
 
-    def fill(
-        self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint | None
-    ) -> Log:
+    def fill(self, log: Log, hole: Hole, edge: Frontier, batch: Batch, over: Checkpoint) -> Log:
         """Store a verified `batch` of entries in the gap `hole`, and return the updated log.
 
         `edge` is the Merkle frontier just before the batch, and `over` is a checkpoint that covers
-        it, unless a stored one does.
+        it.
         """
         self._insert(replace(log, frontier=edge), batch)
-        if over is not None:
-            self._db.execute(
-                "INSERT OR IGNORE INTO journal_checkpoints VALUES (?, ?, 0, ?)",
-                (log.row, over.size, over.raw),
-            )
+        self._db.execute(
+            "INSERT OR IGNORE INTO journal_checkpoints VALUES (?, ?, 0, ?)",
+            (log.row, over.size, over.raw),
+        )
         self._db.execute(
             "UPDATE journal_logs SET total_bytes = total_bytes + ?, filled = filled + ?"
             " WHERE id = ?",
