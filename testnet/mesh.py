@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Literal, TypedDict
@@ -22,6 +22,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
 from identity.errors import AkshiError
 from identity.permissions import MICRO_MAX, Capability, DailySpend
+from identity.trust_entries import is_petname
 from testnet.broker import mesh_broker
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
 from testnet.proxies import LinkProxies, running_proxies
@@ -87,6 +88,7 @@ class LocalMesh:
         self.log = MeshLog(nodes)
         self.killed: set[str] = set()
         self._proxies = proxies
+        self._trusted: set[tuple[str, str]] = set()
 
     def __getitem__(self, name: str) -> NodeProcess:
         for node in self.nodes:
@@ -102,6 +104,43 @@ class LocalMesh:
     def logs(self, name: str) -> list[str]:
         """Return a node's recent log lines, including those from before a restart."""
         return [text for _, _, text in self.log.read(self[name].name)]
+
+    def trust(
+        self,
+        name: str,
+        peer: str,
+        *,
+        allow: Sequence[str] = (),
+        caps: Sequence[str] | None = None,
+        budget: str | None = None,
+    ) -> None:
+        """Make node `name` trust `peer`, like `trust add` with `--allow`, `--cap` and `--budget`.
+
+        Trust goes one way, and a link needs both. The call that makes it mutual waits for the link,
+        unless the link is cut or the peer is down.
+        """
+        self._pairs(name, peer)  # checks both names
+        self._add_trust(name, peer, allow, caps, budget)
+        is_cut = self._proxies is not None and self._proxies.is_cut(name, peer)
+        if (peer, name) in self._trusted and not is_cut and not self[peer].has_ended:
+            Testnet([self[name], self[peer]]).wait_linked()
+
+    def _add_trust(
+        self,
+        name: str,
+        peer: str,
+        allow: Sequence[str],
+        caps: Sequence[str] | None,
+        budget: str | None,
+    ) -> None:
+        address = None
+        if self._proxies is not None and (name, peer) not in self._trusted:
+            address = self._proxies.add(name, peer, self[peer].address)
+        did = self[peer].did
+        self[name].client.call(
+            trust.add, did, name=peer, address=address, allow=allow, caps=caps, spend=budget
+        )
+        self._trusted.add((name, peer))
 
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL. Its data stays on disk."""
@@ -227,8 +266,7 @@ def running_mesh(
     All nodes load the runtime.toml at `config`. If `config` is None, they run the example agents
     instead, and `broker_url` can specify a broker to carry all their traffic.
     """
-    if not 1 <= count <= NODES_MAX:
-        raise UsageError(f"a testnet must have 1 to {NODES_MAX} nodes, not {count}")
+    _check_count(count)
     names = [f"node-{number + 1}" for number in range(count)]
     spend = None if config is None else _peer_budget(load_config(config, home=directory / names[0]))
     settings = _example_config(names, broker_url)
@@ -236,6 +274,48 @@ def running_mesh(
     if config is not None:
         for node in nodes:
             node.config = config.absolute()
+    # This is only an upper bound. An agent still gets just what it declares.
+    caps = [capability.value for capability in Capability]
+    with _running(nodes, broker_url, on_step) as mesh:
+        for name, peer in itertools.permutations(names, 2):
+            mesh._add_trust(name, peer, ["a2a:*", "journal:*"], caps, spend)
+        Testnet(nodes).wait_linked()
+        on_step("all nodes are connected")
+        yield mesh
+
+
+@contextlib.contextmanager
+def running_named_mesh(
+    directory: Path, configs: Mapping[str, str | Path | None]
+) -> Iterator[LocalMesh]:
+    """Run a node for each name in `configs`, with that runtime.toml, or an empty one for None.
+
+    No node trusts another until you call `LocalMesh.trust`.
+    """
+    _check_count(len(configs))
+    nodes = []
+    for name, config in configs.items():
+        if not is_petname(name):
+            hint = "use a short name of letters, digits and hyphens, other than self"
+            raise UsageError(f"{name!r} is not a valid name for a node", hint=hint)
+        node = NodeProcess.create(name, directory / name, "")
+        if config is not None:
+            node.config = Path(config).absolute()
+            load_config(node.config, home=node.home.path)  # report a mistake before any node starts
+        nodes.append(node)
+    with _running(nodes, None, lambda _: None) as mesh:
+        yield mesh
+
+
+def _check_count(count: int) -> None:
+    if not 1 <= count <= NODES_MAX:
+        raise UsageError(f"a testnet must have 1 to {NODES_MAX} nodes, not {count}")
+
+
+@contextlib.contextmanager
+def _running(
+    nodes: Sequence[NodeProcess], broker_url: str | None, on_step: Callable[[str], None]
+) -> Iterator[LocalMesh]:
     with contextlib.ExitStack() as stack:
         proxies = None if broker_url else stack.enter_context(running_proxies())
         mesh = LocalMesh(nodes, proxies)
@@ -243,19 +323,6 @@ def running_mesh(
         stack.enter_context(running_nodes(nodes, listen=listen, on_step=on_step))
         for node in nodes:
             _approve_edited_agents(node)
-        for node, peer in itertools.permutations(nodes, 2):
-            node.client.call(
-                trust.add,
-                peer.did,
-                name=peer.name,
-                address=proxies.add(node.name, peer.name, peer.address) if proxies else None,
-                allow=["a2a:*", "journal:*"],
-                # This is only an upper bound. An agent still gets just what it declares.
-                caps=[capability.value for capability in Capability],
-                spend=spend,
-            )
-        Testnet(nodes).wait_linked()
-        on_step("all nodes are connected")
         yield mesh
 
 

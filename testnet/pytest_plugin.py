@@ -2,27 +2,40 @@
 
 import contextlib
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import pytest
 
-from testnet.mesh import LocalMesh, running_mesh
+from akshi_mesh.errors import UsageError
+from testnet.mesh import LocalMesh, running_mesh, running_named_mesh
+
+StartTestnet = Callable[..., LocalMesh]  # the type of the fixture, for annotating a test
 
 
 @pytest.fixture
-def akshi_testnet() -> Iterator[Callable[..., LocalMesh]]:
+def akshi_testnet() -> Iterator[StartTestnet]:
     """Start connected nodes with ``akshi_testnet(nodes=3, config="runtime.toml")``.
+
+    Those nodes trust each other fully. ``akshi_testnet({"acme": "acme.toml", "shop": None})`` gives
+    each node its own name and configuration instead, and only the trust that `mesh.trust` adds.
 
     The nodes are stopped and deleted after the test. If it fails, pytest shows their logs.
     """
     with contextlib.ExitStack() as stack:
 
-        def start(nodes: int = 3, *, config: str | Path | None = None) -> LocalMesh:
+        def start(
+            nodes: int | Mapping[str, str | Path | None] = 3, *, config: str | Path | None = None
+        ) -> LocalMesh:
             # pytest's own tmp_path is often too long for a Unix socket.
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="akshi-")))
             path = None if config is None else Path(config)
-            mesh = stack.enter_context(running_mesh(directory, nodes, config=path))
+            if not isinstance(nodes, Mapping):
+                mesh = stack.enter_context(running_mesh(directory, nodes, config=path))
+            elif path is None:
+                mesh = stack.enter_context(running_named_mesh(directory, nodes))
+            else:
+                raise UsageError("named nodes have their own configurations", hint="remove config=")
             stack.callback(_print_logs, mesh)
             return mesh
 

@@ -1,0 +1,51 @@
+"""Named nodes have their own configurations, and only the trust that a test gives them."""
+
+import pytest
+
+from akshi_mesh.client import NotCompleted
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.node import operations as node_api
+from testnet.processes import agent
+from testnet.pytest_plugin import akshi_testnet  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.slow("processes")
+
+
+def test_named_nodes_have_only_the_given_trust(akshi_testnet, tmp_path):  # noqa: F811
+    config = tmp_path / "runtime.toml"
+    config.write_text(agent("echo"))
+    mesh = akshi_testnet({"acme": config, "shop": None})
+    shop = mesh["shop"].client
+    assert [list(node.client.call(node_api.peers)) for node in mesh.nodes] == [[], []]
+
+    mesh.trust("acme", "shop")
+    assert not shop.call(node_api.peers)
+    mesh.trust("shop", "acme")
+    assert [node["linked"] for node in mesh.status()] == [["shop"], ["acme"]]
+    with pytest.raises(NotCompleted):
+        shop.ask("acme/echo", "hello")
+
+    mesh.cut("acme")
+    mesh.trust("acme", "shop", allow=["a2a:echo"])  # This must not wait for the link.
+    mesh.heal()
+    assert shop.ask("acme/echo", "hello") == "hello"
+    with pytest.raises(OperatorError, match="echo"):
+        shop.ask("self/echo", "hello")
+    for peer in ("acme", "nobody"):
+        with pytest.raises(UsageError, match=peer):
+            mesh.trust("acme", peer)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "config", "message"),
+    [
+        ({}, None, "1 to 32 nodes"),
+        ({"self": None}, None, "not a valid name"),
+        ({"a/b": None}, None, "not a valid name"),
+        ({"acme": "missing.toml"}, None, "missing.toml"),
+        ({"acme": None}, "runtime.toml", "their own configurations"),
+    ],
+)
+def test_bad_arguments_are_refused(akshi_testnet, nodes, config, message):  # noqa: F811
+    with pytest.raises(OperatorError, match=message):
+        akshi_testnet(nodes, config=config)
