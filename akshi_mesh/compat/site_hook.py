@@ -5,6 +5,9 @@ directory on `sys.path` and imports this file, so it must stay cheap to import.
 
 Coming late on the path is not enough. We would still hide namespace packages, and the editable
 installs of setuptools, whose import hook runs after the path search.
+
+The agent SDK's directory is on `sys.path` too, where type checkers find it. Its modules yield in
+the same way, to a project's own copy of the SDK and to the unrelated `akshi` package on PyPI.
 """
 
 import os
@@ -19,24 +22,38 @@ if TYPE_CHECKING:
 _NAMES = ("identity", "sandbox", "sync", "testnet")
 _SITE = os.path.dirname(__file__)
 _PRIVATE = os.path.join(_SITE, "akshi_mesh", "_packages")
+_SDK_SUFFIX = os.path.join(os.sep, "sandbox", "sdk", "python")
 
 
 class _OthersFirstFinder:
     def find_spec(
         self, name: str, path: "Sequence[str] | None" = None, target: "ModuleType | None" = None
     ) -> "ModuleSpec | None":
-        # A process that needs our packages puts the private directory first.
-        if path or name not in _NAMES or _PRIVATE not in sys.path or sys.path[0] == _PRIVATE:
+        ours = None if path else _yielding_entry(name)
+        if ours is None:
             return None
         from importlib.machinery import PathFinder
 
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            spec = (
-                _find_other(name) if finder is PathFinder else finder.find_spec(name, None, target)
-            )
+            if finder is PathFinder:
+                spec = _find_other(name, ours)
+            else:
+                spec = finder.find_spec(name, None, target)
             if spec and (spec.origin or _is_installed_namespace(spec)):
                 return spec
-        return PathFinder.find_spec(name, [_PRIVATE])
+        return PathFinder.find_spec(name, [ours])
+
+
+def _yielding_entry(name: str) -> str | None:
+    """Return our entry of `sys.path` for the module `name`, if other modules should win over it."""
+    if name in _NAMES:
+        # A process that needs our packages puts the private directory first.
+        return _PRIVATE if _PRIVATE in sys.path and sys.path[0] != _PRIVATE else None
+    if name.partition("_")[0] == "akshi" and name != "akshi_mesh":
+        # A process that needs our SDK, such as `agents test`, adds its directory a second time.
+        entries = [entry for entry in sys.path if str(entry).endswith(_SDK_SUFFIX)]
+        return entries[0] if len(entries) == 1 else None
+    return None
 
 
 def is_redirect(spec: "ModuleSpec | None") -> bool:
@@ -50,11 +67,11 @@ def is_redirect(spec: "ModuleSpec | None") -> bool:
         return False
 
 
-def _find_other(name: str) -> "ModuleSpec | None":
+def _find_other(name: str, ours: str) -> "ModuleSpec | None":
     """Find the module that `import name` would load if this project were not installed."""
     from importlib.machinery import ModuleSpec, PathFinder
 
-    others = [entry for entry in sys.path if entry != _PRIVATE]
+    others = [entry for entry in sys.path if entry != ours]
     spec = PathFinder.find_spec(name, others)
     if not is_redirect(spec):
         return spec

@@ -120,7 +120,7 @@ def sdk_blocks() -> Iterator[str]:
     paths = [f"sandbox/sdk/python/{name}.py" for name in ("akshi", "akshi_values", *assistant)]
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
-    names = ("ask", "host", "Failed", "Host", "Refusal")
+    names = ("ask", "request", "host", "Failed", "Host", "Refusal")
     yield from module_blocks("akshi_testing.", ["sandbox/sdk/python/akshi_testing.py"], names)
 
 

@@ -59,7 +59,12 @@ from akshi_values import (
     is_file,
     joined,
 )
-from componentize_py_types import Err
+
+try:
+    from componentize_py_types import Err
+except ModuleNotFoundError:  # ordinary Python, where only a test can provide the host
+    __import__("akshi_testing")._install_modules()
+    from componentize_py_types import Err
 from wit_world.imports import a2a as _a2a
 from wit_world.imports import database as _database
 from wit_world.imports import filesystem as _filesystem

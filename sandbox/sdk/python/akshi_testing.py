@@ -7,9 +7,8 @@
         assert akshi_testing.ask("clerk.py", "hello") == "…"
         assert host.calls == [("journal.append", ("seen", "hello"))]
 
-`akshi-node agents test FOLDER` runs such tests with the agent in its real runtime. To test a
-`WitWorld` class instead, call `akshi_testing.install()` before importing the agent, then
-`ask(agent.WitWorld, …)`.
+`pytest` runs such tests with the agent in ordinary Python, and `akshi-node agents test FOLDER` with
+the agent in its real runtime. To test a `WitWorld` class, call `ask(agent.WitWorld, …)`.
 
 A host function without a handler raises the fault `capability-denied`. The conversation functions
 need no handlers: pass the history and replies to `ask`, then inspect the host's `questions` and
@@ -17,14 +16,17 @@ need no handlers: pass the history and replies to `ask`, then inspect the host's
 """
 
 import asyncio
+import base64
 import importlib.abc
 import importlib.util
 import inspect
 import json
+import secrets
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from enum import Enum
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -60,6 +62,11 @@ FUNCTIONS = {
 _CONVERSATION = ("task.ask", "task.write", "task.history")
 # `Assistant` asks the node for its notes on a long conversation. The mock host keeps none.
 _LOAD_CONVERSATION = '{"url": "http://assistant.akshi.internal/load-conversation"'
+_JOURNALS = "http://journal.akshi.internal/"
+_BLOBS = "http://blobs.akshi.internal/"
+_PIECE_BYTES = 240 << 10  # per read of a blob
+# Not imported from `akshi_values`, because a project may have an older copy of that module.
+_BAD_INPUT_PREFIX = "akshi:invalid-input: "
 
 
 class Err(Exception):
@@ -80,7 +87,13 @@ class Refusal(Exception):
 
 
 class Failed(Exception):
-    """The agent failed; the message is what the task's sender would get."""
+    """The agent failed; the message is what the task's sender would get.
+
+    Attributes:
+        code: "invalid-input" if the agent refused its input, and otherwise "guest-error".
+    """
+
+    code = "guest-error"
 
 
 class Host:
@@ -96,7 +109,27 @@ class Host:
     def __init__(self) -> None:
         self.handlers: Mapping[str, Callable[..., str]] = {}
         self.calls: list[tuple[str, tuple[object, ...]]] = []
+        self._stored: set[str] = set()  # the interfaces that `_storage` serves
+        self._storage: Any = None
+        self._blobs: list[bytearray] | None = None  # only during `request`
         self.begin()
+
+    def append(
+        self,
+        journal: str,
+        tag: str,
+        text: str,
+        *,
+        author: str = "did:key:zTest",
+        at_ms: int | None = None,
+    ) -> str:
+        """Add an entry to a named journal as another node would, and return its ID."""
+        return str(self._journals().append(journal, tag, text, author, at_ms))
+
+    def _journals(self) -> Any:
+        if "journal" not in self._stored:
+            raise RuntimeError("this host has no journals; call akshi_testing.host(journal=True)")
+        return self._storage
 
     def begin(self, history: Sequence[str] = (), replies: Sequence[str | None] = ()) -> None:
         """Reset the conversation state for a new task."""
@@ -112,7 +145,14 @@ class Host:
                 return self._converse(name, arguments[0])
             if name == "http-fetch.fetch" and str(arguments[0]).startswith(_LOAD_CONVERSATION):
                 return json.dumps({"status": 200, "headers": {}, "url": "", "body": "null"})
+            url = _url_of(arguments[0]) if name == "http-fetch.fetch" else ""
+            if self._blobs is not None and url.startswith(_BLOBS):
+                return _transfer_blob(self._blobs, json.loads(str(arguments[0])))
             self.calls.append((name, arguments))
+            if url.startswith(_JOURNALS) and "journal" in self._stored:
+                return str(self._storage.call(name, arguments))
+            if name not in self.handlers and name.partition(".")[0] in self._stored:
+                return str(self._storage.call(name, arguments))
             if name not in self.handlers:
                 raise Refusal("capability-denied", f"{name} was not granted")
             answer = self.handlers[name](*arguments)
@@ -139,6 +179,27 @@ class Host:
         return json.dumps(None if reply is None else _message(reply))
 
 
+def _url_of(request: object) -> str:
+    try:
+        return str(json.loads(str(request))["url"])
+    except (ValueError, LookupError, TypeError):
+        return ""  # a malformed request goes to the test's handler
+
+
+def _transfer_blob(blobs: list[bytearray], request: dict[str, Any]) -> str:
+    """Write or read a piece of a large part (docs/spec/blobs.md). A blob's ID is its index."""
+    size_or_id, offset = map(int, request["url"].removeprefix(_BLOBS).split("/"))
+    if request["method"] == "PUT":
+        if offset == 0:
+            blobs.append(bytearray())
+        blobs[-1] += base64.b64decode(request["body_base64"])
+        body = {"body": f"akshi-blob:raw/{len(blobs) - 1}/{size_or_id}"}
+    else:
+        piece = blobs[size_or_id][offset : offset + _PIECE_BYTES]
+        body = {"body_base64": base64.b64encode(piece).decode()}
+    return json.dumps({"status": 200, "headers": {}, "url": "", **body})
+
+
 def _message(text: str, *, is_user: bool = True) -> dict[str, Any]:
     role = "ROLE_USER" if is_user else "ROLE_AGENT"
     return {"messageId": "m-1", "role": role, "parts": [{"text": text}]}
@@ -149,24 +210,86 @@ def _text(parts: list[dict[str, Any]]) -> str:
 
 
 _HOST = Host()
+_is_in_test = False
 
 
-def host(handlers: Mapping[str, Callable[..., str]] | None = None) -> Host:
+def host(
+    handlers: Mapping[str, Callable[..., str]] | None = None,
+    *,
+    database: bool = False,
+    journal: bool = False,
+    agents: Mapping[str, Callable[[Any], object]] | None = None,
+) -> Host:
     """Reset the mock host with new `handlers`, and return it.
 
     Each key is a host function name, such as "journal.append". A handler takes the function's raw
     arguments, and returns its result as a string or raises `Refusal`.
+
+    With `database`, the agent gets an empty database with a node's SQL rules. With `journal`, it
+    gets its own journal and any that it names. The data lasts until the next call of `host`, and a
+    failed task's writes are rolled back. To prepare or check the data, call `akshi.database` and
+    `akshi.journal` in the test.
+
+    `agents` answers `akshi.a2a.request`. It maps each target to a function that takes and returns
+    JSON values, or raises `akshi.BadInput` or `akshi.GiveUp`.
     """
+    _enter_test()
+    wanted = {"database": database, "journal": journal}
+    _HOST._stored = {interface for interface in wanted if wanted[interface]}
+    _HOST._storage = _new_storage() if database or journal else None
     _HOST.handlers = handlers or {}
+    if agents is not None:
+        _HOST.handlers = {**_a2a_handlers(agents), **_HOST.handlers}
     _HOST.calls.clear()
     _HOST.begin()
     return _HOST
+
+
+def _a2a_handlers(agents: Mapping[str, Callable[[Any], object]]) -> dict[str, Callable[..., str]]:
+    from akshi_schema.convert import data_in, to_json
+
+    akshi = _import_sdk()
+    tasks: dict[str, dict[str, object]] = {}
+
+    def send(target: str, parts: str) -> str:
+        if target not in agents:
+            raise Refusal("not-allowed", f"the test has no agent {target!r}")
+        task_id = secrets.token_hex(32)
+        task = tasks[task_id] = {"id": task_id, "status": {"state": "TASK_STATE_COMPLETED"}}
+        try:
+            result = agents[target](data_in(akshi._loaded(json.loads(parts))))
+            task["artifacts"] = [{"parts": [{"data": to_json(result)}]}]
+        except akshi.GiveUp as failure:
+            code = "invalid-input" if isinstance(failure, akshi.BadInput) else Failed.code
+            task["status"] = {"state": "TASK_STATE_FAILED", "message": _message(str(failure))}
+            task["metadata"] = {"code": code}
+        return task_id
+
+    def wait(task_ids: str, _timeout_ms: int) -> str:
+        return json.dumps(tasks[json.loads(task_ids)[0]])
+
+    return {"a2a.send": send, "a2a.wait": wait}
+
+
+def _new_storage() -> Any:
+    if importlib.util.find_spec("akshi_mesh") is None:
+        raise ImportError("the mock database and journals need the package akshi-mesh; install it")
+    # With an import statement, a type checker would read the node's source for each agent's tests.
+    module = importlib.import_module("akshi_mesh.features.agents.authoring.mock_storage")
+    return module.MockStorage(Refusal)
 
 
 def use(host: Any) -> None:
     """Replace the mock host with any object that has a `call(name, arguments)` method."""
     global _HOST
     _HOST = host
+    _enter_test()
+
+
+def _enter_test() -> None:
+    """Send host calls to the mock host from now on. Until then, they raise an error."""
+    global _is_in_test
+    _is_in_test = True
 
 
 def host_handlers() -> Mapping[str, Callable[..., str]]:
@@ -180,21 +303,57 @@ def call_host(name: str, arguments: tuple[object, ...]) -> str:
 
 
 def run_here(path: str, task: str) -> str:
-    """Run the agent file `path` in the current process, where a debugger can step through it."""
+    """Run the agent at `path` in the current process, where a debugger can step through it."""
+    _enter_test()
+    akshi = _import_sdk()
+    with _imported(Path(path)) as agent:
+
+        @wraps(agent.answer)
+        def answered(*arguments: Any) -> Any:  # older copies of the SDK do not run coroutines
+            value = agent.answer(*arguments)
+            return asyncio.run(value) if inspect.iscoroutine(value) else value
+
+        answer: str = akshi.agent(answered)().run(task)
+    return answer
+
+
+def _import_sdk() -> ModuleType:
     import akshi
 
-    spec = importlib.util.spec_from_file_location(Path(path).stem, path)
-    assert spec is not None, path
-    assert spec.loader is not None, path
+    if not hasattr(akshi, "GiveUp"):
+        location = akshi.__file__ or vars(akshi)["__path__"][0]
+        raise ImportError(
+            f"{location} hides the SDK of akshi-mesh; run `akshi-node agents test` instead, or "
+            "remove that module (the package akshi on PyPI is unrelated)"
+        )
+    return akshi
+
+
+@contextmanager
+def _imported(source: Path) -> Iterator[ModuleType]:
+    """Import an agent's file or directory for one task. The next may use the same module names."""
+    main = next(filter(Path.exists, (source / "agent.py", source / "main.py")), source)
+    # An agent named email.py must not hide that module from the test.
+    prefix = "_agent_" if main.stem in sys.stdlib_module_names else ""
+    spec = importlib.util.spec_from_file_location(prefix + main.stem, main)
+    if spec is None or spec.loader is None:
+        raise FileNotFoundError(f"{source} is not a Python file or a directory with an agent.py")
+    before = dict(sys.modules)
     agent = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(agent)
-
-    def answered(given: Any) -> Any:
-        value = agent.answer(given)
-        return asyncio.run(value) if inspect.iscoroutine(value) else value
-
-    answer: str = akshi.agent(answered)().run(task)
-    return answer
+    sys.modules[spec.name] = agent  # dataclasses look up their annotations here
+    sys.path.insert(0, str(source))
+    try:
+        spec.loader.exec_module(agent)
+        yield agent
+    finally:
+        sys.path.remove(str(source))
+        sys.modules.pop(spec.name, None)
+        for name in sys.modules.keys() - before.keys():
+            file = getattr(sys.modules[name], "__file__", None) or ""
+            if file.startswith(str(source / name.partition(".")[0])):
+                del sys.modules[name]
+        if spec.name in before:
+            sys.modules[spec.name] = before[spec.name]
 
 
 run_agent = run_here  # `akshi-node agents test` runs it in a jail instead
@@ -210,6 +369,7 @@ def ask(
     history: Sequence[str] = (),
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
+    entries_of: str | None = None,
 ) -> str:
     """Send a message to an agent, and return the text of its answer.
 
@@ -223,6 +383,8 @@ def ask(
         history: Earlier messages, alternating between the user (first) and the agent.
         context_id: The conversation's ID.
         metadata: The message's metadata.
+        entries_of: A journal whose unhandled entries the agent gets in `task.entries`, as a
+            consumer does. Add them with `Host.append`. A failed task leaves them unhandled.
 
     Raises:
         Failed: The agent failed the task.
@@ -230,21 +392,78 @@ def ask(
     agent = world or agent
     if not agent:
         raise TypeError("ask() needs an agent")
-    if isinstance(agent, str):
-        path = Path(sys._getframe(1).f_code.co_filename).parent / agent
-        run = partial(run_agent, str(path.absolute()))
-    else:
-        run = agent().run
     if isinstance(_HOST, Host):
         _HOST.begin(history, replies)
-    more = {"contextId": context_id, "metadata": metadata}
-    message = _message(text) | {key: value for key, value in more.items() if value}
-    task = json.dumps({"id": "00" * 32, "from": sender, "message": message})
+    batch = []
+    if entries_of is not None:
+        batch = _HOST._journals().unhandled(entries_of)
+        metadata = {**(metadata or {}), "entries_of": entries_of}
+    fields = {"parts": [{"text": text}], "contextId": context_id, "metadata": metadata}
+    return _text(_run_task(agent, sender, fields, batch))
+
+
+def request(
+    agent: type | str,
+    data: object,
+    *,
+    sender: str = "did:key:zTest",
+    replies: Sequence[str | None] = (),
+    history: Sequence[str] = (),
+    context_id: str | None = None,
+    metadata: Mapping[str, Any] | None = None,
+) -> Any:
+    """Send `data` to an agent as JSON, and return its JSON result as plain values.
+
+    `data` may contain dataclasses, dates, decimals and enums. The other arguments are as for `ask`.
+
+    Raises:
+        Failed: The agent refused the input, or failed the task.
+        ValueError: The agent's result is not JSON.
+    """
+    akshi = _import_sdk()
+    from akshi_schema.convert import data_in, to_json
+
+    _enter_test()
+    if isinstance(_HOST, Host):
+        _HOST.begin(history, replies)
+    _HOST._blobs = []
     try:
-        answer = json.loads(run(task))
+        parts = json.loads(akshi._written([{"data": to_json(data)}]))
+        fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
+        return data_in(akshi._loaded(_run_task(agent, sender, fields, [])))
+    finally:
+        _HOST._blobs = None
+
+
+def _run_task(
+    agent: type | str, sender: str, fields: Mapping[str, object], batch: list[Any]
+) -> list[dict[str, Any]]:
+    """Run one task whose message has `fields`, and return the parts of its result."""
+    _enter_test()
+    if isinstance(agent, str):
+        test_file = Path(sys._getframe(2).f_code.co_filename)
+        run = partial(run_agent, str((test_file.parent / agent).absolute()))
+    else:
+        run = agent().run
+    message = _message("") | {key: value for key, value in fields.items() if value}
+    task = json.dumps({"id": "00" * 32, "from": sender, "message": message})
+    storage = getattr(_HOST, "_storage", None)
+    try:
+        with storage.task(sender, batch) if storage else nullcontext():
+            answer = json.loads(run(task))
     except Err as failure:
-        raise Failed(failure.value) from failure
-    return _text(answer["parts"] if isinstance(answer, dict) else answer)
+        raise _failed(failure.value) from failure
+    except Refusal as refusal:  # the task's writes could not be committed
+        raise Failed(refusal.why) from None
+    return list(answer["parts"] if isinstance(answer, dict) else answer)
+
+
+def _failed(why: object) -> Failed:
+    if not isinstance(why, str) or not why.startswith(_BAD_INPUT_PREFIX):
+        return Failed(why)
+    failed = Failed(why.removeprefix(_BAD_INPUT_PREFIX))
+    failed.code = "invalid-input"
+    return failed
 
 
 class _Aliases(importlib.abc.Loader):
@@ -261,6 +480,11 @@ class _Aliases(importlib.abc.Loader):
 
 def install() -> None:
     """Install replacements for the modules that componentize-py generates."""
+    _enter_test()
+    _install_modules()
+
+
+def _install_modules() -> None:
     sys.meta_path.append(_Aliases())  # last, so that a project's own copy of the SDK wins
     types = ModuleType("componentize_py_types")
     types.Err = Err  # type: ignore[attr-defined]
@@ -278,4 +502,12 @@ def install() -> None:
 
 
 def _call(name: str) -> Callable[..., str]:
-    return lambda *arguments: _HOST.call(name, arguments)
+    def call(*arguments: object) -> str:
+        if not _is_in_test:
+            raise RuntimeError(
+                f"could not call {name}, because this code is not running as an agent; run it with "
+                "`akshi-node agents dev FILE`, or call akshi_testing.host() first in a test"
+            )
+        return _HOST.call(name, arguments)
+
+    return call

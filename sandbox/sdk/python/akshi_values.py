@@ -393,7 +393,7 @@ class Rows:
     """The result of an SQL statement. `changes` and `last_row_id` are 0 for a query."""
 
     columns: list[str]
-    rows: list[list[Value]]
+    rows: list[list[Any]]  # each is a `Value`, but only the caller knows which kind
     changes: int = 0
     last_row_id: int = 0
 

@@ -117,6 +117,8 @@ def install_libraries(source: Path) -> None:
         return
     mains = [source] if source != folder else [folder / name for name in MAIN_NAMES]
     wanted = read_requirements(folder, next(filter(Path.is_file, mains), None))
+    # A project lists akshi-mesh for the SDK, which the runtime already has.
+    wanted.wanted = [library for library in wanted.wanted if library.name != "akshi-mesh"]
     lock = folder / LOCK
     if not wanted.wanted:
         if not (folder / LIBRARIES).exists():

@@ -96,6 +96,12 @@ def test_libraries_are_hash_locked_and_included_in_agent_cid(
     assert not agent.with_name(LIBRARIES).exists()
 
 
+def test_the_sdks_package_is_not_bundled(agent: Path) -> None:
+    agent.with_name("requirements.txt").write_text("Akshi_Mesh>=0.9\n")
+    install_libraries(agent)
+    assert not agent.with_name(LIBRARIES).exists()
+
+
 def test_import_of_native_module_is_rejected_with_its_name(agent: Path) -> None:
     agent.write_text("from stone import hard\n")
     agent.with_name("requirements.txt").write_text("stone\n")
