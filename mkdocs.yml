@@ -85,6 +85,7 @@ nav:
           - Deployments: docs/howto/deploy.md
       - Build:
           - Python agents: docs/howto/python-agents.md
+          - Typed agents: docs/howto/typed-agents.md
           - Shared journals: docs/howto/journals.md
           - Erase an entry: docs/howto/erase-entries.md
           - Capabilities: docs/howto/capabilities.md

@@ -1,17 +1,23 @@
 """Each documented installer turns the wheel into a working node in an empty home."""
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 import sysconfig
 import tempfile
+import venv
 import zipfile
 from collections.abc import Iterator
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 
+from akshi_mesh.process.home import shared_cache
 from testnet.processes import agent
+from tests.sources import SOURCES
 
 pytestmark = pytest.mark.slow
 
@@ -38,17 +44,17 @@ class Home:
         bins = f"{path}/.local/bin:/usr/bin:/bin"
         self.environment = {**kept, "HOME": str(path), "PATH": bins, "LANG": "C.UTF-8"}
 
-    def type(self, *words: object) -> str:
+    def type(self, *words: object, folder: str = "", code: int = 0) -> str:
         done = subprocess.run(
             list(map(str, words)),
             env=self.environment,
-            cwd=self.path,
+            cwd=self.path / folder,
             capture_output=True,
             text=True,
             check=False,
         )
-        assert done.returncode == 0, f"{words}\n{done.stdout[-2000:]}{done.stderr[-2000:]}"
-        return done.stdout
+        assert done.returncode == code, f"{words}\n{done.stdout[-2000:]}{done.stderr[-2000:]}"
+        return done.stdout + done.stderr if code else done.stdout
 
 
 def test_the_wheel_has_license_notices_and_claims_no_common_package(wheel):
@@ -79,6 +85,72 @@ def test_the_public_packages_import_where_pth_files_are_not_read(wheel, tmp_path
     for first in ("identity.keys", "sync.clock", "akshi_mesh.client"):
         home.type(sys.executable, "-S", "-c", f"import sys, {first}, identity; {check}")
     assert "heal" in home.type(sys.executable, "-S", "-m", "testnet", "--help")
+
+
+@pytest.fixture(scope="module")
+def bare_python(wheel):
+    """An interpreter that has the wheel, without its dependencies."""
+    environment = wheel.parent / "bare"
+    venv.create(environment, symlinks=True)
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(next(environment.glob("lib/*/site-packages")))
+    return environment / "bin/python"
+
+
+@pytest.mark.parametrize("modules", ["akshi, akshi_testing", "akshi_testing, akshi"])
+def test_the_sdk_imports_in_either_order_and_calls_need_a_host(bare_python, modules, tmp_path):
+    home = Home(tmp_path, cache=tmp_path)
+    error = home.type(bare_python, "-c", f"import {modules}; akshi.task.now()", code=1)
+    assert error.count("Traceback") == 1
+    assert "task.now, because this code is not running as an agent" in error
+    test = "akshi_testing.host({'task.now': lambda: '7'}); print(akshi.task.now())"
+    assert home.type(bare_python, "-c", f"import {modules}; {test}") == "7\n"
+
+
+def test_a_projects_own_sdk_wins_even_at_the_end_of_the_path(bare_python, tmp_path):
+    shutil.copytree(ROOT / "sandbox/sdk/python", tmp_path / "sdk")
+    modules = "akshi, akshi_testing, akshi_values, akshi_assistant"
+    program = f"import sys; sys.path.append('sdk'); import {modules}; print({modules})"
+    printed = Home(tmp_path, cache=tmp_path).type(bare_python, "-c", program)
+    assert printed.count(f"{tmp_path}/sdk/") == 4
+
+
+@pytest.mark.parametrize("file", ["akshi.py", "akshi/__init__.py", "akshi/namespace.py"])
+def test_the_sdk_yields_to_an_unrelated_package(bare_python, file, tmp_path):
+    home = Home(tmp_path, cache=tmp_path)
+    (tmp_path / "site" / file).parent.mkdir(parents=True)
+    (tmp_path / "site" / file).touch()
+    start = "import os, site, sys; site.addsitedir('site'); import akshi_testing"
+    error = home.type(bare_python, "-c", f"{start}; akshi_testing.ask('agent.py')", code=1)
+    assert f"{tmp_path}/site/akshi" in error
+    assert "hides the SDK of akshi-mesh" in error
+    # `agents test` asks for our SDK like this.
+    ours = "sys.path.insert(1, os.path.dirname(akshi_testing.__file__))"
+    home.type(bare_python, "-c", f"{start}; {ours}; from akshi import Task")
+
+
+def test_nothing_suggests_installing_the_unrelated_package():
+    files = [*SOURCES, *(ROOT / "docs").rglob("*.md"), ROOT / "README.md", ROOT / "llms.txt"]
+    wrong = re.compile(r"(pipx? install|tool install|uv add)( -\S+)* ['\"]?akshi(?![\w/-])")
+    assert [path for path in files if wrong.search(path.read_text())] == []
+
+
+def check_examples(home, environment):
+    """Run plain pytest and mypy on copies of the example applications."""
+    python = environment / "bin/python"
+    tools = (f"{name}=={version(name)}" for name in ("pytest", "mypy"))
+    home.type(TOOLS / "uv", "pip", "install", "--python", python, *tools)
+    # With an empty cache, each node would spend most of the test compiling the Python runtime.
+    cache = f"XDG_CACHE_HOME={shared_cache(os.environ).parent}"
+    examples = ("field_stations", "two_companies")
+    for example in examples:
+        shutil.copytree(ROOT / "examples" / example, home.path / example)
+        home.type("env", cache, environment / "bin/pytest", folder=example)
+    (home.path / "typo.py").write_text("import akshi\nakshi.database.exeute('')\nakshi.Taks\n")
+    report = home.type(environment / "bin/mypy", "--strict", *examples, "typo.py", code=1)
+    assert 'has no attribute "exeute"' in report
+    assert 'has no attribute "Taks"' in report
+    assert "Found 2 errors in 1 file" in report
 
 
 def check_coexistence(home, environment):
@@ -112,7 +184,9 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
             node = [TOOLS / "uvx", "--python", sys.executable, "--from", wheel, "akshi-node"]
         else:
             home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, wheel)
-            check_coexistence(home, home.path / ".local/share/uv/tools/akshi-mesh")
+            environment = home.path / ".local/share/uv/tools/akshi-mesh"
+            check_examples(home, environment)
+            check_coexistence(home, environment)
         home.type(*node, "init")
         config = home.path / ".local/share/akshi/runtime.toml"
         config.write_text(config.read_text() + agent("echo"))

@@ -1,10 +1,13 @@
 """`agents test` runs the user's pytest suite with the agent in the real runtime."""
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.sources import ROOT
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -48,6 +51,12 @@ def test_agents_test_uses_wasm_runtime_unless_plain(tmp_path: Path) -> None:
     assert "1 failed" in plain.stdout, plain
     assert f"milk on {sys.platform}" in plain.stdout
     assert plain.returncode == 5
+
+
+def test_jailed_agent_uses_the_mock_database_and_journals(tmp_path: Path) -> None:
+    project = shutil.copytree(ROOT / "examples/field_stations", tmp_path / "project")
+    done = run(project)
+    assert "2 passed" in done.stdout, done
 
 
 def test_agents_test_escapes_control_characters_in_agent_output(tmp_path: Path) -> None:
