@@ -3,7 +3,6 @@
 Projects keep their own copies of `akshi_testing`, which import `MockStorage` by this path.
 """
 
-import glob
 import json
 import re
 import secrets
@@ -14,9 +13,9 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
+from identity.permissions import matches
 from sandbox.capabilities import entries, named_journals
 from sandbox.capabilities.database import ChangeDatabase, QueryDatabase
 from sandbox.capabilities.journal import AppendEntry, ReadEntries, SearchEntries, read_find
@@ -180,9 +179,8 @@ class MockStorage:
         return {"entries": visible[start:end], "next": str(end) if end < len(visible) else None}
 
     def _latest(self, journal: str, pattern: str) -> _Json:
-        wanted = "*".join(map(glob.escape, pattern.split("*")))
         last = {entry["tag"]: entry for entry in self._committed(journal)}
-        tags = sorted(tag for tag in last if fnmatchcase(tag, wanted))
+        tags = sorted(tag for tag in last if matches(pattern, tag))
         return {"entries": [last[tag] for tag in tags], "next": None}
 
     def _find(self, journal: str, query: str, limit: int) -> _Json:
