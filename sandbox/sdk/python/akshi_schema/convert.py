@@ -181,6 +181,7 @@ class _ShapeBuilder:
 
     def _named(self, kind: Any) -> Shape:
         if kind in _SCALARS:
+            _SCALARS[kind].convert("", INPUT)  # compiles any pattern now, and not in each task
             return _SCALARS[kind]
         if isinstance(kind, type) and (is_dataclass(kind) or typing.is_typeddict(kind)):
             return self._record(kind)
