@@ -16,16 +16,16 @@ RIGHTS = "--deploy clerk --allow a2a:clerk --limit wall_clock_s=600 --limit memo
 
 
 class WorkerFleet:
-    def __init__(self, folder, fleet, stack, options):
+    def __init__(self, folder, fleet, stack, caps):
         self.folder = folder
         self.hq = world.Node(fleet.registrar)
         self.workers = []
         self._fleet = fleet
         self._stack = stack
         self._numbers = count(1)
-        self._line = self.hq.must(
-            *f"fleet invite --tag gpu --uses 99 {RIGHTS}".split(), *options
-        ).out
+        self._caps = caps
+        invite = f"fleet invite --tag gpu --uses 99 --cap http_fetch {RIGHTS}"
+        self._line = self.hq.must(*invite.split()).out
 
     def call(self, *arguments, **options):
         return self.hq.process.client.call(*arguments, **options)
@@ -35,6 +35,8 @@ class WorkerFleet:
         self._stack.enter_context(running_nodes([worker.process], listen="off"))
         joined = worker.join(self._line, "--accept", "--name", worker.name)
         assert joined.code == 0, joined.err
+        for cap in self._caps:
+            worker.must("deploy", "allow", "@registrar", "--agent", "clerk", "--cap", cap)
         self.workers.append(worker)
         return worker
 
@@ -67,10 +69,10 @@ class WorkerFleet:
 
 
 @contextmanager
-def worker_fleet(size, *options):
-    """Run `size` workers, whose invitation has these further `options`."""
+def worker_fleet(size, *caps):
+    """Run `size` workers, which let a deployed agent have `caps`."""
     with world.directory() as folder, running_fleet(folder, {}) as running, ExitStack() as stack:
-        fleet = WorkerFleet(folder, running, stack, options)
+        fleet = WorkerFleet(folder, running, stack, caps)
         for _ in range(size):
             fleet.add_worker()
         yield fleet
