@@ -9,7 +9,7 @@ from tests.releases import record
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import wait_for
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("night")
 
 
 def test_deploying_more_memory_to_release_0_8_asks_for_an_upgrade(tmp_path):

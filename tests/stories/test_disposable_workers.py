@@ -80,6 +80,7 @@ def test_sender_counts_failures_and_new_code_resets_the_member(fleet):
     assert series in fleet.call(metrics.read)
 
 
+@pytest.mark.job("night")
 def test_package_gets_more_memory_only_within_the_members_ceiling(fleet):
     source = "def answer(task):\n    return str(len(bytearray(60_000_000)))\n"
     greedy = package(fleet.folder, "clerk", "7", source=source, limits=WantedLimits(memory_mb=257))

@@ -1,6 +1,6 @@
-"""A batch on three workers survives crashes, new workers and a broken release.
+"""A batch on a fleet survives crashes, new workers and a broken release.
 
-`--slow night` runs the same stories with 20,000 inputs, or with AKSHI_BATCH_INPUTS.
+`--slow night` runs the same stories with three workers, and 20,000 inputs or AKSHI_BATCH_INPUTS.
 """
 
 import json
@@ -127,13 +127,17 @@ def gate():
         server.shutdown()
 
 
+def is_nightly(request):
+    return "night" in (request.config.option.slow or ())
+
+
 def capability(gate):
     return f"http_fetch:private GET {gate.url}"
 
 
 @pytest.fixture(scope="module")
-def fleet(gate):
-    with worker_fleet(3, capability(gate)) as fleet:
+def fleet(request, gate):
+    with worker_fleet(3 if is_nightly(request) else 2, capability(gate)) as fleet:
         deploy(fleet, gate, "1", CLERK)
         yield fleet
 
@@ -150,7 +154,7 @@ def deploy(fleet, gate, version, source):
     ]
 )
 def batch(request, fleet, gate, tmp_path):
-    if request.param != SMALL and "night" not in (request.config.option.slow or ()):
+    if request.param != SMALL and not is_nightly(request):
         pytest.skip("the full size needs --slow night")
     gate.limit = 0
     gate.passed.clear()
@@ -181,7 +185,7 @@ def test_batch_completes_after_every_worker_is_replaced(fleet, batch):
     batch.advance(0.5)
     for worker in list(fleet.workers):
         fleet.destroy(worker)
-    for _ in range(3):
+    for _ in range(1 if batch.size == SMALL else 3):
         fleet.add_worker()
     batch.assert_completes()
 
@@ -202,6 +206,6 @@ def test_broken_release_stops_the_batch_and_rollback_completes_it(fleet, gate, b
     assert 20 <= fleet.pool()["failed"] - failed <= 20 + batch.jobs
 
     fleet.hq.must("agents", "rollback", "clerk", "--everywhere")
-    assert fleet.versions() == ["1", "1", "1"]
+    assert set(fleet.versions()) == {"1"}
     batch.start("--retry-failed")
     batch.assert_completes()

@@ -511,7 +511,7 @@ def list_tasks(
     from sync.tasks.device_context import DeviceContext
 
     a2a = None if state is None else _a2a(state)
-    fetch = partial(session.call, operations.list_, state=a2a)
+    fetch = partial(session.call, operations.list_, state=a2a, limit=limit)
     tasks, more = page_at(fetch, before=before, limit=limit)
     names = _names(session)
 
