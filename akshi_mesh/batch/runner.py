@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import apsw
 
-from akshi_mesh.api.errors import NotFound
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.batch import results
 from akshi_mesh.batch.api import (
@@ -152,7 +152,7 @@ class BatchRunner:
             await self._collect(list(self._open.values()), POLL_S)
 
     async def _begin(self, binding: BatchBinding) -> None:
-        if self._state.counts["open"] and self._binding[1:3] == binding[1:3]:
+        if self._state.counts["open"] and self._binding.node == binding.node:
             with suppress(Refused, UsageError):  # the earlier target may no longer exist
                 await self._catch_up()
         self._binding = binding
@@ -261,9 +261,14 @@ class BatchRunner:
         group: dict[int, dict[str, Any]] = {}  # messages by index
         group_bytes = 0
         for attempt in attempts:
+            try:
+                parts = [] if is_lookup else [await self._part(attempt.index)]
+            except (BadRequest, Denied) as refusal:  # the input has a secret, or exceeds the quota
+                self._fail(attempt, "refused", str(refusal))
+                continue
             message = {
                 "message_id": f"{self._binding.id}-{attempt.index}-{attempt.serial}",
-                "parts": [] if is_lookup else [await self._part(attempt.index)],
+                "parts": parts,
                 "since": attempt.mark if is_lookup else "",
             }
             size_bytes = len(json.dumps(message)) + len(attempt.mark)
@@ -307,13 +312,13 @@ class BatchRunner:
                 attempt.task_id = task["id"]
                 self._state.save(attempt, "open")
             elif task["status"] == "unknown":
-                self._end(attempt, "unknown", results.failure(index, None, "unknown", _FORGOTTEN))
+                self._fail(attempt, "unknown", _FORGOTTEN)
             elif task["status"] == "full" or is_lookup:
                 attempt.serial -= 1  # the node never stored it, so it keeps its message ID
                 self._state.save(self._open.pop(index), "pending")
                 self._pause = task["why"]
             else:
-                self._end(attempt, "unsent", results.failure(index, None, "refused", task["why"]))
+                self._fail(attempt, "refused", task["why"])
 
     async def _collect(self, attempts: list[InputAttempt], wait_s: float) -> list[InputAttempt]:
         """Wait for some of `attempts` to end, record their results, and return the others."""
@@ -357,6 +362,11 @@ class BatchRunner:
         except (NotFound, CommandFailed, Malformed) as failure:
             why = f"the task completed, but its answer could not be read: {failure}"
             return "unknown", results.failure(index, task["id"], "unknown", why)
+
+    def _fail(self, attempt: InputAttempt, code: str, why: str) -> None:
+        """End an attempt for which the node has no task."""
+        result = results.failure(attempt.index, attempt.task_id, code, why)
+        self._end(attempt, "unknown" if code == "unknown" else "unsent", result)
 
     def _end(self, attempt: InputAttempt, status: str, result: MapResult) -> None:
         """Record an attempt's result, and decide whether to retry it or to stop the batch."""

@@ -132,6 +132,15 @@ def test_large_csv_row_keeps_its_mark(node):
     assert ambiguous["code"] == "invalid-input"
 
 
+def test_input_whose_upload_is_refused_fails_alone(node):
+    secret = "a-value-that-is-not-guessed"
+    options = ("--endpoint", "https://example.com/", "--agent", "triage", "--key", "file")
+    stored = node.type("secrets", "set", "key", *options, stdin=secret.encode())
+    assert stored.code == 0, stored.err
+    run(node, f"{secret}{'x' * 100_000}\nb\n")
+    assert [result.get("code") for result in written()] == ["refused", None]
+
+
 def test_files_are_saved_inside_the_batchs_directory(node):
     run(node, "files")
     (result,) = written()
