@@ -86,6 +86,7 @@ nav:
       - Build:
           - Python agents: docs/howto/python-agents.md
           - Typed agents: docs/howto/typed-agents.md
+          - Batches: docs/howto/batches.md
           - Shared journals: docs/howto/journals.md
           - Erase an entry: docs/howto/erase-entries.md
           - Capabilities: docs/howto/capabilities.md
@@ -121,6 +122,7 @@ nav:
           - spend: docs/reference/capabilities/spend.md
       - Features:
           - Agents: docs/reference/agents.md
+          - Batches: docs/reference/batches.md
           - Python libraries: docs/reference/python-libraries.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md

@@ -71,7 +71,7 @@ from akshi_mesh.api.connection import (
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
-from akshi_mesh.batch.api import BatchStopped, MapOptions, MapProgress, MapResult  # noqa: F401
+from akshi_mesh.batch.api import BatchStopped, MapOptions, MapProgress, MapResult
 from akshi_mesh.client_journals import AsyncJournalMixin, EntryStream, JournalMixin
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
@@ -85,6 +85,7 @@ if TYPE_CHECKING:
 
 __all__ = (
     "AsyncClient",
+    "BatchStopped",
     "Client",
     "ControlError",
     "EntryStream",
@@ -92,6 +93,9 @@ __all__ = (
     "InputRequired",
     "InvalidInput",
     "InvalidResult",
+    "MapOptions",
+    "MapProgress",
+    "MapResult",
     "NoNode",
     "NodeBug",
     "NotCompleted",

@@ -64,7 +64,7 @@ class MapOptions(TypedDict, total=False):
         restart: Cancel and forget the earlier batch, and run every input again.
         cancel: Cancel the open tasks, and send nothing.
         expires_s: Each task's lifetime. The default is a day, or an hour above 10,000 inputs.
-        on_progress: Called at least once a second while the node responds.
+        on_progress: Called after each group of results, and about once a second while waiting.
     """
 
     jobs: int

@@ -125,7 +125,7 @@ def sdk_blocks() -> Iterator[str]:
 
 
 def client_blocks() -> Iterator[str]:
-    names = ("client", "api/connection", "api/errors", "client_journals")
+    names = ("client", "api/connection", "api/errors", "client_journals", "batch/api")
     paths = [f"akshi_mesh/{name}.py" for name in names]
     return module_blocks("", paths)
 
