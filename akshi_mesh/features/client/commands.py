@@ -17,6 +17,13 @@ from akshi_mesh.features.client import operations
 from akshi_mesh.features.client.operations import ClientInfo
 from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 
+LinksOption = Annotated[
+    bool | None,
+    Option(
+        "--links/--no-links",
+        help="Send large A2A results as links. A new client gets up to 4 MiB inline.",
+    ),
+]
 TokenDefaultsOption = Annotated[
     Defaults | None,
     Option(
@@ -62,13 +69,7 @@ def add(
         bool,
         Option(help="Keep Markdown images in responses, although their URLs can exfiltrate data."),
     ] = False,
-    links: Annotated[
-        bool | None,
-        Option(
-            "--links/--no-links",
-            help="Send large A2A results as links. A new client gets up to 4 MiB inline.",
-        ),
-    ] = None,
+    links: LinksOption = None,
     defaults: TokenDefaultsOption = None,
 ) -> None:
     """Create a token that lets a program use agents or models.

@@ -44,6 +44,7 @@ TaskId = Annotated[str, Argument("ID", help="Id of the task, or its first 8 digi
 Target = Annotated[
     str, Argument("TARGET", help="did:key:…/agent, name/agent, self/agent or @tag/agent.")
 ]
+Text = Annotated[str | None, Argument("TEXT", help="Text of the task, or - for standard input.")]
 Files = Annotated[list[Path] | None, Option(metavar="PATH", help="Attach this file; repeatable.")]
 Data = Annotated[
     list[str] | None,
@@ -131,9 +132,7 @@ def register(app: CommandGroup) -> None:
 def send(
     session: Session,
     target: Target,
-    text: Annotated[
-        str | None, Argument("TEXT", help="Text of the task, or - for standard input.")
-    ] = None,
+    text: Text = None,
     *,
     wait: Wait = True,
     timeout: Timeout = "30s",

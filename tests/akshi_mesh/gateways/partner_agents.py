@@ -32,7 +32,7 @@ import akshi
 
 
 def answer(task):
-    match task.text.split():
+    match (task.text or task.metadata.get("do", "")).split():
         case ["text", size]:
             return "0123456789" * (int(size) // 10)
         case ["image", size]:
@@ -41,6 +41,8 @@ def answer(task):
             return {"rows": list(range(int(count)))}
         case ["ask"]:
             return {"reply": task.ask("Which?").text}
+        case ["echo"]:
+            return task.ask("What?").parts
         case ["both"]:
             return [{"text": "words"}, {"data": 1}]
         case ["read"]:

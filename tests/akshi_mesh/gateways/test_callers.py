@@ -7,6 +7,7 @@ import shlex
 import subprocess
 from dataclasses import dataclass
 from datetime import date
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -110,6 +111,14 @@ def test_request_round_trips_json_of_any_kind_and_size(mesh):
             assert node.request("acme/plain", value) == value
 
 
+def test_request_answers_questions_and_reads_text_as_json(mesh):
+    with mesh.connect() as node:
+        request = partial(node.request, "acme/plain", None, metadata={"do": "echo"})
+        assert request(on_question=lambda _: "[1]") == [1]
+        with pytest.raises(client.InvalidResult):
+            request(on_question=lambda _: "words")
+
+
 def test_request_with_same_id_returns_same_task(mesh):
     with mesh.connect() as node:
         for _ in range(2):
@@ -163,13 +172,18 @@ def test_task_send_needs_text_or_data(mesh):
     assert (empty.code, "--data" in empty.err) == (2, True)
 
 
+def test_task_reply_needs_no_text_with_data(mesh):
+    task = mesh.shop.ask("acme/plain", "echo")
+    assert mesh.shop.must("task", "reply", task["id"], "--data", "[1]").out == "[1]\n"
+
+
 def test_task_send_uploads_and_prints_large_data(mesh):
     rows = json.dumps(ROWS).encode()
     sent = mesh.shop.type("task", "send", "acme/plain", "--data", "-", stdin=rows)
     assert (sent.code, json.loads(sent.out)) == (0, ROWS)
 
 
-@pytest.mark.parametrize("mode", [()])
+@pytest.mark.parametrize("mode", [(), ("--plain", "--name", "here")])
 def test_agents_dev_sends_and_prints_data(mesh, mode):
     dev = ("agents", "dev", mesh.source("sales"), "--once", *mode)
     assert json.dumps(TOTAL) in mesh.acme.must(*dev, "--data", json.dumps(QUERY)).out

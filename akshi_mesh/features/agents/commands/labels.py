@@ -58,9 +58,7 @@ def labels(
         raise UsageError("--off cannot be combined with other options")
     found = session.call(operations.labels, agent)
     if on or off:
-        session.call(operations.set_labels, agent, on=on)
-        for key, line in _rules(found) if off else ():
-            output.note(f"removed from {key}: {line}")
+        _switch(session, found, on=on)
     if has_entries:
         session.call(
             operations.change_labels,
@@ -85,6 +83,12 @@ def labels(
     if ask_less:
         output.note(operations.ASK_LESS_COST)
     _note_stored(found, trust or ())
+
+
+def _switch(session: Session, found: AgentLabels, *, on: bool) -> None:
+    session.call(operations.set_labels, found.agent, on=on)
+    for key, line in () if on else _rules(found):
+        output.note(f"removed from {key}: {line}")
 
 
 def _show(session: Session, found: AgentLabels, added: Sequence[str]) -> None:

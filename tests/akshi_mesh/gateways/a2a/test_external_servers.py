@@ -17,6 +17,7 @@ import pytest
 from akshi_mesh.features.agents.service import module_problem
 from akshi_mesh.features.task import operations as task_operations
 from sandbox.agent_spec import A2A_SERVER, AgentSpec
+from sandbox.errors import MalformedInput
 from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.a2a.external_server import python_server, server_agent
 from tests.promises import world
@@ -144,6 +145,11 @@ def test_streamed_chunks_are_joined_and_history_answer_is_used(node: Node) -> No
 def test_thought_is_left_out_only_with_the_setting(node: Node) -> None:
     assert node.ask("self/capitals", "think")["text"] == "Hmm.\n42"
     assert node.ask("self/quiet", "think")["text"] == "42"
+
+
+def test_hide_thoughts_is_refused_without_a_server() -> None:
+    with pytest.raises(MalformedInput, match="url or a2a_port"):
+        AgentSpec("plain", "", source="/agent.py", hide_thoughts=True)
 
 
 def test_result_with_50000_parts_arrives_complete(node: Node) -> None:
