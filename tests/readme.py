@@ -20,7 +20,14 @@ ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```sh\n(.*?)```", README, flags=re.S)
 (AGENT,) = re.findall(r"```python\n(.*?)```", README, flags=re.S)
-(OWN_CHAT,) = (block for block in BLOCKS if "akshi-node chat self/" in block)
+CLERK = """\
+def answer(task):
+    if task.text == "shout":
+        return task.ask("What shall I shout?").text.upper()  # suspends until you reply
+    if task.text == "again" and task.history:
+        return task.history[-1].text + "!"
+    return task.text.upper()
+"""
 # The quickstart of release 0.6. The tutorial's test answers the questions of a bare `chat`.
 FIRST_CHAT = """\
 akshi-node run --init --detach
@@ -29,14 +36,14 @@ akshi-node agents add assistant
 akshi-node chat self/assistant
 """
 LIMIT_S = 540
-ARRIVED = "until akshi-node journal read notes --home bob | grep written; do sleep 0.1; done\n"
+ARRIVED = "until akshi-node journal read orders --home alice | grep -q Oslo; do sleep 0.1; done\n"
 
 
 @contextmanager
 def first_answer() -> Iterator[Callable[[str], Terminal]]:
     """Set up an assistant and chat; yield a function that does the same with an example."""
     with world.directory() as directory, serving_providers() as providers:
-        (directory / "clerk.py").write_text(AGENT)
+        (directory / "clerk.py").write_text(CLERK)
         env = {**os.environ, "AKSHI_HOME_DIR": str(directory / "home")}
         run = partial(subprocess.run, cwd=directory, env=env, input=b"", capture_output=True)
         ours = {"run": ["--listen", "off"], "models": ["--url", providers.url("ollama")]}
@@ -60,27 +67,28 @@ def first_answer() -> Iterator[Callable[[str], Terminal]]:
 
 
 def assert_two_node_example_works(tmp_path: Path) -> None:
-    """Run the invitation, task and journal example outside a clone of the repository."""
-    (script,) = [block for block in BLOCKS if "task send" in block]
-    ports = [reserved_port() for _ in range(2)]
-    for printed, port in zip(("4821", "4822"), ports, strict=True):
-        script = script.replace(printed, str(port.getsockname()[1]))
-    stop = "for node in alice bob; do akshi-node stop --home $node 2>/dev/null || true; done"
-    script = f"trap '{stop}' EXIT\n" + script.replace("sleep 1\n", ARRIVED) + "trap - EXIT\n"
-    (tmp_path / "clerk.py").write_text(AGENT)
+    """Run the example with trust, a task and a journal outside a clone of the repository."""
+    script = "".join(block for block in BLOCKS if "--home bob" in block)
+    stop = "for node in alice bob; do akshi-node stop --home $node || true; done"
+    with reserved_port() as port:
+        script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
+        assert "one parcel to Oslo" in run_script(script, tmp_path, on_failure=stop)
+
+
+def run_script(script: str, directory: Path, *, on_failure: str = "true") -> str:
+    """Run `script` beside the agent, check its "# prints" comments, and return its output."""
+    (directory / "shipping.py").write_text(AGENT)
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
-        ["bash", "-eu", "-c", script],
-        cwd=tmp_path,
-        env={**os.environ, "PATH": path},
+        ["bash", "-eu", "-c", f"trap '{on_failure}' ERR\n{script}"],
+        cwd=directory,
+        env={**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory)},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         timeout=LIMIT_S,
         check=False,
     )
-    for port in ports:
-        port.close()
     assert done.returncode == 0, done.stderr
-    assert "HELLO, ALICE" in done.stdout
-    assert "written by alice" in done.stdout.split("HELLO, ALICE")[1]
+    assert set(re.findall(r"# prints (\S+)", script)) <= set(done.stdout.split())
+    return done.stdout

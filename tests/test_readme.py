@@ -3,53 +3,45 @@
 Ports are replaced with free ones, and a sleep with a poll for the awaited condition.
 """
 
-import os
 import re
-import shlex
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.readme import (
-    AGENT,
     BLOCKS,
-    OWN_CHAT,
     README,
     ROOT,
     assert_two_node_example_works,
     first_answer,
+    run_script,
 )
 
 pytestmark = pytest.mark.slow
 
 
-def test_readme_quickstart_and_chat_work_as_printed() -> None:
-    (printed,) = re.findall(r"```text\n(.*?)```", README, flags=re.S)
-    with first_answer() as chat_after, chat_after(OWN_CHAT) as terminal:
-        for line in printed.splitlines():
-            prompt, _, text = line.partition(" ")
-            terminal.say(text, at=prompt) if prompt else terminal.see(line)
+def test_quickstart_and_chat_of_earlier_releases_work() -> None:
+    script = "akshi-node agents add clerk.py\nakshi-node chat self/clerk"
+    with first_answer() as chat_after, chat_after(script) as terminal:
+        terminal.say("shout", at="you>")
+        terminal.see("  | What shall I shout?")
+        terminal.say("good morning", at="reply>")
+        terminal.see("  | GOOD MORNING")
+        terminal.say("again", at="you>")
+        terminal.see("  | GOOD MORNING!")
 
 
 def test_readme_commands_work(tmp_path):
     assert_two_node_example_works(tmp_path)
 
 
-def test_readme_agent_answers(tmp_path: Path) -> None:
-    (tmp_path / "clerk.py").write_text(AGENT)
-    (typed,) = re.findall(r"^akshi-node (agents dev [^#\n]*)", README, flags=re.M)
-    done = subprocess.run(
-        [sys.executable, "-I", "-m", "akshi_mesh", *shlex.split(typed), "--once"],
-        cwd=tmp_path,
-        env={**os.environ, "AKSHI_HOME_DIR": str(tmp_path)},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert "| HELLO" in done.stdout, done
+def test_readme_agent_answers(tmp_path):
+    (script,) = (block for block in BLOCKS if "agents dev" in block)
+    assert "6.0" in run_script(script, tmp_path)
+
+
+def test_readme_testnet_answers(tmp_path):
+    (script,) = (block for block in BLOCKS if "testnet up" in block)
+    assert "hello, mesh" in run_script(script, tmp_path, on_failure=script.splitlines()[-1])
 
 
 def test_readme_make_targets_exist() -> None:

@@ -55,10 +55,9 @@ ROOT_COMMANDS = {
 # \b: click does not wrap the paragraph that follows.
 HELP = """Run a node of a peer-to-peer mesh that hosts sandboxed AI agents.
 
-To set up the built-in assistant and chat with it, run this in a terminal:
-
 \b
-  akshi-node chat
+  akshi-node testnet up 3  # try a local mesh
+  akshi-node chat          # set up the built-in assistant
 
 Agents may do only what you allow. Nodes exchange signed A2A (Agent2Agent) tasks and sync signed
 journals. Without a command, --peer, --listen and -c start the node as `akshi-node run` does. A
@@ -66,8 +65,8 @@ peer must be trusted first, with `trust add` or an invitation.
 """
 # The commands that --help lists, so that it fits on one screen. --help-all uses HEADINGS.
 COMMON = {
-    "Getting started": "chat dashboard devices channels agents models task approvals status stop",
-    "Nodes and peers": "init run whoami trust invite join journal doctor",
+    "The mesh": "init run whoami trust invite join peers journal testnet status stop doctor",
+    "Agents and the assistant": "agents task approvals models chat dashboard devices channels",
 }
 HEADINGS = {
     "Getting started": "chat init run 'models add' 'agents add' dashboard status stop restart",

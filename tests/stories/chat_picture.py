@@ -1,4 +1,4 @@
-"""Take the README's screenshot on three real nodes: python -m tests.stories.chat_picture"""
+"""Take the guide's screenshot on three real nodes: python -m tests.stories.chat_picture"""
 
 from pathlib import Path
 

@@ -1,7 +1,7 @@
 """Dashboard workflows in Chromium on running nodes, with axe-core checks at each step.
 
 With AKSHI_PICTURES=docs/images, these tests take the screenshots for the docs. Any other directory
-gets a screenshot of every step, including at phone width. `chat_picture.py` takes the README's.
+gets a screenshot of every step, including at phone width. `chat_picture.py` takes one more.
 """
 
 import json

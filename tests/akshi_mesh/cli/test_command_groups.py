@@ -32,15 +32,11 @@ def test_help_sections_are_short_with_one_line_summaries(capsys, monkeypatch):
     assert wrong == []
 
 
-def test_help_readme_and_manual_start_with_same_commands(capsys):
+def test_help_lists_the_commands_of_the_readme(capsys):
     assert main(["--help"]) == 0
-    shown = capsys.readouterr().out
-    first = re.findall(r"^ +(akshi-node [^#\n]*?) *(?:#.*)?$", shown.partition("Options:")[0], re.M)
-    assert first == ["akshi-node chat"]
-    for page in ("README.md", "docs/index.md"):
-        text = (Path(__file__).parents[3] / page).read_text()
-        assert re.findall(r"^akshi-node .*", text, re.M)[:1] == first
-    assert re.findall(r"^\w[\w ]*:\n  (\w+)", shown, re.M)[0] == "chat"
+    listed = set(re.findall(r"^  (\w+)  ", capsys.readouterr().out, re.M))
+    readme = (Path(__file__).parents[3] / "README.md").read_text()
+    assert {"testnet", "peers", *re.findall(r"^akshi-node (\w+)", readme, re.M)} <= listed
 
 
 def test_help_fits_one_screen_and_points_to_the_full_list(capsys, monkeypatch):
