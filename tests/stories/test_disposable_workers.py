@@ -76,6 +76,7 @@ def test_sender_counts_failures_and_new_code_resets_the_member(fleet):
     assert failed_in_row() == 0
     count = len(fleet.call(tasks.list_, state="TASK_STATE_FAILED", limit=99))
     assert f"{count} failed (akshi-node why {failed[-1][:8]}" in fleet.hq.must("status").out
+    assert "ValueError" in fleet.hq.must("why", failed[-1][:8]).out
     series = f'akshi_pool_tasks_total{{pool="@gpu",state="failed"}} {count}\n'
     assert series in fleet.call(metrics.read)
 

@@ -361,6 +361,7 @@ ELSEWHERE = {  # other tests run these as printed
     "schedule approve X": "tests/akshi_mesh/features/backups/test_data_only.py",
     "deploy status": "tests/stories/test_deploy_permissions.py",
     "deploy status X": "tests/stories/test_deploy_permissions.py",
+    "why X": "tests/stories/test_disposable_workers.py",
     "deploy deny X": "tests/stories/test_deploy_permissions.py",
     "deploy rights": "tests/stories/test_deploy_permissions.py",
     "deploy received": "tests/stories/test_deploy_permissions.py",
