@@ -38,10 +38,8 @@ from collections.abc import (
     Iterator,
     Mapping,
 )
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import (
     TYPE_CHECKING,
@@ -58,7 +56,6 @@ from typing import (
 )
 
 from akshi_mesh.api.connection import (
-    CONNECT_S,
     Blocking,
     LocalNode,
     NodeConnection,
@@ -66,18 +63,15 @@ from akshi_mesh.api.connection import (
     Place,
     RemoteNode,
     Suspending,
-    Waits,
 )
-from akshi_mesh.api.encoding import decode, plain
-from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
+from akshi_mesh.api.encoding import decode
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.batch.api import BatchStopped, MapOptions, MapProgress, MapResult
 from akshi_mesh.client_journals import AsyncJournalMixin, EntryStream, JournalMixin
-from akshi_mesh.compat.aliases import BARE_EVENTS
+from akshi_mesh.client_requests import RequestSender, expecting_a_node
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.http.messages import write_head
-from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
-from sandbox.formats.hints import run_on
+from identity.blobs import BLOB_BYTES_MAX, fits_inline, kind_of
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
@@ -116,9 +110,6 @@ WAIT_S: Final = 20.0  # duration of one long-poll request
 AGAIN_S: Final = 0.5  # delay between reconnection attempts
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
 DATA_INLINE_BYTES_MAX: Final = 48 << 10  # leaves room in the envelope for text and metadata
-_PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
-_MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
-_ENCODER: Final = json.JSONEncoder(default=plain)
 
 
 class NodeBug(ControlError):
@@ -587,7 +578,7 @@ class EventStream(Generic[EventT]):
             line = await self._requests.with_retries(self._line)
         if line is None:
             raise StopAsyncIteration
-        with _expecting_a_node():
+        with expecting_a_node():
             event: EventT = decode(json.loads(line), self._operation.result)
         self._passed["after"] = event.cursor
         return event
@@ -617,40 +608,11 @@ class EventStream(Generic[EventT]):
             self._answer = None
 
 
-class _Requests:
-    """Sends a client's requests over a pool of persistent connections."""
+class _Requests(RequestSender):
+    """Adds the requests that depend on this module's public errors, limits and functions."""
 
-    def __init__(self, place: "Place", token: str, waits: "Waits", timeout_s: float) -> None:
-        self._place = place
-        self._headers = [
-            (b"host", place.host.encode()),
-            (b"authorization", f"Bearer {token}".encode()),
-            (b"content-type", b"application/json"),
-        ]
-        self.waits = waits
-        self._timeout_s = timeout_s
-        self._idle: list[NodeConnection] = []
-        self._answered_s = -math.inf
-
-    async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
-        async with self.waits.place():
-            connection = await self.open(operation, passed)
-            try:
-                data = await self._read_all(connection)
-            finally:
-                self._keep(connection)
-        with _expecting_a_node():
-            return decode(json.loads(data), operation.result)
-
-    @property
-    def is_crowded(self) -> bool:
-        return self.waits.is_crowded
-
-    async def upload(self, content: bytes | str) -> dict[str, Any]:
-        if isinstance(content, str) and fits_inline(content):
-            return {"text": content}
-        kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
-        return await self.store(kind, data)
+    retry_s = AGAIN_S
+    unknown_error = NodeBug
 
     async def data_part(self, value: object) -> dict[str, Any]:
         data = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
@@ -660,43 +622,6 @@ class _Requests:
         if len(data) <= DATA_INLINE_BYTES_MAX:
             return {"data": value}
         return await self.with_retries(partial(self.store, "data", data))
-
-    async def store(self, kind: str, data: bytes) -> dict[str, Any]:
-        from akshi_mesh.features.blob.operations import put
-
-        upload = int.from_bytes(os.urandom(6))
-        url = ""
-        for at in range(0, len(data), PIECE_BYTES):
-            passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
-            url = await self.call(put, passed)
-        blob = blob_at(url)
-        return {"url": str(replace(blob, kind=kind))} if blob else {"raw": ""}
-
-    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
-        import base64
-        import hashlib
-
-        from identity.cid import wasm_cid
-
-        blob = blob_at(part.get("url"))
-        if blob is None:
-            if "url" in part:
-                raise UsageError(
-                    "this message part only refers to a URL; the node does not fetch it"
-                )
-            if "raw" in part:
-                return base64.b64decode(part["raw"])
-            return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
-        from akshi_mesh.features.blob.operations import get
-
-        data = bytearray()
-        for at in range(0, blob.size, PIECE_BYTES):
-            # The API takes bytes in hexadecimal, so the ID is sent as it is.
-            arguments = get.bind(task_id, blob.cid, offset=at)  # type: ignore[arg-type]
-            data += await self.with_retries(partial(self.call, get, arguments))
-        if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
-            raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
-        return bytes(data)
 
     async def text_of(self, task: Mapping[str, Any]) -> str:
         parts = [part for part in parts_of(task) if kind_of(part) == "text"]
@@ -723,123 +648,6 @@ class _Requests:
                 except (ValueError, RecursionError) as malformed:
                     raise InvalidResult(task, "a data part is not valid JSON") from malformed
         return parts
-
-    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
-        """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
-
-        There is no retry if the node has never responded, so that a wrong address fails
-        immediately.
-        """
-        # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
-        # responded, so a wrong address fails immediately.
-        missed_s = -math.inf
-        while True:
-            try:
-                return await act()
-            except NoNode:
-                now_s = time.monotonic()
-                if self._answered_s > missed_s:
-                    missed_s = now_s
-                if now_s - missed_s > self._timeout_s:
-                    raise
-            await self.waits.sleep(AGAIN_S)
-
-    async def open(
-        self, operation: Operation[..., Any], passed: Mapping[str, Any]
-    ) -> "NodeConnection":
-        """Send a request, and return the connection on which its result can be read.
-
-        Raises:
-            NoNode: no node answers.
-            ControlError: the node refused the request.
-        """
-        # `wait_s` is the time that the node itself may wait before it answers.
-        timeout_s = operation.timeout_s + passed.get("wait_s", 0.0)
-        sent = operation.without_defaults(passed)
-        if operation.name in BARE_EVENTS:  # without `after`, the node includes each event twice
-            sent.setdefault("after", "")
-        try:
-            body = _ENCODER.encode(sent).encode()
-        except RecursionError:
-            why = f"the arguments of {operation.name} are nested too deeply"
-            raise BadRequest(
-                why, hint="flatten the data, or send it as text or as a file"
-            ) from None
-        headers = [*self._headers, (b"content-length", b"%d" % len(body)), *_trace_headers()]
-        line = f"POST {self._place.path}{operation.name} HTTP/1.1"
-        request = write_head(line.encode(), headers) + body
-        end_s = time.monotonic() + timeout_s
-        while True:
-            connection = self._reusable() or await self._connection()
-            connection.timeout_s = timeout_s
-            try:
-                with self._place.failures(timeout_s):
-                    status = await connection.ask(request)
-                self._answered_s = time.monotonic()
-                if status == HTTPStatus.OK:
-                    return connection
-                refusal = await self._read_all(connection)
-            except BaseException:
-                connection.close()
-                raise
-            self._keep(connection)
-            if status != HTTPStatus.TOO_MANY_REQUESTS or time.monotonic() > end_s:
-                raise self._explained(_refusal(status, refusal), operation, sent)
-            await self.waits.sleep(AGAIN_S)
-
-    def _explained(
-        self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
-    ) -> ControlError:
-        """Return `refusal`, adding an upgrade hint if the node is too old for the request."""
-        # Released nodes send no error code for this, so these texts are part of the protocol.
-        unknown = {f"{operation.name} takes no {name!r}" for name in sent}
-        if str(refusal) not in {*unknown, f"no such operation: {operation.name}"}:
-            return refusal
-        is_local = isinstance(self._place, LocalNode)
-        hint = RESTART if is_local else f"upgrade the node; {run_on('its machine')} {RESTART}"
-        return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
-
-    async def read(self, connection: "NodeConnection") -> bytes:
-        """Return the next chunk of a response, or b"" at its end."""
-        with self._place.failures(connection.timeout_s):
-            return await connection.read()
-
-    async def _read_all(self, connection: "NodeConnection") -> bytes:
-        parts = []
-        while part := await self.read(connection):
-            parts.append(part)
-        return b"".join(parts)
-
-    async def _connection(self) -> "NodeConnection":
-        """Open a connection, or reuse one that became idle while waiting to connect.
-
-        Connections are opened one at a time, because the node limits its time on handshakes.
-        """
-        async with self.waits.connecting:
-            if reusable := self._reusable():
-                return reusable
-            with self._place.failures(CONNECT_S):
-                connected = await self.waits.run(self._place.connect)
-        return self._place.connection(connected, self.waits)
-
-    def _reusable(self) -> "NodeConnection | None":
-        """Return a pooled connection that is still open, or None."""
-        while self._idle:
-            kept = self._idle.pop()
-            if not kept.is_readable:
-                return kept
-            kept.close()  # The node closed it or sent unsolicited data.
-        return None
-
-    def _keep(self, connection: "NodeConnection") -> None:
-        if connection.is_free:
-            self._idle.append(connection)
-        else:
-            connection.close()
-
-    def close(self) -> None:
-        while self._idle:
-            self._idle.pop().close()
 
 
 class _TaskSession:
@@ -879,14 +687,14 @@ class _TaskSession:
 
     async def _answer(self, task: Task) -> str:
         task = await self._completed(task)
-        with _expecting_a_node():
+        with expecting_a_node():
             kinds = set(map(kind_of, parts_of(task)))
             if "data" in kinds and "text" not in kinds:
                 return await self._requests.json_of(task)
             return await self._requests.text_of(task)
 
     async def _completed(self, task: Task) -> Task:
-        with _expecting_a_node():
+        with expecting_a_node():
             is_final = task["final"]
         while not is_final:
             if not task.get("question") and not self._left_s(WAIT_S):
@@ -895,7 +703,7 @@ class _TaskSession:
                 )
             task = await (self._replied(task) if task.get("question") else self._wait(task))
             is_final = task["final"]
-        with _expecting_a_node():
+        with expecting_a_node():
             if task["state"] != TaskState.COMPLETED:
                 raise (InvalidInput if is_invalid_input(task) else NotCompleted)(task)
         return task
@@ -1008,45 +816,3 @@ def _token_of(home: "Home") -> str:
         return home.token_path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError) as failure:
         raise NoNode(f"no node is running at {home.path}") from failure
-
-
-@contextmanager
-def _expecting_a_node() -> Iterator[None]:
-    """Convert response parsing errors to NoNode, since the server may not be a node at all."""
-    try:
-        yield
-    except _MALFORMED as failure:
-        why = (
-            "received a malformed response: the server is not a node, or runs an incompatible "
-            "release"
-        )
-        raise NoNode(why, hint="akshi-node doctor") from failure
-
-
-def _refusal(status: int, body: bytes) -> ControlError:
-    """Build the exception for an error response, or `NodeBug` if it is not a known error."""
-    kind = BY_STATUS.get(status)
-    try:
-        answer = json.loads(body)
-        message, hint = str(answer["error"]), str(answer["hint"])
-    except _MALFORMED:
-        if status == HTTPStatus.UNAUTHORIZED:
-            return BadToken("the node did not accept the token", hint="akshi-node client list")
-        return (
-            NoNode(f"a proxy returned http {status}")
-            if status in _PROXY_ERRORS
-            else NodeBug(status)
-        )
-    return NodeBug(status) if kind is None else kind(message, hint=hint)
-
-
-def _trace_headers() -> list[tuple[bytes, bytes]]:
-    """Return a `traceparent` header if the calling program has an active OpenTelemetry span."""
-    api = sys.modules.get("opentelemetry.trace")
-    if api is None:
-        return []
-    span = api.get_current_span().get_span_context()
-    if not span.is_valid:
-        return []
-    text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
-    return [(b"traceparent", text.encode())]

@@ -1,0 +1,267 @@
+"""Send the HTTP requests of the two Python clients in `akshi_mesh/client.py`."""
+
+import json
+import math
+import os
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
+
+from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNode, Place, Waits
+from akshi_mesh.api.encoding import decode, plain
+from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
+from akshi_mesh.api.operation import Operation
+from akshi_mesh.compat.aliases import BARE_EVENTS
+from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.http.messages import write_head
+from identity.blobs import PIECE_BYTES, blob_at, fits_inline
+from sandbox.formats.hints import run_on
+
+ResultT = TypeVar("ResultT")
+
+_PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
+_MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+_ENCODER: Final = json.JSONEncoder(default=plain)
+
+
+class RequestSender:
+    """Sends a client's requests over a pool of persistent connections."""
+
+    # The subclass sets these to public names, which must be defined in `akshi_mesh.client`.
+    retry_s: float
+    unknown_error: Callable[[int], ControlError]  # takes the status of an unrecognized response
+
+    def __init__(self, place: "Place", token: str, waits: "Waits", timeout_s: float) -> None:
+        self._place = place
+        self._headers = [
+            (b"host", place.host.encode()),
+            (b"authorization", f"Bearer {token}".encode()),
+            (b"content-type", b"application/json"),
+        ]
+        self.waits = waits
+        self._timeout_s = timeout_s
+        self._idle: list[NodeConnection] = []
+        self._answered_s = -math.inf
+
+    async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
+        async with self.waits.place():
+            connection = await self.open(operation, passed)
+            try:
+                data = await self._read_all(connection)
+            finally:
+                self._keep(connection)
+        with expecting_a_node():
+            return decode(json.loads(data), operation.result)
+
+    @property
+    def is_crowded(self) -> bool:
+        return self.waits.is_crowded
+
+    async def upload(self, content: bytes | str) -> dict[str, Any]:
+        if isinstance(content, str) and fits_inline(content):
+            return {"text": content}
+        kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
+        return await self.store(kind, data)
+
+    async def store(self, kind: str, data: bytes) -> dict[str, Any]:
+        from akshi_mesh.features.blob.operations import put
+
+        upload = int.from_bytes(os.urandom(6))
+        url = ""
+        for at in range(0, len(data), PIECE_BYTES):
+            passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
+            url = await self.call(put, passed)
+        blob = blob_at(url)
+        return {"url": str(replace(blob, kind=kind))} if blob else {"raw": ""}
+
+    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        import base64
+        import hashlib
+
+        from identity.cid import wasm_cid
+
+        blob = blob_at(part.get("url"))
+        if blob is None:
+            if "url" in part:
+                raise UsageError(
+                    "this message part only refers to a URL; the node does not fetch it"
+                )
+            if "raw" in part:
+                return base64.b64decode(part["raw"])
+            return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
+        from akshi_mesh.features.blob.operations import get
+
+        data = bytearray()
+        for at in range(0, blob.size, PIECE_BYTES):
+            # The API takes bytes in hexadecimal, so the ID is sent as it is.
+            arguments = get.bind(task_id, blob.cid, offset=at)  # type: ignore[arg-type]
+            data += await self.with_retries(partial(self.call, get, arguments))
+        if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
+            raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
+        return bytes(data)
+
+    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
+        """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
+
+        There is no retry if the node has never responded, so that a wrong address fails
+        immediately.
+        """
+        # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
+        # responded, so a wrong address fails immediately.
+        missed_s = -math.inf
+        while True:
+            try:
+                return await act()
+            except NoNode:
+                now_s = time.monotonic()
+                if self._answered_s > missed_s:
+                    missed_s = now_s
+                if now_s - missed_s > self._timeout_s:
+                    raise
+            await self.waits.sleep(self.retry_s)
+
+    async def open(
+        self, operation: Operation[..., Any], passed: Mapping[str, Any]
+    ) -> "NodeConnection":
+        """Send a request, and return the connection on which its result can be read.
+
+        Raises:
+            NoNode: no node answers.
+            ControlError: the node refused the request.
+        """
+        # `wait_s` is the time that the node itself may wait before it answers.
+        timeout_s = operation.timeout_s + passed.get("wait_s", 0.0)
+        sent = operation.without_defaults(passed)
+        if operation.name in BARE_EVENTS:  # without `after`, the node includes each event twice
+            sent.setdefault("after", "")
+        try:
+            body = _ENCODER.encode(sent).encode()
+        except RecursionError:
+            why = f"the arguments of {operation.name} are nested too deeply"
+            raise BadRequest(
+                why, hint="flatten the data, or send it as text or as a file"
+            ) from None
+        headers = [*self._headers, (b"content-length", b"%d" % len(body)), *_trace_headers()]
+        line = f"POST {self._place.path}{operation.name} HTTP/1.1"
+        request = write_head(line.encode(), headers) + body
+        end_s = time.monotonic() + timeout_s
+        while True:
+            connection = self._reusable() or await self._connection()
+            connection.timeout_s = timeout_s
+            try:
+                with self._place.failures(timeout_s):
+                    status = await connection.ask(request)
+                self._answered_s = time.monotonic()
+                if status == HTTPStatus.OK:
+                    return connection
+                refusal = await self._read_all(connection)
+            except BaseException:
+                connection.close()
+                raise
+            self._keep(connection)
+            if status != HTTPStatus.TOO_MANY_REQUESTS or time.monotonic() > end_s:
+                raise self._explained(
+                    _refusal(status, refusal, self.unknown_error), operation, sent
+                )
+            await self.waits.sleep(self.retry_s)
+
+    def _explained(
+        self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
+    ) -> ControlError:
+        """Return `refusal`, adding an upgrade hint if the node is too old for the request."""
+        # Released nodes send no error code for this, so these texts are part of the protocol.
+        unknown = {f"{operation.name} takes no {name!r}" for name in sent}
+        if str(refusal) not in {*unknown, f"no such operation: {operation.name}"}:
+            return refusal
+        is_local = isinstance(self._place, LocalNode)
+        hint = RESTART if is_local else f"upgrade the node; {run_on('its machine')} {RESTART}"
+        return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
+
+    async def read(self, connection: "NodeConnection") -> bytes:
+        """Return the next chunk of a response, or b"" at its end."""
+        with self._place.failures(connection.timeout_s):
+            return await connection.read()
+
+    async def _read_all(self, connection: "NodeConnection") -> bytes:
+        parts = []
+        while part := await self.read(connection):
+            parts.append(part)
+        return b"".join(parts)
+
+    async def _connection(self) -> "NodeConnection":
+        """Open a connection, or reuse one that became idle while waiting to connect.
+
+        Connections are opened one at a time, because the node limits its time on handshakes.
+        """
+        async with self.waits.connecting:
+            if reusable := self._reusable():
+                return reusable
+            with self._place.failures(CONNECT_S):
+                connected = await self.waits.run(self._place.connect)
+        return self._place.connection(connected, self.waits)
+
+    def _reusable(self) -> "NodeConnection | None":
+        """Return a pooled connection that is still open, or None."""
+        while self._idle:
+            kept = self._idle.pop()
+            if not kept.is_readable:
+                return kept
+            kept.close()  # The node closed it or sent unsolicited data.
+        return None
+
+    def _keep(self, connection: "NodeConnection") -> None:
+        if connection.is_free:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def close(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+
+@contextmanager
+def expecting_a_node() -> Iterator[None]:
+    """Convert response parsing errors to NoNode, since the server may not be a node at all."""
+    try:
+        yield
+    except _MALFORMED as failure:
+        why = (
+            "received a malformed response: the server is not a node, or runs an incompatible "
+            "release"
+        )
+        raise NoNode(why, hint="akshi-node doctor") from failure
+
+
+def _refusal(status: int, body: bytes, unknown: Callable[[int], ControlError]) -> ControlError:
+    """Build the exception for an error response, using `unknown` if it is not a known error."""
+    kind = BY_STATUS.get(status)
+    try:
+        answer = json.loads(body)
+        message, hint = str(answer["error"]), str(answer["hint"])
+    except _MALFORMED:
+        if status == HTTPStatus.UNAUTHORIZED:
+            return BadToken("the node did not accept the token", hint="akshi-node client list")
+        return (
+            NoNode(f"a proxy returned http {status}")
+            if status in _PROXY_ERRORS
+            else unknown(status)
+        )
+    return unknown(status) if kind is None else kind(message, hint=hint)
+
+
+def _trace_headers() -> list[tuple[bytes, bytes]]:
+    """Return a `traceparent` header if the calling program has an active OpenTelemetry span."""
+    api = sys.modules.get("opentelemetry.trace")
+    if api is None:
+        return []
+    span = api.get_current_span().get_span_context()
+    if not span.is_valid:
+        return []
+    text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
+    return [(b"traceparent", text.encode())]
