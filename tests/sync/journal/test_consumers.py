@@ -154,6 +154,16 @@ def test_own_entries_and_those_before_from_now_count_as_handled():
     assert base.node.texts(base.mesh.now) == new == base.drain()
 
 
+def test_retention_waits_for_the_slowest_consumer():
+    base = Base().add()
+    with base.node.database.transaction():
+        base.consumers.add(Consumer("slow", "notes", b"another agent"))
+    base.write(base.node, 5)
+    base.step(entries_max=3)
+    base.trim(base.node, Keep(size_bytes=1))
+    assert base.node.texts(base.mesh.now) == base.written
+
+
 @pytest.mark.parametrize("before", [0, 1, 17, 40])
 def test_failure_is_narrowed_to_one_entry_which_can_be_skipped(before):
     base = Base().add()

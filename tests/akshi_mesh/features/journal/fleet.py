@@ -57,10 +57,11 @@ class Fleet(Mesh):
         self.chains[node] = self.chain(node)
         self.trust[node].members.join(self.chains[node])
 
-    def chain(self, node, fleet=FLEET):
+    def chain(self, node, fleet=FLEET, **options):
         return make_membership(
             *(REGISTRAR, appointed(fleet), node.id),
             **{"name": node.name, "tags": [node.tag], "issued_ms": self.now.wall_ms, **SIGNED},
+            **options,
         ).raw
 
     def line(self, node, tag, rights):
@@ -87,10 +88,10 @@ class Fleet(Mesh):
         self.cut(one, two)
         return is_level
 
-    def revoke(self, node):
+    def revoke(self, node, invitations=()):
         out = make_revocations(
             *(REGISTRAR, appointed()),
-            **{"number": 1, "keys": [node.id], "invitations": [], **SIGNED},
+            **{"number": 1, "keys": [node.id], "invitations": invitations, **SIGNED},
             issued_ms=self.now.wall_ms,
         )
         for other in self.nodes:

@@ -185,14 +185,18 @@ def test_agent_of_a_revoked_node_is_refused_in_a_second_journal(star):
     assert star.station.texts(star.now, "more") == []
 
 
-@pytest.mark.parametrize("state", ["valid", "revoked", "reader"])
+@pytest.mark.parametrize("state", ["valid", "revoked", "revoked invitation", "reader"])
 def test_fleet_member_is_relayed_unless_it_is_revoked_or_a_reader(tmp_path, state):
     fleet = Fleet(tmp_path)
+    invitation = b"i" * 32
+    fleet.chains[fleet.ann] = fleet.chain(fleet.ann, invitation=invitation)
     fleet.write(fleet.ann, "ann")
     fleet.meet(fleet.ann, fleet.one)
     fleet.line(fleet.bob, "keeper", map(Right.parse, [WRITES, RELAYS]))
     if state == "revoked":
         fleet.revoke(fleet.ann)
+    elif state == "revoked invitation":
+        fleet.revoke(fleet.late, invitations=[invitation])
     elif state == "reader":
         fleet.line(fleet.bob, "ci", [Right("reader", "notes")])
     link(fleet, fleet.bob, fleet.one)
