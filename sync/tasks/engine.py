@@ -379,6 +379,10 @@ class TaskEngine:
         self._store.conversations.close(account_of_client(client))
         return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
 
+    def quota_used(self, peer: bytes) -> float:
+        """Return the fraction of `received_rows_max` that the tasks from `peer` occupy."""
+        return self._store.peer(peer).received / self._limits.received_rows_max
+
     def unfinished(self, agent: str) -> list[bytes]:
         """Return the IDs of a local agent's unfinished tasks, except parked (suspended) ones."""
         rows = self._store.received

@@ -29,16 +29,21 @@ RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
 FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a keeper open
 END_WAIT_S: Final = 5.0  # how long `schedule run` waits for a task, such as an automatic retry
+# A task counts toward this node's own quota for a day, so a task for each entry of a steady stream
+# would lock the owner out. Beyond this share of the quota, consumers add only another 43%.
+UNPACED_QUOTA_SHARE: Final = 0.25
+QUOTA_PAUSE_S: Final = 2.0  # multiplied by the number of consumers
 
 log = structlog.get_logger()
 
 
 @dataclass(slots=True)
 class _Pace:
-    """What a consumer waits for, on the monotonic clock. A restart ends both pauses."""
+    """What a consumer waits for, on the monotonic clock. A restart ends all pauses."""
 
     retry_at_s: float = -math.inf
     agents_at_s: float = -math.inf  # until then, the entries that agents wrote wait
+    batch_at_s: float = -math.inf  # until then, all new entries wait
     was_full: bool = False
     announced: object = None
 
@@ -180,6 +185,8 @@ class ConsumerRunner:
         """Start a task if entries wait. Return the seconds until the next poll."""
         pace = self._pace_of(consumer)
         now_s = self._runs.clock().mono_s
+        if now_s < pace.batch_at_s and not consumer.suspects:
+            return pace.batch_at_s - now_s
         if pace.was_full and consumer.name not in self._consumers.appending:
             pace.agents_at_s = -math.inf
         is_paused = now_s < pace.agents_at_s
@@ -191,6 +198,8 @@ class ConsumerRunner:
             task_id = self.configured.start_batch(consumer.schedule, count_of(batch.ranges))
             self._consumers.begin(consumer, task_id, batch.ranges)
         pace.was_full = batch.is_full
+        if not batch.is_full and self._mesh.tasks.quota_used(self._mesh.me) >= UNPACED_QUOTA_SHARE:
+            pace.batch_at_s = now_s + QUOTA_PAUSE_S * len(self._journals())
         if batch.has_agent_entries:
             pace.agents_at_s = now_s + JOURNAL_PAUSE_S
         # The task may already have been rejected, and then no event follows.

@@ -11,10 +11,12 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
 from akshi_mesh.features.schedule.restore import pass_over_due_tasks
+from akshi_mesh.features.schedule.runs import NewRun
 from sandbox.errors import ActFailed
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sync.journal import consumers
 from sync.keep import Keep
+from sync.tasks.events import TaskLimits
 from sync.tasks.messages import Failed
 from tests.akshi_mesh.features.schedule.runs import end_run
 from tests.akshi_mesh.features.schedule.world import DIGEST, NODE, Node
@@ -80,6 +82,45 @@ def test_entries_of_agents_wait_except_after_a_full_batch(monkeypatch, is_full, 
     assert node.end() == (is_full and not appends)
     node.passes(10)
     assert node.started() == 1
+
+
+class BaseWithQuota(Base):
+    """Delivers its tasks to itself, so that they count toward its quota."""
+
+    def __init__(self, tasks_max):
+        super().__init__()
+        tasks = self.mesh.tasks
+        tasks._limits = tasks.receiver._limits = TaskLimits(received_rows_max=tasks_max)
+        self.mesh.link_up(self.mesh.me)
+
+    def started(self):
+        count = super().started()
+        while sent := self.mesh._output.sent:
+            self.mesh.message(*sent.pop(0))
+        return count
+
+
+def test_steady_stream_leaves_room_for_the_owners_tasks():
+    node = BaseWithQuota(20)
+    for _ in range(25):
+        node.passes(0.25)
+        node.append(["x"])
+        if node.started():
+            node.end()
+    with node.mesh.transaction():
+        task_id = node.runs.start(NewRun(schedule="echo", text="hi", creator=node.mesh.me), rule="")
+    node.started()
+    assert node.mesh.tasks.views.get(task_id, "received")
+    assert 0 < node.wait_s < 2
+    node.passes(node.wait_s)
+    assert node.started() == 3
+
+
+def test_backlog_is_not_slowed_to_save_the_task_quota(monkeypatch):
+    monkeypatch.setattr(consumers, "BYTES_MAX", 1)
+    node = BaseWithQuota(4)
+    node.append(["x"] * 3)
+    assert [node.end(), node.end()] == [1, 1]
 
 
 def test_failed_entry_is_announced_once_and_retried_with_growing_pauses():
