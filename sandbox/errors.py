@@ -370,6 +370,8 @@ class UnknownAgent(SandboxError):
     def __init__(self, agent: str) -> None:
         super().__init__(f"no agent {agent!r} on this node")
         self.agent = agent
+        if "/" in agent:
+            self.hint = "for a peer's agents and their schemas: akshi-node agents list PEER --json"
 
 
 class AgentBusy(SandboxError):

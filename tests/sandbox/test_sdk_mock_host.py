@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import random
+import re
 import sys
 from datetime import date
+from pathlib import Path
 
 import pytest
 
@@ -239,3 +241,27 @@ def test_journal_has_the_nodes_limits(akshi, testing):
         assert fault_of(akshi, journal.read, "", 0) == "invalid"
         assert fault_of(akshi, journal.read, "nowhere") == "invalid"
     assert fault_of(akshi, akshi.journal.open("a b").read) == "invalid"
+
+
+def test_request_converts_the_result_to_the_given_type(testing, tmp_path):
+    path = tmp_path / "days.py"
+    path.write_text(TYPED)
+    result = testing.request(str(path), {"day": "2026-02-28"}, returns=list[date])
+    assert result == [date(2026, 3, 1)]
+
+
+def test_sql_parameter_of_another_type_names_the_supported_ones(akshi, testing):
+    testing.host(database=True)
+    with pytest.raises(TypeError, match="expected None, a number, str or bytes"):
+        akshi.database.query("SELECT ?", date(2026, 3, 1))
+
+
+def test_documented_migration_runs_each_step_once(akshi, testing):
+    page = (Path(__file__).parents[2] / "docs/reference/capabilities/database.md").read_text()
+    scope = {"akshi": akshi}
+    exec(re.search(r"```python\n(STEPS.*?)```", page, re.S)[1], scope)
+    testing.host(database=True)
+    akshi.database.execute(scope["STEPS"][0])
+    scope["migrate"]()
+    scope["migrate"]()
+    assert akshi.database.query("SELECT count(note) FROM orders").rows == [[0]]

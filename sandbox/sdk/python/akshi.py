@@ -1226,7 +1226,7 @@ def _bytes(answer: Json, text: str, encoded: str) -> bytes:
 
 
 def _values(parameters: Sequence[Value]) -> str:
-    return json.dumps([{"base64": _base64(v)} if isinstance(v, bytes) else v for v in parameters])
+    return json.dumps(list(parameters), default=_blob)
 
 
 def _in_calls(rows: Iterable[Sequence[Value]], count: int = _SQL_ROWS_FIRST) -> Iterator[str]:
@@ -1250,7 +1250,7 @@ def _in_calls(rows: Iterable[Sequence[Value]], count: int = _SQL_ROWS_FIRST) -> 
 
 def _blob(value: object) -> Json:
     if not isinstance(value, bytes):
-        raise TypeError(f"expected None, a number, str or bytes in a row, but got {_named(value)}")
+        raise TypeError(f"expected None, a number, str or bytes for SQL, but got {_named(value)}")
     return {"base64": _base64(value)}
 
 

@@ -220,7 +220,7 @@ def host(
     journal: bool = False,
     agents: Mapping[str, Callable[[Any], object]] | None = None,
 ) -> Host:
-    """Reset the mock host with new `handlers`, and return it.
+    """Reset the mock host with new `handlers`, and return it. Call this in each test.
 
     Each key is a host function name, such as "journal.append". A handler takes the function's raw
     arguments, and returns its result as a string or raises `Refusal`.
@@ -406,6 +406,7 @@ def request(
     agent: type | str,
     data: object,
     *,
+    returns: Any = None,
     sender: str = "did:key:zTest",
     replies: Sequence[str | None] = (),
     history: Sequence[str] = (),
@@ -414,14 +415,15 @@ def request(
 ) -> Any:
     """Send `data` to an agent as JSON, and return its JSON result as plain values.
 
-    `data` may contain dataclasses, dates, decimals and enums. The other arguments are as for `ask`.
+    `data` may contain dataclasses, dates, decimals and enums. With `returns`, the result is
+    converted to that type. The other arguments are as for `ask`.
 
     Raises:
         Failed: The agent refused the input, or failed the task.
-        ValueError: The agent's result is not JSON.
+        ValueError: The agent's result is not JSON, or does not have the type `returns`.
     """
     akshi = _import_sdk()
-    from akshi_schema.convert import data_in, to_json
+    from akshi_schema.convert import data_in, from_json, to_json
 
     _enter_test()
     if isinstance(_HOST, Host):
@@ -430,7 +432,8 @@ def request(
     try:
         parts = json.loads(akshi._written([{"data": to_json(data)}]))
         fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
-        return data_in(akshi._loaded(_run_task(agent, sender, fields, [])))
+        result = data_in(akshi._loaded(_run_task(agent, sender, fields, [])))
+        return from_json(returns or Any, result)
     finally:
         _HOST._blobs = None
 

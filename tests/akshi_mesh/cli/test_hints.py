@@ -414,6 +414,7 @@ ELSEWHERE = {  # other tests run these as printed
     "fleet revoke --joined-by LINE": "docs/howto/fleet.md",
     "trust add PEER --tag X": "tests/stories/test_pools.py",
     "agents list @X": "tests/stories/test_pools.py",
+    "agents list PEER --json": "tests/promises/test_typed_agents.py",
     "agents list X": "tests/stories/test_pools.py",
     "fleet invite --tag X": "tests/stories/test_pools.py",
     "fleet resume": "tests/stories/test_pools.py",
