@@ -113,6 +113,10 @@ class TrustedNodes(Protocol):
 
     def own_tags(self) -> frozenset[str]: ...
 
+    @property
+    def self_tags(self) -> frozenset[str]:
+        """The tags that the owner gave to this node. Only for placing this node's own tasks."""
+
     def tagged(self, tag: str) -> Sequence[bytes]:
         """Return the other nodes that are currently known to have `tag`."""
 

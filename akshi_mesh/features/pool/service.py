@@ -99,8 +99,12 @@ class PoolService:
 
         The check is skipped if this node trusts a fleet, where a node with the tag may join later.
         """
-        if not (self.trust.store.fleets or self.trust.tagged(tag) or tag in self.trust.own_tags()):
-            raise NotFound(explanations.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
+        if not (self.trust.store.fleets or self.trust.tagged(tag) or tag in self.trust.self_tags):
+            raise NotFound(explanations.EMPTY + tag, hint=self._hint_for_empty(tag))
+
+    def _hint_for_empty(self, tag: str) -> str:
+        how = "" if self.trust.store.fleets else "tag each node, with self as PEER for this one: "
+        return how + hint_for_tag(self.trust, tag)
 
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a pool task is still unassigned, and a hint."""
@@ -119,7 +123,7 @@ class PoolService:
             obstacle = explanations.obstacle_of(standings)
         grant = f"akshi-node trust add {as_grantee(self.trust, self.did)} --allow a2a:{view.agent}"
         hint = explanations.remedy(
-            queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag)
+            queue, obstacle, grant=grant, fill=self._hint_for_empty(queue.tag)
         )
         errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]
         if order is not None and obstacle is explanations.NoResponseReason.ABSENT and all(errors):
@@ -211,6 +215,10 @@ def _build_placer(
             *node.trust.tagged(tag),
         }
 
+    def tags_of(key: bytes) -> frozenset[str]:
+        trust = node.trust
+        return trust.own_tags() | trust.self_tags if key == node.me else trust.tags_of(key)
+
     search = MemberSearch(
         offers,
         me=node.me,
@@ -223,7 +231,7 @@ def _build_placer(
         node.mesh,
         me=node.me,
         linked=node.router.is_linked,
-        tags_of=lambda key: node.trust.own_tags() if key == node.me else node.trust.tags_of(key),
+        tags_of=tags_of,
         may_dial=node.trust.may_dial,
         may_join=lambda: bool(node.trust.store.fleets),
         name_of=node.name_of,

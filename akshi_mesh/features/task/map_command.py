@@ -73,7 +73,8 @@ def map_inputs(
     The output has one line per input, in order. Repeat the command to resume it: PATH.state records
     each task, so no input runs twice.
 
-    To use several peers, tag each with `trust add NAME --tag TAG`, and send to @TAG/AGENT.
+    To use several nodes, tag each with `trust add NAME --tag TAG`, and send to @TAG/AGENT. To
+    include this node, run `trust add self --tag TAG`.
 
     Example: akshi-node task map self/reader questions.txt --output answers.jsonl
     """

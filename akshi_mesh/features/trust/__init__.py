@@ -8,6 +8,7 @@ with `manager.py`, which combines the three.
     peer_policy.py   decides which peers may send tasks and share journals
     permissions.py   decides what an agent may do for a peer's task
     members.py       stored fleet memberships and revocation lists
+    self_tags.py     the pools that this node joined for its own tasks
     fleet_links.py   exchanges those with other nodes
     effects.py       applies trust changes to a running node's links, tasks and journals
 """

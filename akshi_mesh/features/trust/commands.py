@@ -37,6 +37,8 @@ def register(app: click.Group) -> None:
 def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given) -> None:
     rights = tuple(given["allow"] or ())
     session.answer(trusted, text=_sentence(trusted, given["tags"] or ()))
+    if trusted.name == "self":
+        return
     if "@" in given["did"]:
         output.note(
             "this node is now trusted individually: the entry stays even if its fleet revokes it"
@@ -69,6 +71,9 @@ def _print_next_steps(trusted: TrustedInfo) -> None:
 
 
 def _sentence(trusted: TrustedInfo, tags: Sequence[str]) -> str:
+    if trusted.name == "self":
+        pools = ", ".join(f"@{tag}" for tag in trusted.tags) or "none"
+        return f"pools that this node has joined for its own tasks: {pools}"
     rights = ", ".join(trusted.allow) or "it may connect and nothing else"
     end = "" if trusted.until_ms is None else f", until {output.when(trusted.until_ms)}"
     uses = f"; its tasks may use {_uses(trusted)}" if trusted.caps else ""
@@ -135,6 +140,9 @@ def show(
     Example: akshi-node trust show bob
     """
     trusted = session.call(operations.show, who)
+    if who == "self":
+        session.answer(trusted, text=_sentence(trusted, ()))
+        return
     there = _rights_there(session, trusted.did)
     if session.as_json:
         output.print_json(asdict(trusted) | ({"there": there} if there else {}))

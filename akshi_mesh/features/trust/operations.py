@@ -86,7 +86,8 @@ async def add(
     --allow inference:MODEL, it may call that model. A paid model also needs --budget.
 
     With --tag and a fleet's DID or name, all members with that tag get the permissions and share
-    the --budget. For a trusted node, or with --address, --tag adds the node to @TAG.
+    the --budget. For a trusted node, or with --address, --tag adds the node to @TAG. Use `self` to
+    add this node, for its own tasks only; `trust show self` lists those tags.
 
     Example: akshi-node trust add bob --allow a2a:reader --cap filesystem:notes
     """

@@ -2,14 +2,14 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
 from akshi_mesh.context.home_hooks import home_hooks
-from akshi_mesh.features.trust import members
+from akshi_mesh.features.trust import members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.process.machine_clock import wall_ms
@@ -32,7 +32,7 @@ CREATE TABLE IF NOT EXISTS revocations (
     data BLOB NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-TABLES = (_REVOCATIONS, *members.TABLES)
+TABLES = (_REVOCATIONS, self_tags.TABLE, *members.TABLES)
 Change = tuple[str, str, tuple[tuple[str, str], ...]]
 _NO_END: Final = "none"
 
@@ -98,8 +98,12 @@ class TrustService(TrustManager):
         With `tags`, `did` is treated as a fleet, unless it is a known node or has an `address`.
         With `as_member`, a new entry is only valid while the node has a valid fleet membership.
 
-        Raises BadRequest for this node itself, and the errors of `TrustStore.add` and `with_fleet`.
+        Raises BadRequest for this node's DID, and the errors of `TrustStore.add` and `with_fleet`.
         """
+        if did == "self":
+            if not tags or any((name, address, allow, until_ms, caps, spend, approves, rate)):
+                raise BadRequest("this node always trusts itself: use self with --tag alone")
+            return self._set_self_tags(self.self_tags.union(tags))
         public_key = self._key_of(did, may_be_fleet=bool(tags))
         if public_key == self._me:
             raise BadRequest(
@@ -137,6 +141,17 @@ class TrustService(TrustManager):
             store = store.with_rate(public_key, None if rate == "none" else rate)
         self.replace(store)
         return self.info(public_key)
+
+    @cached_property
+    def self_tags(self) -> frozenset[str]:
+        return self_tags.load(self.members.database)
+
+    def _set_self_tags(self, tags: frozenset[str]) -> TrustedInfo:
+        facts = [("tags", " ".join(sorted(check_tags(tags))))]
+        self.members.note("changed", self.members.me(), facts)
+        self_tags.save(self.members.database, tags)
+        self.self_tags = tags
+        return self.show("self")
 
     def check_scope(self, caps: Sequence[str], spend: str | None) -> None:
         read_scope(caps, spend, TrustStore())  # our petnames mean nothing on another node
@@ -192,7 +207,13 @@ class TrustService(TrustManager):
                 raise BadRequest(
                     f"{who} is not a fleet: use --tag and --right in separate commands"
                 )
-            self.replace(self.store.without_tag(self.find(who), tag))
+            if who != "self":
+                self.replace(self.store.without_tag(self.find(who), tag))
+            elif tag in self.self_tags:
+                self._set_self_tags(self.self_tags - {tag})
+            else:
+                why = f"this node does not have the self-assigned tag {tag!r}"
+                raise NotFound(why, hint="akshi-node trust show self")
             return f"removed the tag {tag}"
         line = fleet.line(tag)
         taken = None if right is None else Right.parse(right)
@@ -305,6 +326,9 @@ class TrustService(TrustManager):
 
     def show(self, who: str) -> TrustedInfo:
         """Return a node's trust entry, or for a fleet member the permissions from its tags."""
+        if who == "self":
+            did, tags = str(Did(self.members.me())), tuple(sorted(self.self_tags))
+            return TrustedInfo(did, who, None, (), (), None, None, "trusted", tags)
         if fleet := self.store.find_fleet(who):
             raise BadRequest(
                 f"cannot show {fleet} as a single node: it is a fleet, whose permissions are "

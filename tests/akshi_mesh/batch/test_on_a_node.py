@@ -221,3 +221,17 @@ def test_api_client_on_windows_runs_a_batch_and_counts_only_its_own_tasks(node):
         assert unexpired(client) == 1 < unexpired(owner)
         with pytest.raises(NotFound):
             unexpired(client, "self/triage")
+
+
+def test_node_joins_and_leaves_its_own_pool(node):
+    assert "self as PEER" in run(node, "a\n", target="@mine/clerk").err
+    for wrong in (["--tag", "mine", "--allow", "a2a:*"], ["--tag", "Not a tag"], []):
+        assert node.type("trust", "add", "self", *wrong).code
+    assert node.must("trust", "show", "self", "--json").objects[0]["tags"] == []
+    assert "@mine" in node.must("trust", "add", "self", "--tag", "mine").out
+    assert "@mine" in node.must("trust", "show", "self").out
+    assert run(node, "a\n", target="@mine/clerk").code == 0
+    assert written()[0]["text"] == "a"
+    node.must("trust", "remove", "self", "--tag", "mine")
+    assert "does not have" in node.type("trust", "remove", "self", "--tag", "mine").err
+    assert "no node has the tag" in run(node, "a\n", "--restart", target="@mine/clerk").err

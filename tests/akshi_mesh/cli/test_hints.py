@@ -413,6 +413,7 @@ ELSEWHERE = {  # other tests run these as printed
     "fleet revoke NODE": "docs/howto/fleet.md",
     "fleet revoke --joined-by LINE": "docs/howto/fleet.md",
     "trust add PEER --tag X": "tests/stories/test_pools.py",
+    "trust show self": "tests/akshi_mesh/batch/test_on_a_node.py",
     "agents list @X": "tests/stories/test_pools.py",
     "agents list PEER --json": "tests/promises/test_typed_agents.py",
     "agents list X": "tests/stories/test_pools.py",

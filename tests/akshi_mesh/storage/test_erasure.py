@@ -44,7 +44,7 @@ WITHOUT_TEXT = """
     journal_subtrees kept_defaults mcp_logins mcp_pins mcp_reads member_tags members
     notified_runs paired_browsers peer_support pending_peers pool_drained post_outbox posts
     python_runtimes revocations schedule_clock schedule_entries schedule_outcomes schedules
-    secret_revocations spend_accounts spend_challenges spend_counts spend_proofs
+    secret_revocations self_tags spend_accounts spend_challenges spend_counts spend_proofs
     spend_reservations spend_switch sqlite_sequence stamps store_labels store_tables task_codes
     tasks_clock tasks_homes tasks_parked_keys tasks_peers tasks_posted tasks_restores tasks_running
     tasks_mark tasks_sponsored tasks_turn unshown_confirmations
