@@ -24,6 +24,7 @@ type Amounts = dict[str, decimal.Decimal]
 
 @typed
 async def answer(queries: list[dict]) -> list[float | str]:
+    assert queries
     calls = [a2a.request_async("ada/sales", query, returns=Amounts) for query in queries]
     results = await asyncio.gather(*calls, return_exceptions=True)
     return [each.code if isinstance(each, Fault) else float(each["amount"]) for each in results]
@@ -54,6 +55,7 @@ def mesh():
         with world.running(ada, bob):
             ada.trust(bob, "a2a:sales", address=False)
             bob.trust(ada)
+            bob.must("trust", "add", "ada", "--tag", "books")
             bob.wait_linked(ada)
             ada.wait_agents_ready()
             world.wait_until(lambda: not bob.type("agents", "list", "ada").code, "ada's agents")
@@ -64,15 +66,23 @@ def schemas_in(listed):
     return {key: listed[key] for key in ("input_schema", "output_schema")}
 
 
-def test_bad_input_names_the_field_and_leaves_the_agent_healthy(mesh):
+def test_bad_input_names_the_field_and_leaves_a_pool_member_healthy(mesh):
     for _ in range(4):
-        result = mesh.bob.ask("ada/sales", '{"year": "2026"}')["result"]
+        result = mesh.bob.ask("@books/sales", '{"year": "2026"}')["result"]
         assert result["metadata"]["code"] == "invalid-input"
         assert result["status"]["message"]["parts"] == [{"text": MESSAGE}]
-    assert mesh.ada.must("agents", "show", "sales", "--json").objects[0]["failed_in_row"] == 0
     (listed,) = mesh.bob.must("agents", "list", "ada", "--json").objects
     assert listed["health"]["state"] == "ready"
+    assert mesh.ada.must("agents", "show", "sales", "--json").objects[0]["failed_in_row"] == 0
     assert "Traceback" not in mesh.ada.must("agents", "logs", "sales").out
+    total = mesh.bob.process.client.request("@books/sales", {"region": "north"})
+    assert total == {"amount": "12.50"}
+
+
+def test_bad_input_does_not_reset_the_count_of_real_failures(mesh):
+    for text, code in (("[]", "guest-error"), ("7", "invalid-input")):
+        assert mesh.bob.ask("self/caller", text)["result"]["metadata"]["code"] == code
+    assert mesh.bob.must("agents", "show", "caller", "--json").objects[0]["failed_in_row"] == 1
 
 
 def test_agent_calls_a_typed_agent_on_another_node(mesh):
