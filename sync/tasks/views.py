@@ -49,6 +49,7 @@ class TaskView(NamedTuple):
     progress_count: int = 0
     pool: bytes | None = None  # the pool's key, which is also `peer` until it is assigned
     is_cancel_asked: bool = False  # only for sent tasks
+    origin_task: bytes | None = None  # the parent task, if an agent of this node sent it
 
     @property
     def is_placing(self) -> bool:
@@ -350,4 +351,5 @@ def _view_sent(task: SentTask) -> TaskView:
         progress_count=task.progress_count,
         pool=task.pool,
         is_cancel_asked=task.cancel,
+        origin_task=task.origin_task,
     )

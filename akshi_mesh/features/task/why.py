@@ -111,6 +111,11 @@ def _hint_for_scope(view: TaskView, me: Did) -> str:
     """If our task lacked a capability in its token or its `--scope`, say how to add it."""
     caps = missing_scope_in(view.reason, str(me))
     options = " ".join(cap_options("--cap" if view.client else "--scope", caps))
+    if options and view.origin_task is not None:
+        return (
+            f"this subtask inherits the limits of task {view.origin_task.hex()[:8]}; "
+            f"allow {', '.join(options.split()[1::2])} in that task's token or scope"
+        )
     command = f"client add {view.client}" if view.client else "task send"
     return options and f"repeat `{command}` with {options}"
 

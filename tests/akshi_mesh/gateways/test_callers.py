@@ -326,6 +326,23 @@ def test_hint_for_narrow_scope_works(mesh):
     assert mesh.shop.must(*send, *refused.err.rpartition(" with ")[2].split()).out == "42\n"
 
 
+def test_hint_for_subtask_names_the_task_that_limits_it(mesh, tmp_path):
+    (source := tmp_path / "relay.py").write_text(
+        "from akshi import a2a\n\n"
+        "def answer(task):\n"
+        "    return [{'data': [task.id, a2a.wait([a2a.send('acme/plain', 'read')], 300_000).id]}]\n"
+    )
+    cap = ("--cap", "a2a:acme/plain")
+    mesh.shop.must("agents", "add", str(source), "--no-trial", *cap)
+    token = mesh.shop.must("client", "add", "outer", "--allow", "a2a:relay", *cap).out
+    with mesh.connect(token) as node:
+        parent, subtask = node.request("self/relay", None)
+    hint = mesh.shop.type("task", "get", subtask, "--json").objects[0]["hint"]
+    assert "task send" not in hint
+    assert f"task {parent[:8]}" in hint
+    assert "filesystem" in hint
+
+
 def test_agents_add_gives_rule_for_calling_partner_twice(mesh, tmp_path):
     (source := tmp_path / "twice.py").write_text(
         "import akshi\n\n"
