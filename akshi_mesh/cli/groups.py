@@ -15,7 +15,7 @@ SUMMARY_LENGTH_MAX: Final = 200  # High enough that summaries wrap instead of be
 SUGGESTIONS_MAX: Final = 4
 GLOBAL_OPTIONS: Final = "--json --home --config --debug --help"
 _SAME_JOB: Final = (
-    {"remove", "rm", "delete", "del", "uninstall", "drop", "forget", "undo"},
+    {"remove", "rm", "delete", "del", "uninstall", "drop", "forget", "undo", "erase"},
     {"list", "ls"},
     {"add", "set", "create", "install"},
     {"show", "get", "info"},

@@ -120,6 +120,8 @@ def test_other_writer_erases_only_its_own_copy_and_no_refetch_or_repair_brings_i
         entry_id, _ = write(ada, "notes", secret, "kept")
         wait_texts(bob, "notes", [secret, "kept"])
         assert "only here" in bob.type("journal", "erase", "notes", entry_id).err
+        assert "no journal 'note'" in bob.type("journal", "erase", "note", entry_id).err
+        assert "journal erase" in bob.type("journal", "delete", "notes", entry_id).err
         assert "peers keep 1 entry" in bob.must("journal", "erase", "notes", entry_id, "--yes").err
         write(bob, "notes", "later")
         wait_texts(ada, "notes", [secret, "kept", "later"])

@@ -35,8 +35,8 @@ def erase(
     Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
     """
     if bool(entries) == (peer is not None):
-        hint = f"akshi-node journal read {journal} --ids"
-        raise UsageError("expected either the IDs of entries, or --from PEER", hint=hint)
+        why = "expected a journal's name, and then either the IDs of entries or --from PEER"
+        raise UsageError(why, hint="`journal read JOURNAL --ids` shows the IDs")
     if peer is not None:
         count = session.call(operations.waiting_erasures, journal, peer)
         if not yes:
@@ -72,9 +72,11 @@ def _show(session: Session, report: ErasureReport) -> None:
     lines = [f"{report.journal}: {output.plural(len(report.entries), 'entry')} erased here"]
     lines += [f"{peer.name}: {peer.state} ({peer.detail})" for peer in report.peers]
     session.answer(report, text=lines)
+    if report.peers:
+        output.note("nodes that sync only through a peer get the erasure later, and are not listed")
     if count := sum(not target.everywhere for target in report.entries):
         kept = output.plural(count, "entry")
-        output.note(f"peers keep {kept}, since only the author's node can erase everywhere")
+        output.note(f"peers keep {kept} unless this command is also run on the author's node")
     for path in report.copies:
         output.note(f"an old copy of the database may still have the text; delete it: {path}")
     output.note("backups, task results and agents' databases keep their copies")

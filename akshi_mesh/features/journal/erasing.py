@@ -62,7 +62,9 @@ class JournalEraser:
 
     async def report(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Describe the entries with these IDs or places. Raises if any of them is unknown."""
-        places = await self._places(check_name(journal), names)
+        if check_name(journal) not in self._engine.store.journals():
+            raise NotFound(f"no journal {journal!r} on this node", hint="akshi-node journal list")
+        places = await self._places(journal, names)
         erasures = self._engine.erasures
         own = [place for place in places if erasures.is_own(erasures.locate(journal, place))]
         stored = await self.ask(lambda reader: [reader.stored(journal, place) for place in places])
