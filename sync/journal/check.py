@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from identity.errors import IdentityError
+from identity.keys import Did
 from identity.membership import Membership
 from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import (
@@ -59,6 +60,11 @@ class LogCheck:
         return self.why is None
 
     @property
+    def title(self) -> str:
+        kind = "erasure log" if is_erasures(self.journal) else "log"
+        return f"journal {base_journal(self.journal)}, {kind} of {Did(self.author)}"
+
+    @property
     def lost(self) -> int:
         """The number of entries that a repair deletes; peers may still have them."""
         return self.size - self.proven
@@ -73,6 +79,11 @@ class JournalCheck:
     @property
     def is_sound(self) -> bool:
         return all(log.is_sound for log in self.logs)
+
+    @property
+    def shown(self) -> list[LogCheck]:
+        """The logs to report. An erasure log stays hidden unless it is damaged."""
+        return [log for log in self.logs if not (log.is_sound and is_erasures(log.journal))]
 
     @property
     def entries(self) -> int:

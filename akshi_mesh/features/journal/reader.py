@@ -179,9 +179,9 @@ class JournalReader:
         journal.
         """
         check = check_journals(self.database, network=self.network, journal=journal)
-        if journal is not None and not check.logs:
+        if journal is not None and not check.shown:
             raise NotFound(f"journal {journal!r} not found", hint="akshi-node journal list")
-        return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
+        return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.shown]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:
         """Convert the stored journal entry `seen` to the form that the API returns.
@@ -237,7 +237,7 @@ class JournalReader:
             tags = ", ".join(sorted(log.membership.tags)) or "no tag"
             why = f"{why}; written by the member {self._member(log.membership)} ({tags})"
         return {
-            "what": f"journal {log.journal}, log of {Did(log.author)} epoch {log.epoch.hex()}",
+            "what": f"{log.title} epoch {log.epoch.hex()}",
             "ok": log.is_sound,
             "why": why,
             "remedy": "" if log.is_sound else "akshi-node fsck",

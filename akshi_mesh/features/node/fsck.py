@@ -22,7 +22,6 @@ from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.process.home import Home
-from identity.keys import Did
 from sandbox.agents.databases import Databases, agents_with_database
 from sandbox.errors import ActFailed, JailMissing
 from sandbox.runtimes.scan import Level, scan
@@ -70,7 +69,7 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     yield from (failed("pages", why, REPAIR) for why in pages[:PAGES_SHOWN_MAX])
     if not pages:
         yield passed("pages", "all checksums match")
-    yield from map(_journal, check_journals(reader, network=network).logs)
+    yield from map(_journal, check_journals(reader, network=network).shown)
     wrong = home_hooks().audit.check(reader)
     # Offer no repair: it could not restore an audit record, and must not hide the loss.
     yield from (failed("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
@@ -99,7 +98,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 with database.transaction(fsync=True):
                     found = repair_journals(database, network=network)
                 return report_of(
-                    [_finding_of(log) for log in found.logs] or [passed("store", "sound")]
+                    [_finding_of(log) for log in found.shown] or [passed("store", "sound")]
                 )
     except DatabaseDamaged:
         pass  # fall back to salvaging rows into a new file
@@ -124,7 +123,7 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
                         incomplete.discard(table)
                 _require_journal_columns(damaged, fresh)
                 found = salvage_journals(damaged, fresh, network=network)
-                findings += [_finding_of(log) for log in found.logs]
+                findings += [_finding_of(log) for log in found.shown]
         except DatabaseDamaged as damage:
             findings.append(passed("rest of the store", f"lost: {damage.why}"))
         closed = (on_loss(fresh, frozenset(incomplete)) for on_loss in home_hooks().on_loss)
@@ -214,14 +213,14 @@ def _with_logs(path: Path) -> list[Path]:
 
 
 def _journal(log: LogCheck) -> Finding:
-    what = f"journal {log.journal}, log of {Did(log.author)}"
+    what = log.title
     if log.why is None:
         return passed(what, f"{log.proven} entries verified")
     return failed(what, f"{log.proven} of {log.size} entries verified: {log.why}", REPAIR)
 
 
 def _finding_of(log: LogCheck) -> Finding:
-    what = f"journal {log.journal}, log of {Did(log.author)}"
+    what = log.title
     if log.lost:
         return passed(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")
     return passed(what, f"{log.proven} entries kept")
