@@ -59,7 +59,7 @@ class OpenPolicy:
     def is_barred(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature
         return False
 
-    def may_erase(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature
+    def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:  # noqa: ARG002 - fixed signature
         return True
 
     def author_admitted(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - fixed signature

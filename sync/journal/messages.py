@@ -456,8 +456,11 @@ class Policy(Protocol):
     def is_barred(self, journal: str, node: bytes) -> bool:
         """Return whether to refuse `node`'s entries even from a peer that relays all writers."""
 
-    def may_erase(self, journal: str, node: bytes) -> bool:
-        """Return False if `node` is blocked, revoked or removed, so that it deletes nothing."""
+    def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:
+        """Return False if `node` is blocked, revoked or removed, so that it deletes nothing.
+
+        `is_member` is set if its entries came with a fleet membership that has not been revoked.
+        """
 
     def sponsor_of(self, peer: bytes) -> bytes:
         """Return the node whose storage quota `peer`'s journal entries count against.

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from sync.journal.entry import is_erasures
+from sync.journal.entry import ERASURES, is_erasures
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import JournalLink, Sharing
@@ -166,6 +166,12 @@ class JournalPeers:
         return logs >= epochs and any(
             self._store.epochs(source.author) >= epochs for source in counts
         )
+
+    def misses_own_erasures(self, peer: bytes, journal: str) -> bool:
+        """Return whether `peer` is too old for the erasures that this node signed in `journal`."""
+        link = self._sharing.links.get(peer)
+        is_older = link is not None and not link.reads_erasures
+        return is_older and bool(self._sharing.own_sources([journal + ERASURES]))
 
     def stalled(self, journal: str) -> list[bytes]:
         """Return the older peers that cannot get past an erased entry of `journal`."""

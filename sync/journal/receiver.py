@@ -130,8 +130,9 @@ class Admission:
         membership = self._latest(node, self._store.authors.membership(node))
         if membership is not None and self._members.is_revoked(membership):
             return False
-        is_posing = author != node and self._policy.is_barred(journal, author)  # see `_may_relay`
-        return self._policy.may_erase(journal, node) and not is_posing
+        if author != node and self._policy.is_barred(journal, author):
+            return False  # see `_may_relay`
+        return self._policy.may_erase(journal, node, is_member=membership is not None)
 
     def passes_on(self, journal: str, author: bytes) -> bool:
         """Return whether `author`'s logs in `journal` may be forwarded to peers.
@@ -304,12 +305,12 @@ class EntryReceiver:
         if not isinstance(intake, Stored):
             self._admission.forget_unused()  # agent keys are free, so they could fill the disk
             return intake
-        if is_erasures(intake.log.name.journal) and intake.times:
-            records = message.entries[-len(intake.times) :]
-            self._erasures.receive(intake.log, message.end - len(records), records, now.wall_ms)
         if not self._admission.relay_of(intake.log.name, source):
             # A stored membership makes this node offer the log on every link.
             self._admission.keep_membership(intake.log.name.author, source)
+        if is_erasures(intake.log.name.journal) and intake.times:
+            records = message.entries[-len(intake.times) :]
+            self._erasures.receive(intake.log, message.end - len(records), records, now.wall_ms)
         return intake
 
     def supply(self, message: Entries, log: Log, source: EntrySource) -> Stored | Full | None:

@@ -206,7 +206,7 @@ class Site:
     def is_barred(self, journal: str, node: bytes) -> bool:
         return journal == NEWS and node == self.reader
 
-    def may_erase(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - nobody is blocked
+    def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:  # noqa: ARG002 - nobody is blocked
         return True
 
     def author_admitted(self, journal: str, node: bytes) -> bool:

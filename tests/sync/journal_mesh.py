@@ -45,7 +45,7 @@ class OpenPolicy:
     def is_barred(self, journal: str, node: bytes) -> bool:
         return node in self.blocked
 
-    def may_erase(self, journal: str, node: bytes) -> bool:
+    def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:
         return node not in self.blocked
 
     def sponsor_of(self, peer: bytes) -> bytes:

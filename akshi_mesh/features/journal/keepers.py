@@ -226,7 +226,7 @@ class Keepers:
             self._tell_peers()
         with trio.move_on_after(READ_S):
             try:
-                await self._sync_with_any(journal)
+                await self._sync_with_any(journal, self._sync_with)
             except JournalOutOfSync as error:
                 return error
             return None
@@ -315,11 +315,18 @@ class Keepers:
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
         if written == (self.database.value(sql, (journal,)) or 0):
             return False
-        await self._sync_with_any(journal)
+        await self._sync_with_any(journal, self._hand_over_to)
         with self.database.transaction():
             sql = "INSERT OR REPLACE INTO journal_handed_over VALUES (?, ?)"
             self.database.execute(sql, (journal, written))
         return True
+
+    async def _hand_over_to(self, journal: str, keeper: Member) -> None:
+        await self._sync_with(journal, keeper)
+        if self.mesh.journals.peers.misses_own_erasures(keeper.key, journal):
+            self._failed.add(keeper.key)
+            why = f"the keeper {keeper.name} runs an older release, which cannot erase entries"
+            raise JournalOutOfSync(why, hint=f"upgrade {keeper.name}")
 
     async def _converge(self, journal: str) -> bool:
         """Sync `journal` with all other members that store it; False if already in sync."""
@@ -343,12 +350,14 @@ class Keepers:
             raise errors[0]
         return bool(behind)
 
-    async def _sync_with_any(self, journal: str) -> None:
+    async def _sync_with_any(
+        self, journal: str, sync: Callable[[str, Member], Awaitable[None]]
+    ) -> None:
         tags = " or ".join(self.policy.tags(journal))
         why = JournalOutOfSync(f"no member has the tag {tags}", hint="akshi-node fleet members")
         for number, keeper in enumerate(await self.others(journal)):
             try:
-                return await self._sync_with(journal, keeper)
+                return await sync(journal, keeper)
             except JournalOutOfSync as error:
                 # A connected keeper's error is more useful.
                 if number == 0 or self.links.is_linked(keeper.key):

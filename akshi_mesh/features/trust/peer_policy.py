@@ -103,18 +103,17 @@ class PeerPolicy:
             or self._has_permission(node, "reader", journal)
         )
 
-    def may_erase(self, journal: str, node: bytes) -> bool:
+    def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:
         """Return whether the erasures of `node` delete its entries from this node's `journal`."""
         if node == self._me:
             return True
         if self._is_revoked(node) or node in self._trust.former_devices():
             return False
+        if is_member or self._trust.lookup(node) is not None:
+            return True
         # `trust remove` leaves no record, so a removed node looks like a stranger. Strangers may
-        # erase only if the owner lets a relay or a keeper decide who writes.
-        return self._trust.lookup(node) is not None or any(
-            right.covers("writers", journal) or right.covers("keeper", journal)
-            for right in self._trust.named_rights()
-        )
+        # erase only if the owner lets a relay decide who writes.
+        return any(right.covers("writers", journal) for right in self._trust.named_rights())
 
     def _is_revoked(self, node: bytes) -> bool:
         trust = self._trust

@@ -13,6 +13,7 @@ from identity.keys import SigningKey
 from identity.membership import LIFE_MS, appoint, make_membership, make_revocations
 from identity.trust import Right, TagLine
 from sync.journal import messages
+from sync.journal.entry import Place
 from sync.journal.messages import LevelAsked, PeerSupports, PolicyChanged
 from tests.sync.journal_mesh import NETWORK, START_MS, Mesh
 
@@ -33,6 +34,7 @@ class Fleet(Mesh):
         super().__init__(5)
         self.ann, self.bob, self.one, self.two, self.late = self.nodes
         self.trust, self.chains = {}, {}
+        self.without_erasures = set()  # the nodes that run an older release
         for node, name in zip(self.nodes, ("ann", "bob", "one", "two", "late"), strict=True):
             home = Home(directory / name)
             home.create()
@@ -74,8 +76,9 @@ class Fleet(Mesh):
         for here, there in ((one, two), (two, one)):
             assert self.trust[here].members.take(there.id, self.chains[there]) is None
         super().connect(one, two)
+        erasures = self.without_erasures.isdisjoint((one, two))
         for here, there in ((one, two), (two, one)):
-            supports = PeerSupports(there.id, True, True, reads_members, erasures=True)
+            supports = PeerSupports(there.id, True, True, reads_members, erasures=erasures)
             self.perform(here, here.handle(supports, self.now))
 
     def meet(self, one, two):
@@ -115,6 +118,11 @@ class Fleet(Mesh):
         )
         with node.database.transaction():
             node.engine.introduce(AGENT.public_key, node=node.id, attestation=word)
+
+    def erase_first_entries(self, node):
+        places = [Place(log.log, 0) for log in node.view.logs("notes")]
+        with node.database.transaction():
+            self.perform(node, node.engine.erase("notes", places, self.now))
 
     def at(self, node):
         return sorted(node.texts(self.now))
