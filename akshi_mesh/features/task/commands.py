@@ -642,7 +642,8 @@ def _message(
     content = None if text is None else given_text(text)
     values = [given_json("--data", given) for given in data]
     parts = answers.file_parts(session, files)
-    parts += [session.node().data_part(value) for value in values]
+    for value in values:
+        parts.append({"data": value} if fits_inline(value) else session.node().data_part(value))
     if content is None:
         return parts
     return [{"text": content} if fits_inline(content) else session.node().upload(content), *parts]

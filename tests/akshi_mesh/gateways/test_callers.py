@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 import subprocess
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from functools import partial
@@ -20,6 +21,7 @@ from mcp.client.streamable_http import streamable_http_client
 
 from akshi_mesh import client
 from akshi_mesh.errors import UsageError
+from sync.storage.database import Database
 from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.a2a import sdk_client
 from tests.akshi_mesh.gateways.partner_agents import PLAIN, QUERY, SALES, TOTAL
@@ -170,6 +172,15 @@ def test_task_send_needs_text_or_data(mesh):
     assert json.loads(sent.out) == TOTAL
     empty = mesh.shop.type("task", "send", "acme/sales")
     assert (empty.code, "--data" in empty.err) == (2, True)
+
+
+def test_task_send_keeps_data_inline_if_it_fits_an_envelope(mesh):
+    """A compiled agent of an earlier release may not read blobs."""
+    for value in ("ä" * 26_000, "a" * 52_000):
+        sent = mesh.shop.must("task", "send", "acme/plain", "rows 1", "--data", f'"{value}"')
+        assert json.loads(sent.out) == {"rows": [0]}
+    with closing(Database.read_only(str(mesh.shop.process.home.database_path))) as database:
+        assert not database.rows("SELECT size FROM blobs WHERE size = 52002")
 
 
 def test_task_reply_needs_no_text_with_data(mesh):
