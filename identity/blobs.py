@@ -12,6 +12,7 @@ from typing import Final
 
 SCHEME: Final = "akshi-blob:"
 BLOB_BYTES_MAX: Final = 32 << 20
+COUNTED_BYTES_MIN: Final = 256 << 10  # limits a node to 16,384 blobs, which take 3 ms to sum
 PIECE_BYTES: Final = 48 << 10  # fits in one link message or, as hex, in one API request
 INLINE_BYTES_MAX: Final = 58 << 10  # the largest JSON content that fits in an envelope
 NAMED_MAX: Final = 64  # the maximum number of parts in a message

@@ -31,7 +31,7 @@ from akshi_mesh.batch.inputs import encode_inputs
 from akshi_mesh.batch.state import BatchBinding, BatchState, InputAttempt
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
-from identity.blobs import kind_of
+from identity.blobs import COUNTED_BYTES_MIN, kind_of
 from identity.errors import Malformed
 from sandbox.formats import guest_json
 from sandbox.pacing.backoff import Backoff
@@ -212,9 +212,10 @@ class BatchRunner:
         attempts = await self._claim() if counts["pending"] and not is_stopped else []
         is_running = not is_stopped and bool(counts["pending"] or counts["open"])
         await self._waits.run(self._commit)
+        # Count before sending, so that the first report has only the results of earlier runs.
+        failed = counts["failed"] + counts["unsent"] + counts["unknown"]
         await self._send(attempts, is_lookup=False)
         if self.on_progress:
-            failed = counts["failed"] + counts["unsent"] + counts["unknown"]
             waiting = (self._waiting[0], self._pause, "") if self._pause else self._waiting
             self.on_progress(
                 MapProgress(counts.total(), counts["completed"], failed, counts["open"], *waiting)
@@ -241,10 +242,10 @@ class BatchRunner:
                 f"a receiver remembers {unexpired:,} unexpired tasks of this node, near its limit"
             )
         room = min(self.jobs, UNEXPIRED_MAX - unexpired) - len(self._open)
-        size_bytes = sum(attempt.size_bytes for attempt in self._open.values())
+        size_bytes = sum(map(_counted_bytes, self._open.values()))
         claimed = []
         for attempt in self._state.due(time.time(), room):
-            size_bytes += attempt.size_bytes
+            size_bytes += _counted_bytes(attempt)
             if size_bytes > OPEN_BYTES_MAX:
                 break
             attempt.serial += 1
@@ -394,6 +395,12 @@ class BatchRunner:
     async def _checkpoint(self, index: int) -> None:
         if index % PAGE == 0:
             await self._waits.sleep(0)
+
+
+def _counted_bytes(attempt: InputAttempt) -> int:
+    """Return an input's size, rounded up as in the blob quota if it must be uploaded."""
+    size_bytes = attempt.size_bytes
+    return max(size_bytes, COUNTED_BYTES_MIN) if size_bytes > INLINE_BYTES_MAX else size_bytes
 
 
 def _is_same(part: bytes, other: bytes) -> bool:

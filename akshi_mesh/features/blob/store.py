@@ -15,7 +15,7 @@ import trio
 
 from akshi_mesh.features.blob.config import QUOTA_MB_DEFAULT
 from akshi_mesh.process.machine_clock import wall_ms
-from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, BlobRef
+from identity.blobs import BLOB_BYTES_MAX, COUNTED_BYTES_MIN, PIECE_BYTES, BlobRef
 from identity.cid import wasm_cid
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.rate import settle
@@ -61,7 +61,6 @@ ACCOUNT_BYTES_MAX: Final = QUOTA_MB_DEFAULT << 20
 TEMPORARY: Final = "http "
 TEMPORARY_BYTES_MAX: Final = 1 << 30  # per account: 32 HTTP bodies of the largest size
 NODE_BYTES_MAX: Final = 4 << 30
-COUNTED_BYTES_MIN: Final = 256 << 10  # limits a node to 16,384 blobs, which take 3 ms to sum
 HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
 FRESH_S: Final = 600.0  # how long an unreferenced blob is retained after its last chunk
 FETCH_KEPT_MS: Final = 24 * 3_600_000  # after the last attempt; the default lifetime of a task

@@ -357,3 +357,19 @@ def test_options_that_cannot_begin_a_batch_are_refused(node, options):
 def test_one_string_is_not_taken_for_a_list_of_characters(node):
     with pytest.raises(TypeError, match="single str"):
         node.map("tickets.csv")
+
+
+def test_uploads_count_against_the_window_as_they_do_against_the_quota(node, monkeypatch):
+    async def store(kind, data):
+        return {kind: data.decode().strip()}
+
+    node.store = store
+    monkeypatch.setattr(runner, "OPEN_BYTES_MAX", 1 << 20)
+    inputs = [text.ljust(runner.INLINE_BYTES_MAX) for text in numbers(10)]
+    assert shown(node.map(inputs)) == numbers(10)
+    assert node.most_open == 4
+
+
+def test_first_progress_counts_only_the_results_of_earlier_runs(node):
+    node.map(["malformed"])
+    assert (node.progress[0].failed, node.progress[-1].failed) == (0, 1)
