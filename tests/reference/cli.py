@@ -59,7 +59,11 @@ def described(path: str, command: click.Command) -> list[str]:
             rows.append(f"| `{name.replace('|', ', ')}` | {about} |")
     blocks = [as_markdown(inspect.cleandoc(command.help))]
     example = (command.epilog or "").replace("\b\n", "")
-    blocks.append(f"```text\nUsage:   {' '.join(usage)}\n{example}\n```")
+    synopsis = " ".join(usage)
+    lines = [f"Usage:   {synopsis}"]
+    if example != f"Example: {synopsis}":
+        lines.append(example)
+    blocks.append("\n".join(["```text", *lines, "```"]))
     if rows:
         blocks.append("\n".join(["| Argument | Description |", "| --- | --- |", *rows]))
     return blocks
