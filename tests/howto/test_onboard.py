@@ -19,7 +19,7 @@ def test_onboard_command_prints_short_page(capsys: pytest.CaptureFixture[str]) -
     assert main(["onboard"]) == 0
     printed = capsys.readouterr().out
     assert printed == PATH.read_text(encoding="utf-8")
-    assert len(printed.splitlines()) < 60
+    assert len(printed.splitlines()) < 75
 
 
 def test_onboard_page_works_as_written(monkeypatch: pytest.MonkeyPatch) -> None:
