@@ -53,55 +53,56 @@ nav:
       - Introduction: README.md
       - Overview: docs/index.md
       - Install and uninstall: docs/howto/install.md
-      - Tutorial: docs/tutorial/first-mesh.md
-      - Your first agent: docs/howto/first-agent.md
       - Concepts: docs/concepts.md
       - Security: docs/security.md
       - Limits: docs/reference/limits.md
       - Performance: docs/explanation/performance.md
       - FAQ: docs/faq.md
-  - Guides:
-      - Use:
-          - Models: docs/howto/models.md
-          - Another device's model: docs/howto/remote-models.md
-          - Assistant and chat: docs/howto/assistant.md
-          - Files, web and skills: docs/howto/assistant-tools.md
-          - Agents on other devices: docs/howto/delegation.md
-          - Documents (RAG): docs/howto/documents.md
-          - Coding agents: docs/howto/coding-agent.md
-          - Port forwarding: docs/howto/port-forwarding.md
-          - MCP servers: docs/howto/mcp.md
-          - Reminders and briefings: docs/howto/reminders.md
+  - Build on the mesh:
+      - Tasks and journals:
+          - Typed agents: docs/howto/typed-agents.md
+          - Shared journals: docs/howto/journals.md
+          - Batches: docs/howto/batches.md
+          - Erase an entry: docs/howto/erase-entries.md
+          - API clients: docs/howto/clients.md
+          - Testnet: docs/howto/testnet.md
+          - Examples: examples/README.md
+      - Agents:
+          - Your first agent: docs/howto/first-agent.md
+          - Python agents: docs/howto/python-agents.md
+          - Capabilities: docs/howto/capabilities.md
+          - Long-running tasks: docs/howto/waiting.md
           - Schedules: docs/howto/schedule.md
-          - Dashboard and phone: docs/howto/dashboard.md
-          - Telegram and Delta Chat: docs/howto/messengers.md
-          - Approvals and labels: docs/howto/approvals.md
-          - Budgets and secrets: docs/howto/budgets-and-secrets.md
+          - Other languages: docs/howto/other-languages.md
+          - Native agents: docs/howto/native-agents.md
       - Connect:
           - Devices and invitations: docs/howto/devices.md
           - NAT traversal: docs/howto/nat.md
           - Brokers: docs/howto/brokers.md
           - Fleets and pools: docs/howto/fleet.md
           - Deployments: docs/howto/deploy.md
-      - Build:
-          - Python agents: docs/howto/python-agents.md
-          - Typed agents: docs/howto/typed-agents.md
-          - Batches: docs/howto/batches.md
-          - Shared journals: docs/howto/journals.md
-          - Erase an entry: docs/howto/erase-entries.md
-          - Capabilities: docs/howto/capabilities.md
-          - Long-running tasks: docs/howto/waiting.md
-          - Other languages: docs/howto/other-languages.md
-          - Native agents: docs/howto/native-agents.md
-          - API clients: docs/howto/clients.md
-          - Testnet: docs/howto/testnet.md
-          - Examples: examples/README.md
-      - Operate:
-          - systemd and Docker: docs/howto/service.md
-          - Backup and upgrade: docs/howto/backup-and-upgrade.md
-          - Logs and metrics: docs/howto/monitoring.md
-          - Lost or stolen device: docs/howto/lost-device.md
-          - Troubleshooting: docs/troubleshooting.md
+  - Use the assistant:
+      - Tutorial: docs/tutorial/first-mesh.md
+      - Assistant and chat: docs/howto/assistant.md
+      - Models: docs/howto/models.md
+      - Another device's model: docs/howto/remote-models.md
+      - Files, web and skills: docs/howto/assistant-tools.md
+      - Reminders and briefings: docs/howto/reminders.md
+      - Documents (RAG): docs/howto/documents.md
+      - MCP servers: docs/howto/mcp.md
+      - Telegram and Delta Chat: docs/howto/messengers.md
+      - Dashboard and phone: docs/howto/dashboard.md
+      - Agents on other devices: docs/howto/delegation.md
+      - Coding agents: docs/howto/coding-agent.md
+      - Port forwarding: docs/howto/port-forwarding.md
+  - Operate:
+      - Approvals and labels: docs/howto/approvals.md
+      - Budgets and secrets: docs/howto/budgets-and-secrets.md
+      - systemd and Docker: docs/howto/service.md
+      - Backup and upgrade: docs/howto/backup-and-upgrade.md
+      - Logs and metrics: docs/howto/monitoring.md
+      - Lost or stolen device: docs/howto/lost-device.md
+      - Troubleshooting: docs/troubleshooting.md
   - Reference:
       - Interfaces:
           - Command line: docs/reference/cli.md
