@@ -22,7 +22,7 @@ def wait_for_go(name):
     journal.open(name).read()
     task.log("warning", "has read")
     while not journal.open(name).latest("go"):
-        time.sleep(0.1)
+        time.sleep(0.5)
 
 def answer(task):
     if task.entries:

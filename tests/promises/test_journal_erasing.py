@@ -72,6 +72,9 @@ def test_entry_leaves_a_direct_an_offline_and_a_relayed_peer_and_skips_a_late_on
         confirmed = {"bob": "confirmed", "off": "confirmed"}
         world.wait_until(lambda: states(ada, "notes", entry_id) == confirmed, "confirmations")
         assert "off: confirmed" in ada.must("journal", "erase", "notes", entry_id).out
+        late.trust(ada, address=False)
+        ada.trust(late, "journal:notes")
+        world.wait_until(lambda: states(ada, "notes", entry_id)["late"] == "unshared", "link")
 
 
 def test_restored_peer_and_author_erase_the_entry_again(parent, monkeypatch):
