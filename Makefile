@@ -87,7 +87,7 @@ clean: ## remove the virtual environments and build output
 
 ##@ More tests
 
-test-all: $(DEV) ## run what `make test` leaves out: test-processes and test-stories
+test-all: $(DEV) ## run test-processes and test-stories
 	$(PYTEST_ALL) -n auto --slow processes --slow long --slow stories
 
 # Each worker runs whole files, in an order that the seed determines: make test-unit SEED=7.

@@ -38,7 +38,7 @@ ClientCommand = Callable[[Path], Sequence[str | Path]]  # runs the inputs in a f
 Contestant = Callable[[Path, str], AbstractContextManager[ClientCommand]]  # takes an agent's name
 
 
-class Cost(NamedTuple):
+class BatchCost(NamedTuple):
     """What one batch cost. `cpu_ms` is per task, and `peak_mb` is the client's."""
 
     elapsed_s: float
@@ -130,7 +130,7 @@ def _redis() -> str | Path:
     return path / "bin/redis-server"
 
 
-def measure(contestant: Contestant, agent: str, count: int) -> Cost:
+def measure(contestant: Contestant, agent: str, count: int) -> BatchCost:
     with temporary_directory() as folder, model_server() as url:
         os.environ[model.URL_VARIABLE] = url
         (folder / "warm-up.txt").write_text("wait 0\n" * WARM_UP_TASKS)
@@ -141,7 +141,7 @@ def measure(contestant: Contestant, agent: str, count: int) -> Cost:
             began_s = time.perf_counter()
             peak_mb = _run(client(folder / "inputs.txt"))
             elapsed_s = time.perf_counter() - began_s
-            return Cost(elapsed_s, 1e3 * (_descendants_cpu_s() - before_s) / count, peak_mb)
+            return BatchCost(elapsed_s, 1e3 * (_descendants_cpu_s() - before_s) / count, peak_mb)
 
 
 def _descendants_cpu_s() -> float:
@@ -173,10 +173,14 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     celery_waiting = partial(measure, _with_celery, "prompter", count)
 
     @cache
-    def pairs(ours: Callable[[], Cost], baseline: Callable[[], Cost]) -> list[tuple[Cost, Cost]]:
+    def pairs(
+        ours: Callable[[], BatchCost], baseline: Callable[[], BatchCost]
+    ) -> list[tuple[BatchCost, BatchCost]]:
         return [(ours(), baseline()) for _ in range(rounds)]
 
-    def median(field: str, ours: Callable[[], Cost], baseline: Callable[[], Cost]) -> Sample:
+    def median(
+        field: str, ours: Callable[[], BatchCost], baseline: Callable[[], BatchCost]
+    ) -> Sample:
         samples = (
             Sample(*(getattr(cost, field) for cost in pair)) for pair in pairs(ours, baseline)
         )

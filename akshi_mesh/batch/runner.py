@@ -350,7 +350,7 @@ class BatchRunner:
             self._explained_s = time.monotonic()
         return list(rest.values())
 
-    async def _outcome(self, index: int, ended: operations.EndedTask) -> tuple[str, MapResult]:
+    async def _outcome(self, index: int, ended: operations.CollectedTask) -> tuple[str, MapResult]:
         task = ended["task"]
         if ended["outcome"] != "completed":
             status = ended["outcome"]

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from sync.journal.entry import Place, is_erasures
+from sync.journal.entry import EntryPlace, is_erasures
 from sync.journal.messages import AskApplied, Effect, ErasuresApplied
 from sync.journal.sharing import JournalLink
 from sync.journal.store import JournalStore
@@ -24,7 +24,7 @@ class ErasureConfirmations:
     store: JournalStore
     me: bytes
 
-    def of(self, journal: str, places: Iterable[Place]) -> dict[bytes, bool]:
+    def of(self, journal: str, places: Iterable[EntryPlace]) -> dict[bytes, bool]:
         """Map the peers that store our erasures of `places` to whether they have applied them."""
         sources = (self.store.tombstones.source_of(journal, place, self.me) for place in places)
         last_in_log = dict(sorted(filter(None, sources)))

@@ -27,7 +27,7 @@ from sync.journal.entry import (
     ERASURES,
     NONCE_BYTES,
     Entry,
-    Place,
+    EntryPlace,
     base_journal,
     check_name,
     is_erasures,
@@ -191,7 +191,7 @@ class JournalEngine(JournalWriter):
                 effects.append(EntriesAppended(journal))
         return effects
 
-    def erase(self, journal: str, places: Sequence[Place], now: Moment) -> list[Effect]:
+    def erase(self, journal: str, places: Sequence[EntryPlace], now: Moment) -> list[Effect]:
         """Erase entries here, and everywhere if this node or its agents wrote them.
 
         This is idempotent. Pass at most ERASED_MAX places at a time. Raises JournalError, before

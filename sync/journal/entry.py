@@ -105,7 +105,7 @@ def times_of(entries: Sequence[bytes]) -> list[int]:
     return list(map(Entry.time_of, entries))
 
 
-class Place(NamedTuple):
+class EntryPlace(NamedTuple):
     """Names an entry by its log's ID and its index, which reveal nothing about its content."""
 
     log: bytes

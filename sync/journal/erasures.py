@@ -13,7 +13,7 @@ from typing import Final
 
 from sync.errors import JournalError
 from sync.hook import Hook
-from sync.journal.entry import BATCH_ENTRIES_MAX, LogName, Place, base_journal, tombstone_of
+from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, LogName, base_journal, tombstone_of
 from sync.journal.quota import NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
@@ -43,7 +43,7 @@ class JournalErasures:
         default_factory=lambda: Hook(lambda _journal, _entries: None)
     )
 
-    def locate(self, journal: str, place: Place) -> Log:
+    def locate(self, journal: str, place: EntryPlace) -> Log:
         """Return the log of an entry, which need not be stored any more. Raises JournalError."""
         log = self.store.shared_log(place.log, frozenset([journal]))
         if log is None or not (place.seq < log.size or self.store.checkpoint_over(log, place.seq)):
@@ -55,14 +55,14 @@ class JournalErasures:
         """Return whether this node or one of its agents wrote `log`."""
         return self.store.authors.node_of(log.name.author) == self.me
 
-    def is_erased(self, journal: str, place: Place) -> bool:
+    def is_erased(self, journal: str, place: EntryPlace) -> bool:
         log = self.locate(journal, place)
         valid = {OWNER, self.store.authors.node_of(log.name.author)}
         erasers = self.store.tombstones.erasers(journal, *place, place.seq + 1)
         is_named = any(eraser in valid for _, eraser in erasers)
         return is_named and not self.store.entries.has(log, place.seq)
 
-    def erase_here(self, journal: str, places: Sequence[Place]) -> list[Place]:
+    def erase_here(self, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
         """Erase entries for the owner, and return those that still need a signed record."""
         logs = {place: self.locate(journal, place) for place in places}
         new = [place for place in logs if not self.is_erased(journal, place)]
@@ -121,7 +121,7 @@ class JournalErasures:
         return len(named) == len(records) and all(
             self._obeys(source.author, log.name)
             and self.store.entries.has(log, seq)
-            and not self.store.tombstones.source_of(journal, Place(log.id, seq), source.author)
+            and not self.store.tombstones.source_of(journal, EntryPlace(log.id, seq), source.author)
             for log, seq in named
         )
 
@@ -138,7 +138,7 @@ class JournalErasures:
             return 0
         sql = f"SELECT log, seq {_WAITING} AND journal = ? AND eraser = ? LIMIT ?"
         rows = self.store.database.rows(sql, (journal, node, ERASED_MAX))
-        due = self._located(journal, map(Place._make, rows))
+        due = self._located(journal, map(EntryPlace._make, rows))
         self._apply(journal, due)
         return len(due)
 
@@ -148,7 +148,7 @@ class JournalErasures:
         is_valid = eraser == self.store.authors.node_of(name.author)
         return is_valid and self.may_erase(name.journal, name.author)
 
-    def _located(self, journal: str, places: Iterable[Place]) -> list[tuple[Log, int]]:
+    def _located(self, journal: str, places: Iterable[EntryPlace]) -> list[tuple[Log, int]]:
         """Return (log, index) for the distinct `places` in the known logs of `journal`."""
         distinct = dict.fromkeys(places)
         keys = {place.log for place in distinct}

@@ -18,7 +18,7 @@ from akshi_mesh.features.trust import operations as trust
 from testnet.demo import journal_entries
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
 from testnet.tour.narrator import LineKind
-from testnet.tour.storage import NEW_BACKUP, OLDEST_BACKUP, MockStorage, running_storage
+from testnet.tour.storage import NEW_BACKUP, OLDEST_BACKUP, MockBackupHost, running_storage
 
 AGENT = "backups"  # This is also the name of the agent's journal.
 JOURNAL_ENTRIES = 3  # The deletion, the desktop's note and the new backup.
@@ -70,7 +70,7 @@ class Tour:
     laptop: NodeProcess
     desktop: NodeProcess
     server: NodeProcess
-    storage: MockStorage
+    storage: MockBackupHost
     say: Say
 
     @property
@@ -120,7 +120,7 @@ class Tour:
         stranger.terminate()
         self.say("check", "Refused during the handshake, before it could send a task.")
 
-    def block_exfiltration(self, unlisted: MockStorage) -> None:
+    def block_exfiltration(self, unlisted: MockBackupHost) -> None:
         self.say("step", "The agent tries to send data to a host that is not on its allowlist")
         self._finish(self._send("export", unlisted.url))
         _require(not unlisted.methods, "the agent reached a host that is not on its allowlist")

@@ -22,7 +22,7 @@ _BACKUPS = (
 )
 
 
-class MockStorage(ThreadingTCPServer):
+class MockBackupHost(ThreadingTCPServer):
     """A mock HTTP backup service for the tour.
 
     It reports a new backup as running until `backup_done` is set.
@@ -39,7 +39,7 @@ class MockStorage(ThreadingTCPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: MockStorage
+    server: MockBackupHost
 
     def handle(self) -> None:
         with contextlib.suppress(ConnectionError):  # The tour kills a node in mid-request.
@@ -71,9 +71,9 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def running_storage() -> Iterator[MockStorage]:
+def running_storage() -> Iterator[MockBackupHost]:
     """Serve on a free port until the block exits."""
-    with MockStorage() as server:
+    with MockBackupHost() as server:
         threading.Thread(target=server.serve_forever, args=(POLL_S,), daemon=True).start()
         try:
             yield server

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sync.journal.entry import ERASURES, Entry, Place
+from sync.journal.entry import ERASURES, Entry, EntryPlace
 from testnet.world.site import BOSS, SECRETS, Site
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ class SimulatedErasures:
     def __init__(self, sites: list[Site]) -> None:
         self._sites = sites
         # Each action has its node's number of restores, because a later restore may undo it.
-        self._written: list[tuple[Site, int, Place]] = []
-        self._erased: list[tuple[Site, int, Place]] = []
+        self._written: list[tuple[Site, int, EntryPlace]] = []
+        self._erased: list[tuple[Site, int, EntryPlace]] = []
 
     def act(self, process: "Process") -> None:
         """Write a batch or erase an entry, and schedule the next action."""
@@ -49,7 +49,7 @@ class SimulatedErasures:
         records = (
             data for site in self._sites for data in _stored(site, SECRETS + ERASURES).values()
         )
-        everywhere = {Place.parse(Entry.parse(data).text) for data in records}
+        everywhere = {EntryPlace.parse(Entry.parse(data).text) for data in records}
         erased = [(site, place) for site, count, place in self._erased if count == site.restores]
         writers = {place: site for site, _, place in self._written}
         everywhere |= {place for site, place in erased if writers.get(place) is site}
@@ -66,10 +66,10 @@ class SimulatedErasures:
         return ""
 
 
-def _stored(site: Site, journal: str) -> dict[Place, bytes]:
+def _stored(site: Site, journal: str) -> dict[EntryPlace, bytes]:
     rows = site.disk.rows(
         "SELECT key, seq, data FROM journal_entries e JOIN journal_logs l ON l.id = e.log"
         " WHERE e.journal = (SELECT id FROM journal_names WHERE name = ?)",
         (journal,),
     )
-    return {Place(key, seq): data for key, seq, data in rows}
+    return {EntryPlace(key, seq): data for key, seq, data in rows}

@@ -27,7 +27,7 @@ from akshi_mesh.features.journal.operations import (
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.process.machine_clock import now
 from sync.engine import SyncEngine
-from sync.journal.entry import Place, check_name
+from sync.journal.entry import EntryPlace, check_name
 from sync.journal.erasures import DAILY_MAX, ERASED_MAX
 from sync.support import Feature
 
@@ -82,7 +82,7 @@ class JournalEraser:
     async def erase(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
         targets = (await self.report(journal, names)).entries
-        places = [Place.parse(target.place) for target in targets]
+        places = [EntryPlace.parse(target.place) for target in targets]
         with self.mesh.transaction():
             self.mesh.after_commit(self._engine.erase(journal, places, now()))
             for target in targets:
@@ -91,13 +91,13 @@ class JournalEraser:
                     self._db.execute("INSERT OR IGNORE INTO erased_ids VALUES (?, ?, ?)", row)
         if count := sum(not target.is_erased for target in targets):
             log.info("journal.erased", journal=journal, entries=count)
-        own = [Place.parse(target.place) for target in targets if target.everywhere]
+        own = [EntryPlace.parse(target.place) for target in targets if target.everywhere]
         with trio.move_on_after(CONFIRM_S):
             while any(peer.state == "pending" for peer in self._peers(journal, own)):  # noqa: ASYNC110 - confirmations have no event
                 await trio.sleep(CHECK_S)
         return await self.report(journal, [target.place for target in targets])
 
-    async def _places(self, journal: str, names: Sequence[str]) -> list[Place]:
+    async def _places(self, journal: str, names: Sequence[str]) -> list[EntryPlace]:
         """Resolve IDs and places. A writer can copy an ID, so an ID may name several entries."""
         if not 0 < len(names) <= ERASED_MAX:
             raise BadRequest(f"expected 1 to {ERASED_MAX} entries, but got {len(names):,}")
@@ -105,7 +105,7 @@ class JournalEraser:
         ids = {name.lower() for name in names if ":" not in name}
         if not all(map(_ID.fullmatch, ids)):  # not quoted, since it may be the entry's secret text
             raise BadRequest("expected each entry's ID (32 hex digits), or LOG:INDEX", hint=hint)
-        places = [Place.parse(name) for name in names if ":" in name]
+        places = [EntryPlace.parse(name) for name in names if ":" in name]
         stored = await self.ask(lambda reader: reader.places_of(journal, ids)) if ids else {}
         sql = "SELECT place FROM erased_ids WHERE journal = ? AND digest = ?"
         for entry_id, found in sorted(stored.items()):
@@ -116,13 +116,13 @@ class JournalEraser:
                     "pass the `place` that `journal read --json` shows there",
                     hint=hint,
                 )
-            places += [*found, *(Place.parse(place) for (place,) in erased)]
+            places += [*found, *(EntryPlace.parse(place) for (place,) in erased)]
         places = list(dict.fromkeys(places))
         if len(places) > ERASED_MAX:
             raise BadRequest(f"over {ERASED_MAX} entries have these IDs; pass LOG:INDEX instead")
         return places
 
-    def _peers(self, journal: str, own: Sequence[Place]) -> list[ErasurePeer]:
+    def _peers(self, journal: str, own: Sequence[EntryPlace]) -> list[ErasurePeer]:
         """Return the state of the erasures of `own` on each peer that shares `journal`."""
         if not own:
             return []

@@ -25,7 +25,7 @@ from identity.membership import Membership
 from identity.permissions import matches
 from identity.trust import Fleet
 from sync.journal.check import LogCheck, check_journals, kept_membership
-from sync.journal.entry import Cursor, Entry, Place, wall_of
+from sync.journal.entry import Cursor, Entry, EntryPlace, wall_of
 from sync.journal.feed import ArrivedEntry
 from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import JournalView, ViewedEntry, ViewedPage
@@ -97,9 +97,9 @@ class JournalReader:
         entries = [self.entry(journal, viewed) for viewed in seen]
         return {"entries": entries, "after": more, "notes": [] if after else self.notes(journal)}
 
-    def places_of(self, journal: str, ids: Collection[str]) -> dict[str, list[Place]]:
+    def places_of(self, journal: str, ids: Collection[str]) -> dict[str, list[EntryPlace]]:
         """Find the entries with each of `ids`. This scans, since the index may be off or behind."""
-        found: dict[str, list[Place]] = {entry_id: [] for entry_id in ids}
+        found: dict[str, list[EntryPlace]] = {entry_id: [] for entry_id in ids}
         has_id = " OR ".join(["instr(e.data, unhex(?))"] * len(ids))
         for log, seq, data in self.database.execute(
             "SELECT l.key, e.seq, e.data FROM journal_logs l JOIN journal_entries e ON e.log = l.id"  # noqa: S608
@@ -107,10 +107,10 @@ class JournalReader:
             (journal, *ids),
         ):
             if (entry_id := Entry.parse(data).nonce.hex()) in found:
-                found[entry_id].append(Place(log, seq))
+                found[entry_id].append(EntryPlace(log, seq))
         return found
 
-    def stored(self, journal: str, place: Place) -> EntryInfo | None:
+    def stored(self, journal: str, place: EntryPlace) -> EntryInfo | None:
         """Return the entry at `place`, even if a fork or its timestamp hides it."""
         row = self.database.row(
             "SELECT l.author, l.epoch, e.time, e.data FROM journal_logs l"
@@ -196,7 +196,7 @@ class JournalReader:
             "writer": self._writer(seen.author),
             "epoch": seen.epoch.hex(),
             "seq": seen.cursor.seq,
-            "place": str(Place(seen.cursor.log, seen.cursor.seq)),
+            "place": str(EntryPlace(seen.cursor.log, seen.cursor.seq)),
             "at_ms": wall_of(seen.entry.time),
             "tag": seen.entry.tag,
             "text": seen.entry.text,

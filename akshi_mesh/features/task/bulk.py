@@ -16,8 +16,8 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.task.operations import (
     BULK_MAX,
     BulkMessage,
-    EndedTask,
-    EndedTasks,
+    CollectedTask,
+    CollectedTasks,
     SentTasks,
     Submission,
     TaskInfo,
@@ -109,7 +109,7 @@ class BulkTasks:
         count: int,
         gather_s: float,
         explain: bool,
-    ) -> EndedTasks:
+    ) -> CollectedTasks:
         _require_bounded(task_ids)
         if not all(map(_TASK_ID.fullmatch, task_ids)):
             raise BadRequest("each task id must have 64 lowercase hex digits")
@@ -119,7 +119,7 @@ class BulkTasks:
         if wait_s > 0 and not missing:
             with trio.move_on_after(wait_s):
                 await self._wait(stages, count=min(count, len(wanted)), gather_s=gather_s)
-        found = EndedTasks(ended=[], missing=missing, for_person=0, why="", hint="")
+        found = CollectedTasks(ended=[], missing=missing, for_person=0, why="", hint="")
         results_chars = 0
         until_s = time.perf_counter() + TURN_S
         for task_id in [key for key, stage in stages.items() if explain or stage == "ended"]:
@@ -156,7 +156,7 @@ class BulkTasks:
                 stages.update(stages_of(self.node.database, changed, None))
                 changed.clear()
 
-    def _explain(self, view: TaskView, found: EndedTasks) -> None:
+    def _explain(self, view: TaskView, found: CollectedTasks) -> None:
         """Count an open task if it waits for a person, and keep the most useful reason."""
         if view.is_placing and found["why"]:
             return
@@ -172,18 +172,20 @@ class BulkTasks:
             found["hint"] = info["hint"]
         found["for_person"] += is_for_person
 
-    def _ended(self, view: TaskView) -> EndedTask:
+    def _ended(self, view: TaskView) -> CollectedTask:
         info = self.info(view)
         if view.state is TaskState.COMPLETED:
-            return EndedTask(task=info, outcome="completed", code="")
+            return CollectedTask(task=info, outcome="completed", code="")
         match info["result"]:
             case {"metadata": {"code": str(code)}}:
                 pass
             case _:
                 code = ""
         if code == "unknown" or not (view.is_by_peer or view.is_placing):
-            return EndedTask(task=info, outcome="unknown", code=code)
-        return EndedTask(task=info, outcome="failed" if view.is_by_peer else "unsent", code=code)
+            return CollectedTask(task=info, outcome="unknown", code=code)
+        return CollectedTask(
+            task=info, outcome="failed" if view.is_by_peer else "unsent", code=code
+        )
 
 
 def _require_bounded(tasks: Sequence[object]) -> None:

@@ -367,7 +367,7 @@ class SentTasks(TypedDict):
     target: str
 
 
-class EndedTask(TypedDict):
+class CollectedTask(TypedDict):
     """A finished task. "failed" was reported by the agent's node, and "unsent" never ran."""
 
     task: TaskInfo
@@ -375,10 +375,10 @@ class EndedTask(TypedDict):
     code: str
 
 
-class EndedTasks(TypedDict):
+class CollectedTasks(TypedDict):
     """The result of `wait_many`. `missing` has the IDs that the node does not know."""
 
-    ended: list[EndedTask]
+    ended: list[CollectedTask]
     missing: list[str]
     for_person: int
     why: str
@@ -501,7 +501,7 @@ async def wait_many(
     count: int = 1,
     gather_s: float = 0.0,
     explain: bool = False,
-) -> EndedTasks:
+) -> CollectedTasks:
     """Return those of up to 2,000 sent tasks that have ended, or about 512 KB of their results.
 
     Wait up to `wait_s` until `count` have ended. Return with fewer if `gather_s` has passed since

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from sync.errors import JournalError
-from sync.journal.entry import TOMBSTONE_BYTES, Entry, Place, base_journal, tombstone_of
+from sync.journal.entry import TOMBSTONE_BYTES, Entry, EntryPlace, base_journal, tombstone_of
 from sync.journal.tables.rows import Log
 from sync.sql import SqlConnection
 
@@ -93,7 +93,7 @@ class TombstoneTable:
     def count_withheld(self, log: Log) -> int:
         return int(self._db.value("SELECT withheld FROM journal_logs WHERE id = ?", (log.row,)))
 
-    def next_withheld(self, after: tuple[int, int]) -> Place | None:
+    def next_withheld(self, after: tuple[int, int]) -> EntryPlace | None:
         """Return the first withheld entry after a (log row ID, index)."""
         row = self._db.row(
             "SELECT key, seq FROM journal_tombstones INDEXED BY journal_withheld"
@@ -101,14 +101,14 @@ class TombstoneTable:
             " WHERE NOT is_erased AND (log, seq) > (?, ?) ORDER BY log, seq LIMIT 1",
             after,
         )
-        return None if row is None else Place(*row)
+        return None if row is None else EntryPlace(*row)
 
     def erasers(self, journal: str, log_id: bytes, start: int, end: int) -> list[tuple[int, bytes]]:
         """Return (index, eraser) for the erasures, valid or not, that name entries in a range."""
         sql = f"SELECT DISTINCT seq, eraser FROM erasures {_IN_RANGE} AND journal = ?4"
         return self._db.rows(sql, (log_id, start, end, journal))
 
-    def index(self, source: Log, start: int, records: Sequence[bytes]) -> list[Place]:
+    def index(self, source: Log, start: int, records: Sequence[bytes]) -> list[EntryPlace]:
         """Index the `records` of an erasure log from `start` on, and return what they name."""
         journal = base_journal(source.name.journal)
         named = dict(named_places(records, start))
@@ -121,14 +121,14 @@ class TombstoneTable:
             )
         return list(named.values())
 
-    def source_of(self, journal: str, place: Place, eraser: bytes) -> Place | None:
+    def source_of(self, journal: str, place: EntryPlace, eraser: bytes) -> EntryPlace | None:
         """Return where `eraser` has signed the erasure of `place`, if that record is stored."""
         row = self._db.row(
             "SELECT source, source_seq FROM erasures e CROSS JOIN journal_logs ON key = source"
             " WHERE log = ? AND seq = ? AND e.journal = ? AND eraser = ? AND source_seq < size",
             (*place, journal, eraser),
         )
-        return None if row is None else Place(*row)
+        return None if row is None else EntryPlace(*row)
 
     def refresh(self, log: Log, start: int, end: int) -> None:
         """Recompute `unapplied` and `is_erased`, after entries or erasures in a range changed."""
@@ -148,10 +148,10 @@ class TombstoneTable:
             )
 
 
-def named_places(records: Sequence[bytes], start: int = 0) -> Iterator[tuple[int, Place]]:
+def named_places(records: Sequence[bytes], start: int = 0) -> Iterator[tuple[int, EntryPlace]]:
     """Yield the index of each record of an erasure log, and the entry that it names."""
     for seq, data in enumerate(records, start):
         try:
-            yield seq, Place.parse(Entry.parse(data).text)
+            yield seq, EntryPlace.parse(Entry.parse(data).text)
         except JournalError:
             continue  # the peer that forwarded the record is not at fault

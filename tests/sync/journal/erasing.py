@@ -2,7 +2,7 @@
 
 from sync.journal import messages
 from sync.journal.check import check_journals
-from sync.journal.entry import ERASURES, Entry, LogName, Place, tombstone_of
+from sync.journal.entry import ERASURES, Entry, EntryPlace, LogName, tombstone_of
 from sync.journal.erasures import ERASED_MAX
 from sync.journal.messages import Misbehaved, PeerSupports, Received
 from tests.sync.journal_mesh import NETWORK, Mesh
@@ -30,7 +30,7 @@ class ErasingMesh(Mesh):
             self.perform(node, node.engine.flush(self.now))
         self.settle()
         log = node.store.log(LogName(journal, author, node.run).id)
-        return [Place(log.id, seq) for seq in range(log.size - len(texts), log.size)]
+        return [EntryPlace(log.id, seq) for seq in range(log.size - len(texts), log.size)]
 
     def erase(self, node, *places, journal="notes"):
         for first in range(0, len(places), ERASED_MAX):

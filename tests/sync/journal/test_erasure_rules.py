@@ -7,7 +7,7 @@ import pytest
 
 from sync.errors import JournalError
 from sync.journal import messages, quota, receiver
-from sync.journal.entry import ERASURES, Entry, Place
+from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.erasures import DAILY_MAX, DAY_MS
 from sync.journal.members import NoFleets
 from sync.journal.messages import EntryNotKept, Misbehaved, PolicyChanged
@@ -74,7 +74,7 @@ def test_records_for_other_journals_or_records_and_malformed_ones_have_no_effect
     mesh.append(ann, ["x"], journal="other")
     mesh.perform(ann, ann.handle(PolicyChanged(), mesh.now))
     mesh.sign_records(ann, secret, journal="other")
-    mesh.sign_records(ann, "nonsense", Place(erasure_log(ann), 0))
+    mesh.sign_records(ann, "nonsense", EntryPlace(erasure_log(ann), 0))
     assert bob.store.has_log("other" + ERASURES, ann.id)
     assert not bob.database.rows("SELECT * FROM journal_tombstones")
     mesh.erase(ann, secret)

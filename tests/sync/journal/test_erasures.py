@@ -10,7 +10,7 @@ from sync.errors import JournalError
 from sync.journal import messages, receiver
 from sync.journal.check import check_journals, repair_journals, salvage_journals
 from sync.journal.consumers import Consumer
-from sync.journal.entry import ERASURES, Entry, Place, has_tombstones
+from sync.journal.entry import ERASURES, Entry, EntryPlace, has_tombstones
 from sync.journal.feed import JournalFeed, Position
 from sync.journal.members import NoFleets
 from sync.journal.tables.schema import JOURNALS_SCHEMA
@@ -75,8 +75,8 @@ def test_erase_refuses_unknown_places_and_records(mesh):
     first, secret, _ = mesh.append(ann)
     mesh.erase(ann, secret)
     (elsewhere,) = mesh.append(ann, ["x"], journal="other")
-    record = Place(erasure_log(ann), 0)
-    for wrong in (Place(bytes(16), 0), first._replace(seq=3), elsewhere, record):
+    record = EntryPlace(erasure_log(ann), 0)
+    for wrong in (EntryPlace(bytes(16), 0), first._replace(seq=3), elsewhere, record):
         with pytest.raises(JournalError, match="has no entry"):
             mesh.erase(ann, first, wrong)
     with pytest.raises(JournalError):
@@ -182,7 +182,7 @@ def test_check_finds_a_damaged_tombstone(mesh):
 def test_fork_is_found_at_an_erased_entry(mesh):
     one, two, _ = forked(mesh, common=3, ones=2, twos=2)
     (log,) = one.view.logs("notes")
-    mesh.erase(one, Place(log.log, 1), Place(log.log, 3))
+    mesh.erase(one, EntryPlace(log.log, 1), EntryPlace(log.log, 3))
     mesh.link(one, two)
     mesh.link(two, mesh.nodes[2])
     for node in mesh.nodes:
@@ -377,7 +377,7 @@ def test_nodes_converge_after_random_erasures_over_old_and_lossy_links(seed):
             written |= zip(mesh.append(node, texts), texts, strict=True)
         elif action == "erase" and (seen := node.view.read("notes", now_ms=mesh.now.wall_ms)):
             chosen = dice.choice(seen)
-            mesh.erase(node, Place(chosen.cursor.log, chosen.cursor.seq))
+            mesh.erase(node, EntryPlace(chosen.cursor.log, chosen.cursor.seq))
             for affected in mesh.nodes if chosen.author == node.id else [node]:
                 erased[affected].add(chosen.entry.text)
         else:
@@ -400,12 +400,12 @@ def test_nodes_converge_after_random_erasures_over_old_and_lossy_links(seed):
 def test_place_parser_returns_its_input_or_raises():
     dice = random.Random(1)
     for _ in range(500):
-        place = Place(dice.randbytes(16), dice.randrange(1 << dice.randrange(41)))
+        place = EntryPlace(dice.randbytes(16), dice.randrange(1 << dice.randrange(41)))
         text = str(place)
-        assert Place.parse(text) == place
+        assert EntryPlace.parse(text) == place
         at = dice.randrange(len(text) + 1)
         text = text[:at] + dice.choice("0aF:-\n ٣") + text[at + dice.randrange(2) :]
         try:
-            assert str(Place.parse(text)) == text
+            assert str(EntryPlace.parse(text)) == text
         except JournalError:
             continue

@@ -13,7 +13,7 @@ from identity.keys import SigningKey
 from identity.membership import LIFE_MS, appoint, make_membership, make_revocations
 from identity.trust import Right, TagLine
 from sync.journal import messages
-from sync.journal.entry import Place
+from sync.journal.entry import EntryPlace
 from sync.journal.messages import LevelAsked, PeerSupports, PolicyChanged
 from tests.sync.journal_mesh import NETWORK, START_MS, Mesh
 
@@ -120,7 +120,7 @@ class Fleet(Mesh):
             node.engine.introduce(AGENT.public_key, node=node.id, attestation=word)
 
     def erase_first_entries(self, node):
-        places = [Place(log.log, 0) for log in node.view.logs("notes")]
+        places = [EntryPlace(log.log, 0) for log in node.view.logs("notes")]
         with node.database.transaction():
             self.perform(node, node.engine.erase("notes", places, self.now))
 

@@ -6,7 +6,7 @@ import pytest
 
 from akshi_mesh.features.journal.erasing import JournalEraser
 from identity.trust import Right
-from sync.journal.entry import Place
+from sync.journal.entry import EntryPlace
 from sync.journal.messages import PeerSupports
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
@@ -33,7 +33,7 @@ class Chain(Trio):
     def is_erasure_applied(self):
         (log,) = self.author.view.logs("notes")
         with self.author.database.transaction():
-            effects = self.author.engine.erase("notes", [Place(log.log, 0)], self.now)
+            effects = self.author.engine.erase("notes", [EntryPlace(log.log, 0)], self.now)
         self.perform(self.author, effects)
         self.settle(30)
         assert self.relay.texts(self.now) == []
@@ -98,7 +98,7 @@ def test_report_and_status_name_a_stalled_peer(tmp_path):
     eraser = JournalEraser(mesh, chain.trust[chain.author], tmp_path, ask=None)
     assert list(eraser.warnings()) == []
     engine.peers.stalled = lambda _journal: [chain.relay.id]
-    (peer,) = eraser._peers("notes", [Place(bytes(16), 0)])
+    (peer,) = eraser._peers("notes", [EntryPlace(bytes(16), 0)])
     (warning,) = eraser.warnings()
     assert peer.state == "stalled"
     assert warning.endswith(f"upgrade {peer.name}")

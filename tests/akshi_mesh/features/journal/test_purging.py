@@ -7,7 +7,7 @@ import trio
 
 from akshi_mesh.features.journal.purging import JournalPurger
 from akshi_mesh.storage.erasure import Erasure
-from sync.journal.entry import Place
+from sync.journal.entry import EntryPlace
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
@@ -28,7 +28,7 @@ def service():
 def erase_secret(service):
     entry = service.reader().read("notes", after=None, limit=2)["entries"][1]
     with service.mesh.transaction():
-        service.mesh.journals.erase("notes", [Place.parse(entry["place"])], NOW)
+        service.mesh.journals.erase("notes", [EntryPlace.parse(entry["place"])], NOW)
 
 
 async def start_purger(service, nursery):
