@@ -70,8 +70,11 @@ def map_inputs(
 ) -> None:
     """Run an agent on each line or CSV row of a file.
 
-    The output has one line per input, in order. Repeat the command to resume it: PATH.state records
-    each task, so no input runs twice.
+    The agent gets a line of text in `task.text`, and a CSV row or a JSON line in `task.data`, or as
+    its argument if it has `@akshi.typed`.
+
+    The output has one line per input, in order and numbered from 0. Repeat the command to resume
+    it: PATH.state records each task, so no input runs twice.
 
     To use several nodes, tag each with `trust add NAME --tag TAG`, and send to @TAG/AGENT. To
     include this node, run `trust add self --tag TAG`.
