@@ -24,7 +24,7 @@ help:
 
 ##@ Start here
 
-demo: $(RUNTIME) ## show trust, sandboxing, approvals and crash recovery on three real nodes
+demo: $(RUNTIME) ## show trust, sandboxing, crash recovery and offline sync on three real nodes
 	@$(BIN)/akshi-node testnet tour
 
 quick: lint ## check style and types, and run the tests that your change affects

@@ -65,6 +65,7 @@ def wat(name: str) -> Recipe:
 
 
 RECIPES = (
+    zig("examples/agents", "archivist"),
     zig("examples/agents", "backups"),
     zig("examples/agents", "echo"),
     zig("examples/agents", "every"),

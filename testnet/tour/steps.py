@@ -1,4 +1,4 @@
-"""The six steps of the tour. Each step checks what happened before it reports success."""
+"""The steps of the tour. Each step checks what happened before it reports success."""
 
 import contextlib
 from collections.abc import Callable
@@ -13,6 +13,7 @@ from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.peers import operations as peers
+from akshi_mesh.features.schedule import operations as schedule
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from testnet.demo import journal_entries
@@ -22,6 +23,8 @@ from testnet.tour.storage import NEW_BACKUP, OLDEST_BACKUP, MockBackupHost, runn
 
 AGENT = "backups"  # This is also the name of the agent's journal.
 JOURNAL_ENTRIES = 3  # The deletion, the desktop's note and the new backup.
+CONSUMER = "archivist"
+REPORTS = "reports"  # The journal that it consumes.
 Say = Callable[[LineKind, str], None]
 ResultT = TypeVar("ResultT")
 
@@ -35,7 +38,7 @@ def run_tour(directory: Path, say: Say) -> None:
     with contextlib.ExitStack() as stack:
         storage = stack.enter_context(running_storage())
         unlisted = stack.enter_context(running_storage())
-        journal = mesh_journal(AGENT)
+        journal = mesh_journal(AGENT) + mesh_journal(REPORTS)
         configs = {
             "laptop": journal,
             "desktop": journal,
@@ -55,12 +58,15 @@ def run_tour(directory: Path, say: Say) -> None:
         tour.approve_deletion()
         tour.survive_crash()
         tour.compare_journals()
+        tour.handle_offline_entries()
 
 
 def _agent_config(allowed_url: str) -> str:
     # There is no approval setting here, because DELETE requires approval by default.
     endpoints = f'[agents.endpoints]\nallowed = ["private GET,POST,DELETE {allowed_url}"]\n'
-    return agent(AGENT, capabilities=["http_fetch", "journal"]) + endpoints
+    consumer = agent(CONSUMER, capabilities=["journal"])
+    consumer += f'[agents.journals]\nallowed = ["{REPORTS}"]\n'
+    return agent(AGENT, capabilities=["http_fetch", "journal"]) + endpoints + consumer
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +96,7 @@ class Tour:
     def send_task(self) -> None:
         self.say("step", "The laptop asks a sandboxed agent on the server about its backups")
         status = self.server.client.call(node_api.status)
-        (info,) = status["agents"]
+        (info,) = (info for info in status["agents"] if info["name"] == AGENT)
         if info["why"]:  # Typically, this machine cannot provide the jail.
             raise CommandFailed(
                 f"the demo agent could not start: {info['why']}",
@@ -158,9 +164,7 @@ class Tour:
         _require(not task["final"], "the task finished before the server was killed")
         self.desktop.client.call(journals.append, AGENT, "The server is down.")
         self.storage.backup_done.set()
-        with progress("   restarting the server"):
-            self.server.launch(listen=self.server.address)
-            self.server.wait_ready()
+        self._restart_server()
         self.say("event", "The desktop writes to a shared journal, and then the server restarts.")
         answer = self._answer(task_id)
         _require(NEW_BACKUP in answer, f"the agent gave a wrong answer: {answer}")
@@ -181,6 +185,35 @@ class Tour:
             report = node.client.call(journals.verify, AGENT)
             _require(report["ok"], f"the {node.name}'s journal failed verification")
         self.say("check", f"All three nodes hold the same {count} signed journal entries.")
+
+    def handle_offline_entries(self) -> None:
+        self.say("step", "The desktop writes three reports while both of its peers are off")
+        self.server.client.call(schedule.add, CONSUMER, on_journal=REPORTS, entries=True)
+        self.laptop.kill()
+        self.server.kill()
+        *offline, last = reports = [f"Disk {number} is healthy." for number in range(1, 5)]
+        for report in offline:
+            self.desktop.client.append(REPORTS, report)
+        self._restart_server()
+        _wait(lambda: journal_entries(self.server, REPORTS), "the reports to arrive")
+        self.server.kill()
+        self.say("event", "The server returns, is killed as they arrive, and misses a fourth.")
+        self.desktop.client.append(REPORTS, last)
+        self._restart_server()
+
+        def noted() -> list[str]:
+            return [entry["text"] for entry in self.server.client.read(CONSUMER)]
+
+        _wait(lambda: last in noted(), "the agent to handle the reports")
+        _require(noted() == reports, f"the agent handled these reports: {noted()}")
+        self.say(
+            "check", f"An agent there handled each of the {len(reports)} reports exactly once."
+        )
+
+    def _restart_server(self) -> None:
+        with progress("   restarting the server"):
+            self.server.launch(listen=self.server.address)
+            self.server.wait_ready()
 
     def _send(self, command: str, argument: str = "") -> str:
         """Send a command from the laptop to the server's agent, and return the task ID."""

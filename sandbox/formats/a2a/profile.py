@@ -73,7 +73,7 @@ class Profile:
         >>> Profile.read({"description": " Says\n it", "skills": [7, {"id": "say"}]})
         ... # doctest: +ELLIPSIS
         Profile(description='Says it', skills=(Skill(name='say', description='say', id='say', ...)
-        """  # noqa: E501 - one line of output
+        """
         skills = (_skill(entry) for entry in _list(card.get("skills"), SKILLS_MAX))
         description = _line(card.get("description"), DESCRIPTION_CHARS_MAX)
         return cls(description, tuple(skill for skill in skills if skill))
