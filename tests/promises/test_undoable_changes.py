@@ -46,7 +46,7 @@ def home():
         notes, pages = directory / "notes", directory / "pages"
         notes.mkdir()
         pages.mkdir()
-        node = world.node(directory, "ann", model.route)
+        node = world.node(directory, "ann", model.route + "[clients]\nport = 0\n")
         node.process.command = [sys.executable, str(DYING), str(node.home)]
         node.must("agents", "add", "assistant", "--labels")
         node.must("agents", "labels", "assistant", "--ask-less")

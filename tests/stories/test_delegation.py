@@ -122,7 +122,8 @@ def test_question_approval_and_file_come_back_into_the_terminal_chat(devices, tm
         terminal.see("to get a branch")
         terminal.see("task remove")
         terminal.say(f"/save {tmp_path}")
-        terminal.see("you>")
+        terminal.see("you>")  # this may be the same prompt, redrawn below a late notice
+        world.wait_until((tmp_path / "big.bin").exists, "saved file")
         shown = "".join("".join(terminal.rows).split())  # the terminal wraps anywhere
     assert f"checkoutdesktop/clerk--conversation{name}--deviceserver" in shown
     assert (tmp_path / "big.bin").stat().st_size == 100_000
