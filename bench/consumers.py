@@ -38,7 +38,7 @@ SMALL_ENTRY_BYTES_MAX: Final = 1_000
 PULLED_MAX: Final = 1_000  # entries in one of the baseline's batches
 APPENDS: Final = 41
 IDLE_S: Final = 0.1
-POLL_S: Final = 0.1
+POLL_S: Final = 0.25  # each poll costs the node several milliseconds
 TIMEOUT_S: Final = 1_800.0
 LISTEN: Final = "127.0.0.1:0"
 SHARED: Final = f'[[journals]]\nname = "{JOURNAL}"\nscope = "mesh"\nindex = false\n'
