@@ -16,7 +16,7 @@ from sandbox.reader.text import csv_delimiter, encoding_of, is_text
 
 SAMPLE_BYTES: Final = 32 << 10  # for detecting the encoding
 SAMPLE_LINES: Final = 50  # for detecting the delimiter
-_TOO_LARGE: Final = f"an input may have at most {BLOB_BYTES_MAX >> 20} MiB"
+_TOO_LARGE: Final = f"an input is limited to {BLOB_BYTES_MAX >> 20} MiB"
 _AS_UTF8: Final = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
 _HINTS: Final = {
     "lines": "put one input on each line",

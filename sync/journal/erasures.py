@@ -4,7 +4,7 @@
                                                                  └─▶ waits for `release`
 
 A node signs its erasures as the entries ("records") of a hidden journal, so they replicate like any
-others. A record can arrive before the entry that it names, which `mask` then keeps off the disk.
+others. A record can arrive before the entry that it names, which `mask` then keeps from storage.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -44,7 +44,7 @@ class JournalErasures:
     )
 
     def locate(self, journal: str, place: EntryPlace) -> Log:
-        """Return the log of an entry, which need not be stored any more. Raises JournalError."""
+        """Return the log of an entry, which may no longer be stored. Raises JournalError."""
         log = self.store.shared_log(place.log, frozenset([journal]))
         if log is None or not (place.seq < log.size or self.store.checkpoint_over(log, place.seq)):
             hint = f"list the entries with: akshi-node journal read {journal} --json"

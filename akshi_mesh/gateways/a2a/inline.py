@@ -26,7 +26,7 @@ from sandbox.formats.a2a.protocol import Json
 from sandbox.pacing.rate import settle
 
 CONTENT_BYTES_MAX: Final = 4 << 20  # per response or event; the remaining parts stay links
-RESPONSE_BYTES_MAX: Final = 6 << 20  # those contents as JSON, with room for base64 and escapes
+RESPONSE_BYTES_MAX: Final = 6 << 20  # those contents as JSON, with space for base64 and escapes
 # The JavaScript SDK refuses an event above 4 MiB. The rest of an event came in one envelope.
 EVENT_BYTES_MAX: Final = (4 << 20) - (128 << 10)
 VALUES_MAX: Final = 1 << 19  # per data part; bounds the memory for validating it

@@ -90,8 +90,8 @@ def test_encoding_is_detected_far_into_the_file_or_can_be_named():
         ("jsonl", '"\\ud800"', "line 1: a string is not valid"),
         ("jsonl", "[" * 40 + "]" * 40, "line 1: JSON is nested"),
         ("lines", "äöüäöü\n".encode() + b"\xe4\n", "line 2: the text is not valid utf-8"),
-        ("lines", "a\n" + "x" * 200_001, "line 2: an input may have at most"),
-        ("lines", '"' * 150_000, "line 1: an input may have at most"),
+        ("lines", "a\n" + "x" * 200_001, "line 2: an input is limited to"),
+        ("lines", '"' * 150_000, "line 1: an input is limited to"),
     ],
     ids=lambda value: ascii(value[:20]),
 )
