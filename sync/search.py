@@ -195,8 +195,7 @@ class SearchIndex:
                 self._forget_erased(database, source, journal)
                 table = f"words_{journal}"
                 if database.has_table(table):
-                    with database.transaction():  # only a merge drops the words of deleted rows
-                        database.execute(f"INSERT INTO {table} ({table}) VALUES ('optimize')")  # noqa: S608
+                    drop_deleted_words(database, table)
             if not database.empty_log():
                 return False
         self._erased = removed
@@ -703,3 +702,11 @@ _cached_word_features = lru_cache(_WORDS_CACHED)(_word_features)
 def _slots(features: Iterable[str]) -> list[_Slot]:
     hashes = [crc * _FACTOR for crc in map(zlib.crc32, map(str.encode, features))]
     return [_SLOTS[mixed >> 31 & 1][mixed >> 8 & DIMENSION - 1] for mixed in hashes]
+
+
+def drop_deleted_words(database: Database, table: str) -> None:
+    """Rewrite a full-text table without the words of its deleted rows."""
+    # The first pass may only finish an incremental merge, which has already copied such words.
+    for _ in range(2):
+        with database.transaction():
+            database.execute(f"INSERT INTO {table} ({table}) VALUES ('optimize')")  # noqa: S608
