@@ -11,6 +11,7 @@ import pytest
 from akshi_mesh.config import agents, model
 from akshi_mesh.config.load import read_config
 from akshi_mesh.feature import each
+from akshi_mesh.program.commands import app
 from identity.trust import Capability
 from tests.akshi_mesh.config.reading import FakeFiles
 from tests.reference.cli import (
@@ -19,13 +20,30 @@ from tests.reference.cli import (
     NOTES,
     REFERENCE,
     ROOT,
+    commands,
     regenerated,
+    rows_of,
+    short_name,
 )
 
 
 def test_cli_reference_page_is_current() -> None:
     page = CLI.read_text()
     assert page == regenerated(page), "make reference"
+
+
+def test_every_argument_is_described_under_its_command_or_its_group() -> None:
+    sections = {
+        section.partition("\n")[0]: section
+        for section in re.split(r"(?m)^###? ", CLI.read_text().partition(GENERATED)[2])
+    }
+    for path, command in commands(app, "akshi-node"):
+        name = path.removeprefix("akshi-node ")
+        shared_names = sections[name].partition("[Shared arguments]")[2].partition("\n")[0]
+        for row in rows_of(command):
+            is_shared = f"`{short_name(row)}`" in shared_names
+            heading = name.split()[0] if is_shared else name
+            assert f"| `{row.name}` | {row.about} |" in sections[heading], name
 
 
 def test_regenerating_never_drops_notes() -> None:
