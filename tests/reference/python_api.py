@@ -72,6 +72,11 @@ def signature(name: str, function: Function) -> str:
     return "\n".join([start, *(f"    {parameter}," for parameter in parameters), end])
 
 
+def refers_to_async_client(name: str, member: ast.stmt) -> bool:
+    """Return whether a method's docstring leaves the details to its async counterpart."""
+    return isinstance(member, Function) and docstring(member).endswith(f"See `AsyncClient.{name}`.")
+
+
 def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str]:
     bases = [ast.unparse(base) for base in node.bases]
     inlined = [base for base in bases if base.startswith("_") or base.endswith("Mixin")]
@@ -88,8 +93,12 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     yield from (
         f"Subclass of `{base}`." for base in bases if not base.startswith((*inlined, "Generic"))
     )
+    blocking = [name for name, member in public.items() if refers_to_async_client(name, member)]
+    if blocking:
+        links = ", ".join(f"[`{name}`](#asyncclient{name})" for name in blocking)
+        yield f"These methods take the same arguments as in `AsyncClient`, but block: {links}."
     for name, member in public.items():
-        if isinstance(member, Function):
+        if isinstance(member, Function) and name not in blocking:
             yield f"### {node.name}.{name}"
             yield code(signature(name, member))
             yield docstring(member)
