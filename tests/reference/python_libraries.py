@@ -52,8 +52,11 @@ def standard_library() -> str:
         [error] = try_imports(Path(nothing), [names])
         modules = [name for name in error.rpartition(": ")[2].split() if not name.startswith("_")]
         refused = try_imports(Path(nothing), [f"import {name}" for name in sorted(modules)])
-    pairs = (line.removeprefix("import ").split(": ", 1) for line in refused)
-    return table((name, why) for name, why in pairs)
+    errors = dict(line.removeprefix("import ").split(": ", 1) for line in refused)
+    absent = [name for name, why in errors.items() if why == f"No module named '{name}'"]
+    explained = table((name, why) for name, why in errors.items() if name not in absent)
+    names = ", ".join(f"`{name}`" for name in absent)
+    return f"{explained}| {names} | No module named … |\n"
 
 
 def library(requirement: str, line: str) -> str:
