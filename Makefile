@@ -7,6 +7,7 @@ RUNTIME := $(VENV)/.runtime
 DEV := $(VENV)/.dev
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
 SEED ?= 1
+MINUTES ?= 30
 PYTEST_ALL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-arm qemu-system-x86 qemu-user
 
@@ -14,7 +15,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
 .PHONY: test-all test-unit test-processes test-stories test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
-.PHONY: test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
+.PHONY: test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
 # Included before the rules, because their prerequisites use its variables.
 include tests/tools.mk
@@ -141,6 +142,10 @@ test-nightly: $(DEV) ## run the long crash and attack tests (90 minutes)
 	$(BIN)/python -m pytest --slow night
 	$(BIN)/python -u -m tests.attacks.pressure --seconds 20
 	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
+
+# Uses about half a core. For a short trial: make test-soak MINUTES=2 SEED=7.
+test-soak: $(DEV) ## run varied work on four nodes under faults, and check that nothing is lost (30 minutes)
+	$(BIN)/python -m tests.soak --minutes $(MINUTES) --seed $(SEED)
 
 ##@ Verification and benchmarks
 

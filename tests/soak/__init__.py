@@ -1,0 +1,11 @@
+"""A soak test: four real nodes do varied work under faults, and must lose and repeat nothing.
+
+Run it with `make test-soak`. The seed determines the work and the faults, but not their timing
+relative to each other. Start reading at `__main__.py`.
+
+    mesh.py     the nodes, their agents and their links
+    work.py     tasks, entries, erasures, copies and batches
+    faults.py   kills, restarts, restores, and cut or slow links
+    record.py   what the nodes confirmed, and the server that sees each run of a task
+    checks.py   compares the nodes with the record
+"""

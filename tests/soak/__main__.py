@@ -1,0 +1,113 @@
+"""Run the soak, and exit with code 1 if a check fails. The homes and logs are then kept."""
+
+import argparse
+import shutil
+import sys
+import tempfile
+import threading
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from anyio.from_thread import start_blocking_portal
+
+from testnet.processes import ended_by_signals
+from tests.soak.checks import Checks, has_converged
+from tests.soak.faults import disturb_links, disturb_nodes
+from tests.soak.mesh import Mesh, wait_until
+from tests.soak.record import Record, Witness
+from tests.soak.work import User
+
+
+def _work_under_faults(mesh: Mesh, seed: int, duration_s: float) -> None:
+    stopping = threading.Event()
+    seeds = iter(range(100 * seed, 100 * (seed + 1)))
+
+    def user() -> User:
+        return User(mesh, next(seeds), stopping)
+
+    def guarded(job: Callable[[], None]) -> None:
+        try:
+            job()
+        except Exception:
+            mesh.record.problems.append(traceback.format_exc())
+            stopping.set()
+
+    jobs = [user().make_copies, user().run_batches]
+    jobs.append(partial(disturb_links, mesh, next(seeds), stopping))
+    for node in mesh.nodes.values():
+        for job in (User.send_tasks, User.append_entries, User.erase_entries):
+            jobs.append(partial(job, user(), node))
+    threads = [threading.Thread(target=guarded, args=(job,), daemon=True) for job in jobs]
+    for thread in threads:
+        thread.start()
+    try:
+        disturb_nodes(mesh, next(seeds), stopping, duration_s)
+    finally:
+        stopping.set()
+    wait_until(lambda: not any(thread.is_alive() for thread in threads), "the work to end")
+
+
+def _soak(folder: Path, record: Record, seed: int, duration_s: float) -> None:
+    with Witness(record) as witness, start_blocking_portal("trio") as portal:
+        threading.Thread(target=witness.serve_forever, daemon=True).start()
+        mesh = Mesh(folder, record, portal)
+        with mesh.running(witness.url):
+            began_s = time.monotonic()
+            _work_under_faults(mesh, seed, duration_s)
+            ended_s = time.monotonic()
+            try:
+                wait_until(partial(has_converged, mesh), "the nodes to converge")
+            except TimeoutError as error:  # The checks will say what is missing.
+                record.problems.append(str(error))
+            print(f"worked for {ended_s - began_s:.0f} s")
+            print(f"converged in {time.monotonic() - ended_s:.0f} s")
+            checks = Checks(mesh)
+            record.problems.extend(checks.problems())
+    for what, count in checks.allowed.items():
+        print(f"{count:7} allowed: {what}")
+
+
+def _print_counts(record: Record) -> None:
+    counts = Counter(record.events)
+    for what, items in (("tasks", record.tasks), ("entries", record.entries)):
+        counts.update(
+            f"{what} {'confirmed' if item.confirmed_ms else 'unconfirmed'}"
+            for item in items.values()
+        )
+    counts["batches"] = len(record.batches)
+    counts["batch inputs"] = sum(len(batch.inputs) for batch in record.batches)
+    for what, count in sorted(counts.items()):
+        print(f"{count:7} {what}")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--seed", type=int, default=1)
+    options = parser.parse_args()
+    folder = Path(tempfile.mkdtemp(prefix="akshi-soak-"))
+    print(f"seed {options.seed}, homes and logs in {folder}", flush=True)
+    record = Record()
+    try:
+        with ended_by_signals():
+            _soak(folder, record, options.seed, 60 * options.minutes)
+    except (Exception, KeyboardInterrupt):
+        record.problems.append(traceback.format_exc())
+    _print_counts(record)
+    for problem in record.problems:
+        print(f"problem: {problem}", file=sys.stderr)
+    if record.problems:
+        (folder / "record.txt").write_text(repr(record))
+        print(f"failed; the homes, logs and record are in {folder}", file=sys.stderr)
+        return 1
+    shutil.rmtree(folder)
+    print("passed")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,173 @@
+"""Compare the nodes with the record, and count each use of an exception that the product states."""
+
+import contextlib
+import json
+import sqlite3
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+from akshi_mesh.features.schedule import operations as schedule
+from testnet.processes import NodeProcess
+from tests.soak.mesh import (
+    ECHOED_CHARS,
+    JOURNAL,
+    TIMEOUT_S,
+    Mesh,
+    entries_of,
+    run,
+    search,
+    tasks_of,
+)
+from tests.soak.record import Batch, Item, Restore, key_of
+from tests.soak.work import BATCH_JOBS
+
+SEARCHED_ENTRIES = 50
+REPEATED = "tasks that ran again, having first run after the copy"
+FORGOTTEN = "tasks that completed, but that their sender's copy is too old to list"
+UNSENT = "tasks lost with a disk, stored after its copy and before any delivery"
+UNSYNCED = "entries lost with a disk, written after its copy and before any sync"
+UNKNOWN = "batch inputs that ended as unknown, being open when their sender was restored"
+INTERRUPTED = "POSTs that a kill prevented, and that the agent saw as unknown"
+
+
+def has_converged(mesh: Mesh) -> bool:
+    nodes = mesh.nodes.values()
+    if any(any(tasks_of(node, "open")) for node in nodes):
+        return False
+    if len({frozenset(entry["id"] for entry in entries_of(node)) for node in nodes}) > 1:
+        return False
+    return not any(node.client.call(schedule.consumers, JOURNAL)[0].backlog for node in nodes)
+
+
+class Checks:
+    """`problems` runs the checks, stops the nodes, and fills in `allowed`."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+        self._record = mesh.record
+        self.allowed = dict.fromkeys(
+            (REPEATED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
+        )
+
+    def problems(self) -> Iterator[str]:
+        journals = {name: list(entries_of(node)) for name, node in self._mesh.nodes.items()}
+        texts = [entry["text"] for entry in journals["hub"]]
+        yield from self._entries(texts)
+        for batch in self._record.batches:
+            yield from self._batch(batch)
+        for name, node in self._mesh.nodes.items():
+            if [entry["text"] for entry in journals[name]] != texts:
+                yield f"the journals of {name} and hub differ"
+            yield from self._searches(node, texts)
+        yield from self._tasks()
+        for key in list(self._record.runs):
+            yield from self._repeats(key)
+        for node in self._mesh.nodes.values():
+            node.terminate()
+            node.process.wait(TIMEOUT_S)
+            yield from self._consumer(node, texts)
+            run(node, "fsck")
+            run(node, "audit", "verify")
+
+    def _restores_after(self, item: Item) -> list[Restore]:
+        """Return the restores whose copy was made before `item`, on the node that confirmed it."""
+        restores = self._record.restores
+        return [restore for restore in restores if restore.covers(item.node, item.confirmed_ms)]
+
+    def _entries(self, texts: list[str]) -> Iterator[str]:
+        stored = Counter(texts)
+        for key, item in self._record.entries.items():
+            count = stored.pop(item.text, 0)
+            if count > (0 if key in self._record.erased else 1):
+                yield f"{key} is stored {count} times; erased: {key in self._record.erased}"
+            elif count == 0 and item.confirmed_ms and key not in self._record.erased:
+                if any(key not in restore.surviving for restore in self._restores_after(item)):
+                    self.allowed[UNSYNCED] += 1
+                else:
+                    yield f"{key} is lost"
+        yield from (f"nobody wrote the stored entry {key_of(text)}" for text in stored)
+
+    def _searches(self, node: NodeProcess, texts: list[str]) -> Iterator[str]:
+        for key in self._record.erased:
+            if search(node, key):
+                yield f"a search on {node.name} finds the erased {key}"
+        for key in map(key_of, texts[:: len(texts) // SEARCHED_ENTRIES + 1]):
+            if len(search(node, key)) != 1:
+                yield f"a search on {node.name} does not find {key} once"
+
+    def _consumer(self, node: NodeProcess, texts: list[str]) -> Iterator[str]:
+        path = node.home.path / "agents" / "ledger.db"
+        with contextlib.closing(sqlite3.connect(path)) as database:
+            rows = Counter(text for (text,) in database.execute("SELECT text FROM seen"))
+        for text in texts:
+            if (count := rows.pop(text, 0)) != 1:
+                yield f"the consumer on {node.name} has {count} rows for {key_of(text)}"
+        for text, count in rows.items():  # A consumer may have had an entry before its erasure.
+            if count > 1 or key_of(text) not in self._record.erased:
+                yield f"the consumer on {node.name} has {count} rows for the absent {key_of(text)}"
+
+    def _tasks(self) -> Iterator[str]:
+        listed = defaultdict(list)
+        for node in self._mesh.nodes.values():
+            for task in tasks_of(node):
+                listed[task["direction"], key_of(task["title"])].append(task)
+        for key, item in self._record.tasks.items():
+            sent = listed["sent", key]
+            received = listed["received", key]
+            if len(sent) > 1 or len(received) > 1:
+                yield f"{key} is listed more than once"
+            for task in sent or received:
+                yield from self._result(item.text, task)
+            if sent or not item.confirmed_ms:
+                continue
+            if not self._restores_after(item):
+                yield f"{key} is lost"
+            else:
+                self.allowed[FORGOTTEN if received else UNSENT] += 1
+
+    def _batch(self, batch: Batch) -> Iterator[str]:
+        results = [json.loads(line) for line in batch.output.read_text().splitlines()]
+        if [result["index"] for result in results] != list(range(len(batch.inputs))):
+            yield f"{batch.output.name} is incomplete or out of order"
+            return
+        unknown_left = sum(
+            BATCH_JOBS
+            for restore in self._record.restores
+            if restore.node == "desk" and batch.began_ms <= restore.lost_ms <= batch.ended_ms
+        )
+        for text, result in zip(batch.inputs, results, strict=True):
+            if result.get("code") == "unknown" and unknown_left:
+                unknown_left -= 1
+                self.allowed[UNKNOWN] += 1
+            else:
+                yield from self._result(text, result)
+
+    def _result(self, text: str, result: dict) -> Iterator[str]:
+        key = key_of(text)
+        outcome, _, echo = result.get("text", "").partition(" ")
+        is_right = outcome in ("posted", "unknown") and echo == text[:ECHOED_CHARS]
+        if result["state"] != "TASK_STATE_COMPLETED" or not is_right:
+            why = result.get("why") or result.get("error") or outcome
+            yield f"{key} has a wrong result: {result['state']}, {why}"
+        elif not self._record.runs.get(key):
+            if outcome == "unknown":
+                self.allowed[INTERRUPTED] += 1
+            else:
+                yield f"{key} has a result, but did not run"
+
+    def _repeats(self, key: str) -> Iterator[str]:
+        runs = self._record.runs[key]
+        if len(runs) == 1:
+            return
+        first, *later = runs
+        node, at_ms = later[-1]
+        if len(later) == 1 and any(
+            restore.covers(*first)
+            and node == restore.node
+            and at_ms > restore.lost_ms
+            and key in restore.unfinished
+            for restore in self._record.restores
+        ):
+            self.allowed[REPEATED] += 1
+        else:
+            yield f"{key} ran {len(runs)} times: {runs}"

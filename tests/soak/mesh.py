@@ -1,0 +1,178 @@
+"""Set up a hub and three devices of one owner. Each has a worker agent and a consumer.
+
+Devices tell each other where they listen, and would bypass a proxy. So only the hub listens, and it
+is not in their group. Each device dials it over a `SlowPath`, and reaches the others through it.
+"""
+
+import contextlib
+import json
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from anyio.from_thread import BlockingPortal
+
+from akshi_mesh.features.journal import operations as journal
+from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.trust import operations as trust
+from testnet.processes import COMMAND, NodeProcess, mesh_journal
+from testnet.slow_path import SlowPath
+from testnet.workload import FASTEST_KBIT_PER_S, LinkShape
+from tests.soak.record import Record, key_of
+
+DEVICES = ("desk", "laptop", "server")
+JOURNAL = "log"
+FAST = LinkShape(FASTEST_KBIT_PER_S, round_trip_s=0.001)
+TIMEOUT_S = 300.0
+ECHOED_CHARS = 40_000  # a longer result would be a file
+CONFIG = '[telemetry]\nlog_format = "json"\n' + mesh_journal(JOURNAL)
+CLERK = """
+import akshi
+
+def answer(task):
+    try:
+        akshi.http.fetch("{url}/" + task.text.partition(" ")[0], method="POST")
+    except akshi.Fault as fault:
+        return f"{{fault.code}} {{task.text[:{chars}]}}"
+    return "posted " + task.text[:{chars}]
+"""
+LEDGER = """
+import akshi
+
+def answer(task):
+    akshi.database.execute("CREATE TABLE IF NOT EXISTS seen (text)")
+    akshi.database.execute_many("INSERT INTO seen VALUES (?)", [(e.text,) for e in task.entries])
+    return "stored"
+"""
+
+
+def wait_until(check: Callable[[], object], what: str) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not check():
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
+        time.sleep(1)
+
+
+def run(node: NodeProcess, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a command on the node's home. It must succeed."""
+    command = [*COMMAND, *words, "--home", str(node.home.path)]
+    done = subprocess.run(
+        command, input=typed, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
+    )
+    assert done.returncode == 0, f"{' '.join(words)} on {node.name}: {done.stdout}{done.stderr}"
+    return done
+
+
+def entries_of(node: NodeProcess) -> Iterator[journal.EntryInfo]:
+    page = {"after": None}
+    while True:
+        page = node.client.call(journal.read, JOURNAL, after=page["after"], limit=500)
+        yield from page["entries"]
+        if page["after"] is None:
+            return
+
+
+def tasks_of(node: NodeProcess, state: str | None = None) -> Iterator[tasks.TaskInfo]:
+    before = ""
+    while page := node.client.call(
+        tasks.list_, state=state, agent="clerk", before=before, limit=100
+    ):
+        yield from page
+        before = page[-1]["cursor"]
+
+
+def search(node: NodeProcess, key: str) -> list[journal.EntryInfo]:
+    found = node.client.call(journal.search, JOURNAL, key)["entries"]
+    return [entry for entry in found if key_of(entry["text"]) == key]
+
+
+def linked_peers(node: NodeProcess) -> set[str]:
+    return {peer["name"] for peer in node.client.call(node_api.peers) if peer["state"] == "linked"}
+
+
+class Mesh:
+    """The nodes and their paths. Only the main thread may start a node, which dies with it."""
+
+    def __init__(self, folder: Path, record: Record, portal: BlockingPortal) -> None:
+        self.folder = folder
+        self.record = record
+        self.portal = portal
+        self.nodes = {
+            name: NodeProcess.create(name, folder / name, CONFIG) for name in ("hub", *DEVICES)
+        }
+        self.paths = {name: SlowPath(FAST) for name in DEVICES}
+        self.restore_lock = threading.Lock()
+        self.recovery_code = ""
+        # On 127.0.0.1, an outgoing connection could take the port while the hub is down.
+        self._hub_address = "127.0.0.77:0"
+
+    def start(self, node: NodeProcess) -> None:
+        node.on_log = partial(self._log, node.name)
+        node.launch(listen="off" if node.name in DEVICES else self._hub_address)
+        node.wait_ready()
+        self._hub_address = self.nodes["hub"].address
+
+    @contextlib.contextmanager
+    def running(self, witness_url: str) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            for node in self.nodes.values():
+                stack.callback(node.stop)
+                self.start(node)
+                self._add_agents(node, witness_url)
+            for name, path in self.paths.items():
+                proxy = self.portal.wrap_async_context_manager(path.proxy(self._hub_address))
+                self._link_to_hub(self.nodes[name], stack.enter_context(proxy))
+            self._form_group()
+            yield
+
+    def _add_agents(self, node: NodeProcess, witness_url: str) -> None:
+        code = self.folder / f"{node.name}-code"
+        code.mkdir()
+        clerk = code / "clerk.py"
+        clerk.write_text(CLERK.format(url=f"{witness_url}/{node.name}", chars=ECHOED_CHARS))
+        run(node, "agents", "add", str(clerk), "--cap", f"http_fetch:private POST {witness_url}")
+        ledger = code / "ledger.py"
+        ledger.write_text(LEDGER)
+        run(node, "agents", "add", str(ledger), "--cap", "database", "--cap", f"journal:{JOURNAL}")
+        run(node, "schedule", "add", "ledger", "--on-journal", JOURNAL, "--entries")
+
+    def _link_to_hub(self, device: NodeProcess, address: str) -> None:
+        hub = self.nodes["hub"]
+        rights = {"allow": ["a2a:clerk", f"journal:{JOURNAL}"], "caps": ["http_fetch"]}
+        hub.client.call(trust.add, device.did, name=device.name, **rights)
+        device.client.call(trust.add, hub.did, name="hub", address=address, **rights)
+        wait_until(lambda: linked_peers(device), f"{device.name} to reach the hub")
+
+    def _form_group(self) -> None:
+        desk = self.nodes["desk"]
+        added = run(desk, "devices", "add", "laptop", "--own-name", "desk")
+        self.recovery_code = added.stderr.partition("recovery code:")[2].split()[0]
+        run(self.nodes["laptop"], "join", "--accept", typed=added.stdout)
+        added = run(desk, "devices", "add", "server")
+        run(self.nodes["server"], "join", "--accept", typed=added.stdout)
+        for name in ("hub", "laptop", "server"):
+            run(desk, "trust", "add", name, "--tag", "workers")
+        for name in DEVICES:
+            node = self.nodes[name]
+            wait_until(lambda node=node: len(linked_peers(node)) == len(DEVICES), "all links")
+            for other in sorted(set(DEVICES) - {name}):
+                run(node, "trust", "add", other, "--allow", f"journal:{JOURNAL}")
+            run(node, "backup", "--automatic", "--yes", typed=self.recovery_code)
+
+    def _log(self, name: str, line: str) -> None:
+        with (self.folder / f"{name}.log").open("a") as log:
+            print(line, file=log)
+        if _is_internal_error(line):
+            self.record.problems.append(f"{name} logged {line}")
+
+
+def _is_internal_error(line: str) -> bool:
+    if not line.startswith("{"):
+        return "Traceback" in line or "internal error" in line
+    event = json.loads(line)
+    return event["level"] == "error" or event["event"].endswith(".bug")
