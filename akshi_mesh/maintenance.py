@@ -28,6 +28,7 @@ log = structlog.get_logger()
 TICK_S = 1.0
 BUSY_TICK_S = 0.5  # used while the node is writing, to keep the WAL short
 COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of WAL for small commits
+INDEX_WITHIN_TICKS = 20  # a node that never idles updates the search index at least this often
 ATTESTED_MS = 365 * DAY_MS  # peers accept an agent's entries this long after the last attestation
 RENEW_AFTER_MS = 30 * DAY_MS  # so that attestations never expire on a node that is not restarted
 
@@ -44,6 +45,8 @@ class Maintenance:
         self._checkpoint_at = COMMITS_A_CHECKPOINT
         self._written = 0  # the number of written rows at the last tick
         self._is_idle = False
+        self._growths = 0  # `MessageRouter.growths` when the indexer was last woken
+        self._unindexed_ticks = 0  # the ticks with writes since then
         self._is_attested = False
         self._renew_at_ms = 0
         node.runs.append(self.run)
@@ -87,12 +90,27 @@ class Maintenance:
         before = self._written
         self._written = database.written
         self._is_idle = is_idle = self._written == before
-        if not is_idle:
-            self._journal_search.wake()
+        self._wake_indexer()
         # Commits may be large, and a long reader may have held back the last checkpoint.
         if database.commits >= self._checkpoint_at or database.log_bytes > WAL_BYTES_KEPT:
             is_done = await trio.to_thread.run_sync(partial(database.checkpoint, is_idle=is_idle))
             self._checkpoint_at = database.commits + (COMMITS_A_CHECKPOINT if is_done else 1)
+
+    def _wake_indexer(self) -> None:
+        """Have new entries indexed now, and other changes, such as deletions, when the writes end.
+
+        Each run of the indexer opens a connection and lists every log. A node that only runs tasks
+        would otherwise do that at every tick.
+        """
+        if not self._is_idle:
+            self._unindexed_ticks += 1
+        if not self._unindexed_ticks:
+            return
+        growths = self._node.router.growths
+        if self._is_idle or growths != self._growths or self._unindexed_ticks >= INDEX_WITHIN_TICKS:
+            self._growths = growths
+            self._unindexed_ticks = 0
+            self._journal_search.wake()
 
     async def _attest_agents(self) -> None:
         for spec in tuple(self._node.agents.values()):

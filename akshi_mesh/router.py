@@ -104,6 +104,7 @@ class MessageRouter:
         on_revocation: called with a revoked public key and its revocation; returns whether this
             node knows the key.
         error: the reason why the node cannot write to its disk, or None.
+        growths: how often a journal has gained entries.
         on_growth: called with the name of a journal that has new entries.
         on_fork: called with the proof that an author has forked a journal.
         on_hello: called with each hello on a link; returns False if it has closed that link.
@@ -123,6 +124,7 @@ class MessageRouter:
         self._bans: dict[bytes, float] = {}  # the length of each peer's last ban
         self._log_limits: dict[bytes | None, TokenBucket] = {}  # None: all unknown callers
         self.refusals: dict[str, int] = {}
+        self.growths = 0
         self.is_linked: set[bytes] = set()
         self.error: StorageUnavailable | None = None
         self._writable = trio.Event()  # set when the disk can be written again
@@ -414,6 +416,7 @@ class MessageRouter:
 
     def grew(self, journal: str) -> None:
         log.debug("journal.grew", journal=journal)
+        self.growths += 1
         self.changed(journal)
         self.on_growth(journal)
 
