@@ -143,7 +143,7 @@ class AnyFiles:
 
 
 def example():
-    """Return the runtime.toml of the reference, which has all sections."""
+    """Return the example runtime.toml of the reference. It omits some sections."""
     page = (ROOT / "docs/reference/runtime-toml.md").read_text()
     return re.search(r"```toml\n(.*?)```", page, re.DOTALL)[1]
 
