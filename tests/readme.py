@@ -1,4 +1,7 @@
-"""Run the README's examples as they are printed."""
+"""Run the README's examples as they are printed.
+
+Ports are replaced with free ones, and a sleep with a poll for the awaited condition.
+"""
 
 import os
 import re
@@ -66,23 +69,39 @@ def first_answer() -> Iterator[Callable[[str], Terminal]]:
             run([*COMMAND, "stop"])
 
 
-def assert_two_node_example_works(tmp_path: Path) -> None:
+def assert_agent_example_works(directory, environment):
+    (script,) = (block for block in BLOCKS if "agents dev" in block)
+    assert "6.0" in run_script(script, directory, environment)
+
+
+def assert_two_node_example_works(directory, environment=None):
     """Run the example with trust, a task and a journal outside a clone of the repository."""
     script = "".join(block for block in BLOCKS if "--home bob" in block)
     stop = "for node in alice bob; do akshi-node stop --home $node || true; done"
     with reserved_port() as port:
         script = script.replace("4821", str(port.getsockname()[1])).replace("sleep 1\n", ARRIVED)
-        assert "one parcel to Oslo" in run_script(script, tmp_path, on_failure=stop)
+        assert "one parcel to Oslo" in run_script(script, directory, environment, on_failure=stop)
 
 
-def run_script(script: str, directory: Path, *, on_failure: str = "true") -> str:
-    """Run `script` beside the agent, check its "# prints" comments, and return its output."""
+def assert_testnet_example_works(directory, environment):
+    (script,) = (block for block in BLOCKS if "testnet up" in block)
+    down = script.splitlines()[-1]
+    assert "hello, mesh" in run_script(script, directory, environment, on_failure=down)
+
+
+def run_script(script, directory, environment, *, on_failure="true"):
+    """Run `script` beside the agent, check its "# prints" comments, and return its output.
+
+    Without an `environment`, the commands are those of this checkout.
+    """
     (directory / "shipping.py").write_text(AGENT)
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    if environment is None:
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        environment = {**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory)}
     done = subprocess.run(
         ["bash", "-eu", "-c", f"trap '{on_failure}' ERR\n{script}"],
         cwd=directory,
-        env={**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory)},
+        env=environment,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

@@ -17,6 +17,7 @@ import pytest
 
 from akshi_mesh.process.home import shared_cache
 from testnet.processes import agent
+from tests import readme
 from tests.sources import SOURCES
 
 pytestmark = pytest.mark.slow
@@ -198,3 +199,19 @@ def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
             assert home.type(*node, "task", "send", "self/echo", "hello") == "hello\n"
         finally:
             home.type(*node, "stop")
+
+
+@pytest.mark.parametrize(
+    "source", ["wheel", pytest.param("git URL", marks=pytest.mark.job("night"))]
+)
+def test_the_readme_works_in_an_empty_home(wheel, source):
+    """The git URL installs the last commit, without any uncommitted changes."""
+    with tempfile.TemporaryDirectory(prefix="akshi") as name:
+        home = Home(Path(name), cache=wheel.parent / "cache")
+        package = wheel if source == "wheel" else f"git+{ROOT.as_uri()}"
+        home.type(TOOLS / "uv", "tool", "install", "--python", sys.executable, package)
+        # With an empty cache, each node would compile the Python runtime.
+        environment = {**home.environment, "XDG_CACHE_HOME": str(shared_cache(os.environ).parent)}
+        readme.assert_agent_example_works(home.path, environment)
+        readme.assert_two_node_example_works(home.path, environment)
+        readme.assert_testnet_example_works(home.path, environment)

@@ -1,20 +1,13 @@
-"""The README's commands run exactly as printed.
+"""The README's targets and links exist, and its quickstart from earlier releases still works.
 
-Ports are replaced with free ones, and a sleep with a poll for the awaited condition.
+`test_install.py` runs the README's examples.
 """
 
 import re
 
 import pytest
 
-from tests.readme import (
-    BLOCKS,
-    README,
-    ROOT,
-    assert_two_node_example_works,
-    first_answer,
-    run_script,
-)
+from tests.readme import BLOCKS, README, ROOT, first_answer
 
 pytestmark = pytest.mark.slow
 
@@ -28,20 +21,6 @@ def test_quickstart_and_chat_of_earlier_releases_work() -> None:
         terminal.see("  | GOOD MORNING")
         terminal.say("again", at="you>")
         terminal.see("  | GOOD MORNING!")
-
-
-def test_readme_commands_work(tmp_path):
-    assert_two_node_example_works(tmp_path)
-
-
-def test_readme_agent_answers(tmp_path):
-    (script,) = (block for block in BLOCKS if "agents dev" in block)
-    assert "6.0" in run_script(script, tmp_path)
-
-
-def test_readme_testnet_answers(tmp_path):
-    (script,) = (block for block in BLOCKS if "testnet up" in block)
-    assert "hello, mesh" in run_script(script, tmp_path, on_failure=script.splitlines()[-1])
 
 
 def test_readme_make_targets_exist() -> None:

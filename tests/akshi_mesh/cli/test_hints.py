@@ -529,7 +529,7 @@ ELSEWHERE = {  # other tests run these as printed
     "agents add assistant --instructions TEXT": "tests/promises/test_builtin_assistant.py",
     "agents allow X a2a:X": "tests/promises/test_builtin_assistant.py",
     "task resume --all": "tests/promises/test_graceful_shutdown.py",
-    "testnet up 3": "tests/test_readme.py",
+    "testnet up 3": "tests/readme.py",
     "agents test": "tests/howto/test_onboard.py",
     "testnet down": "tests/testnet/test_control.py",
     "testnet up --detach": "tests/testnet/test_control.py",
