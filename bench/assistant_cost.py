@@ -181,7 +181,7 @@ def promises(scale: float) -> tuple[Promise, ...]:
     return (
         Promise(
             "assistant_memory_vs_release",
-            "MB",
+            "MiB",
             must=1.05,
             stretch=0.8,
             measure=partial(_memory, scale),

@@ -199,5 +199,5 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
             partial(median, "elapsed_s", waiting, celery_waiting),
         ),
         Promise("map_cpu_growth", "ms", 1.2, 1, partial(median, "cpu_ms", large, small)),
-        Promise("map_memory_growth", "MB", 1.2, 1, partial(median, "peak_mb", large, small)),
+        Promise("map_memory_growth", "MiB", 1.2, 1, partial(median, "peak_mb", large, small)),
     )

@@ -90,8 +90,8 @@ def settled_processes(node: NodeProcess) -> list[int]:
 
 
 MANY = Promise("idle_5000_peers_percent", "%", must=1, stretch=0.3, measure=_measure_many_peers)
-MEMORY = Promise("idle_rss_mb", "MB", must=90, stretch=70, measure=measure)
+MEMORY = Promise("idle_rss_mb", "MiB", must=90, stretch=70, measure=measure)
 PYTHON_MEMORY = Promise(
-    "python_idle_rss_mb", "MB", NO_GOAL, NO_GOAL, partial(measure, is_python=True)
+    "python_idle_rss_mb", "MiB", NO_GOAL, NO_GOAL, partial(measure, is_python=True)
 )
 WAKE_UPS = Promise("idle_wakeups_per_s", "1/s", must=2, stretch=1, measure=measure_wake_ups)

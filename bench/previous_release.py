@@ -72,6 +72,6 @@ def _medians(field: str) -> Sample:
 
 
 PROMISES = (
-    Promise("idle_memory_vs_release", "MB", 1.05, 0.9, partial(_medians, "memory_mb")),
+    Promise("idle_memory_vs_release", "MiB", 1.05, 0.9, partial(_medians, "memory_mb")),
     Promise("start_time_vs_release", "s", 1.05, 0.9, partial(_medians, "ready_s")),
 )
