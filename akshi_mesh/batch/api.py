@@ -83,11 +83,14 @@ class BatchStopped(CommandFailed):
 
     def __init__(self, count: int, result: MapResult) -> None:
         super().__init__(
-            f"the batch stopped after {count} failures in a row; "
-            f"input {result['index']}: {result['error']}",
+            f"the batch stopped after {count} failures in a row; {describe_failure(result)}",
             hint="fix the cause and repeat it with --retry-failed, or add --keep-going",
         )
         self.result = result
+
+
+def describe_failure(result: MapResult) -> str:
+    return f"input {result['index']} (counting from 0): {result['error']}"
 
 
 def forgotten_ms(expires_ms: int) -> int:

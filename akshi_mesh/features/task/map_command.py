@@ -8,7 +8,15 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Final, Literal
 
-from akshi_mesh.batch.api import JOBS, JOBS_MAX, RESTART_HINT, BatchStopped, MapProgress, MapResult
+from akshi_mesh.batch.api import (
+    JOBS,
+    JOBS_MAX,
+    RESTART_HINT,
+    BatchStopped,
+    MapProgress,
+    MapResult,
+    describe_failure,
+)
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.parameters import Argument, Option
@@ -226,8 +234,7 @@ class _Report:
         return completed == total
 
     def error(self, retry: str) -> CommandFailed:
-        first = self._failure
-        why = f"input {first['index']}: {first['error']}" if first else "the batch was cancelled"
+        why = describe_failure(self._failure) if self._failure else "the batch was cancelled"
         return CommandFailed(f"not all inputs completed; {why}", hint=retry)
 
 

@@ -60,7 +60,8 @@ def _print_next_steps(trusted: TrustedInfo) -> None:
     who = trusted.did
     if trusted.kind == "fleet":
         who += f" --tag {shlex.quote(trusted.tags[0])}"
-    if not trusted.allow:
+    is_pool_member = trusted.kind != "fleet" and trusted.tags  # it needs no permission here
+    if not trusted.allow and not is_pool_member:
         output.hint(f"to allow tasks for every agent: akshi-node trust add {who} --allow 'a2a:*'")
         output.hint(f"to share a journal: akshi-node trust add {who} --allow journal:NAME")
     if not trusted.caps and any(right.startswith("a2a:") for right in trusted.allow):

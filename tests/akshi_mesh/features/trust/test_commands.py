@@ -30,7 +30,7 @@ def test_tag_entries_are_added_shown_and_removed_by_following_hints(tmp_path):
         members.take(member.public_key, fleet.chain(member.public_key, "ci", name="gpu-7"))
     (shown,) = node.must("trust", "show", "gpu-7@acme", "--json").objects
     assert (shown["did"], shown["allow"]) == (str(member.did), ["a2a:clerk"])
-    node.must("trust", "add", "bob", "--tag", "gpu")
+    assert "a2a:*" not in node.must("trust", "add", "bob", "--tag", "gpu").err
     states = [line.partition(" trusted")[2] for line in node.must("trust", "list").out.splitlines()]
     assert states == [", tags gpu", " fleet, every member", " fleet, tag ci"]
 
