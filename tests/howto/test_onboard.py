@@ -2,12 +2,13 @@
 
 import os
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.program.main import main
-from tests.howto.page import Page
+from tests.howto.page import Page, Step
 from tests.howto.workbench import ROOT, Workbench
 
 pytestmark = pytest.mark.slow
@@ -22,6 +23,13 @@ def test_onboard_command_prints_short_page(capsys: pytest.CaptureFixture[str]) -
     assert len(printed.splitlines()) < 75
 
 
+def without_listening(step):
+    """Keep the node off the default port, which another node on this machine may be using."""
+    if isinstance(step, Step) and step.typed == "akshi-node run --detach":
+        return replace(step, typed=f"{step.typed} --listen off")
+    return step
+
+
 def test_onboard_page_works_as_written(monkeypatch: pytest.MonkeyPatch) -> None:
     with tempfile.TemporaryDirectory(prefix="akshi") as short:
         directory = Path(short).resolve()
@@ -33,6 +41,6 @@ def test_onboard_page_works_as_written(monkeypatch: pytest.MonkeyPatch) -> None:
         bench = Workbench(page, directory, {})
         try:
             for step in page.steps:
-                bench.do(step)
+                bench.do(without_listening(step))
         finally:
             bench.close()
