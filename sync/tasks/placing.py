@@ -16,7 +16,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from identity.envelope import Kind
+from identity.envelope import Kind, own_payload
 from sync.clock import Moment
 from sync.hook import Hook
 from sync.tasks.conversations import sent_conversation
@@ -26,7 +26,7 @@ from sync.tasks.moving import MovableTable
 from sync.tasks.outbox import Outbox
 from sync.tasks.pool_outcomes import PoolOutcomes
 from sync.tasks.pools import Order, OrderQueue, tag_of
-from sync.tasks.rows import SentTask
+from sync.tasks.rows import Outgoing, SentTask
 from sync.tasks.states import DeliveryStatus, SenderPhase
 from sync.tasks.store import TaskStore
 
@@ -115,6 +115,27 @@ class Placing:
         self.on_change()
         return True
 
+    def resend_pinned(self, task: SentTask, refused: Outgoing, now: Moment) -> list[Effect]:
+        """Send a task that its member has forgotten to that member again, as one that may not move.
+
+        No other member may get the task, because it may already have run.
+        """
+        assert task.pool is not None, "only a pool task may move"
+        issued_ms, body = own_payload(refused.data)
+        placement = Placement(tag_of(task.pool), may_move=False)
+        self._outbox.drop(task.peer, refused.number)
+        # The member compares the issue time with that of its restore, to decide on a pause.
+        row, effects = self._outbox.put(
+            Kind.TASK,
+            replace(TaskBody.decode(body), placement=placement).encode(),
+            peer=task.peer,
+            now=replace(now, wall_ms=issued_ms),
+            until_ms=refused.until_ms,
+            task_id=task.id,
+        )
+        self._store.sent.set_peer(task.id, task.peer, row.number)
+        return effects
+
     def move(
         self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
     ) -> list[Effect]:
@@ -168,6 +189,18 @@ class Placing:
         self._store.count(task.peer, sent=-1, queued=-1, queued_bytes=-task.size_bytes)
         self._store.count(peer, sent=1, queued=1, queued_bytes=task.size_bytes)
         self._store.sent.set_peer(task.id, peer, outbox)
+
+
+def was_forgotten(task: SentTask, refused: Outgoing) -> bool:
+    """Return whether a member has refused a movable task that it once acknowledged.
+
+    A member that was restored from a backup does this if it is busy when the task is resent.
+    """
+    if task.pool is None or task.status is not DeliveryStatus.ACKNOWLEDGED or task.cancel:
+        return False
+    _, body = own_payload(refused.data)
+    placement = TaskBody.decode(body).placement
+    return placement is not None and placement.may_move
 
 
 def end_restored_orders(store: TaskStore, now_ms: int) -> None:

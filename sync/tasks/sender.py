@@ -41,7 +41,7 @@ from sync.tasks.messages import (
     status_text,
 )
 from sync.tasks.outbox import Outbox, TaskClock
-from sync.tasks.placing import Placing
+from sync.tasks.placing import Placing, was_forgotten
 from sync.tasks.pools import OrderQueue, tag_of
 from sync.tasks.previews import IncomingPreviews
 from sync.tasks.progress import ProgressUpdate
@@ -354,6 +354,8 @@ class TaskSender:
                 return self._end(task, SenderEvent.UNDELIVERABLE, expired, now)
             case Disposition.REFUSED if self.placing.take_back(task):
                 return [Changed(task.id)]
+            case Disposition.REFUSED if was_forgotten(task, outgoing):
+                return self.placing.resend_pinned(task, outgoing, now)
             case Disposition.CONFLICT:
                 why = line.reason or "another task has this message id"
                 return self._end(task, SenderEvent.REFUSED, Rejected("conflict", why), now)
