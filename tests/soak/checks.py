@@ -23,6 +23,7 @@ from tests.soak.work import BATCH_JOBS
 
 SEARCHED_ENTRIES = 50
 REPEATED = "tasks that ran again, having first run after the copy"
+RECONSUMED = "entries consumed again, having first been consumed while the copy was made"
 FORGOTTEN = "tasks that completed, but that their sender's copy is too old to list"
 UNSENT = "tasks lost with a disk, stored after its copy and before any delivery"
 UNSYNCED = "entries lost with a disk, written after its copy and before any sync"
@@ -46,7 +47,7 @@ class Checks:
         self._mesh = mesh
         self._record = mesh.record
         self.allowed = dict.fromkeys(
-            (REPEATED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
+            (REPEATED, RECONSUMED, FORGOTTEN, UNSENT, UNSYNCED, UNKNOWN, INTERRUPTED), 0
         )
 
     def problems(self) -> Iterator[str]:
@@ -98,13 +99,31 @@ class Checks:
     def _consumer(self, node: NodeProcess, texts: list[str]) -> Iterator[str]:
         path = node.home.path / "agents" / "ledger.db"
         with contextlib.closing(sqlite3.connect(path)) as database:
-            rows = Counter(text for (text,) in database.execute("SELECT text FROM seen"))
+            seen = database.execute("SELECT text, began_ms FROM seen ORDER BY rowid").fetchall()
+        rows = Counter(text for text, _ in seen)
+        for text in self._consumed_during_copy(node, seen):
+            if rows[text] == 2:
+                rows[text] = 1
+                self.allowed[RECONSUMED] += 1
         for text in texts:
             if (count := rows.pop(text, 0)) != 1:
                 yield f"the consumer on {node.name} has {count} rows for {key_of(text)}"
         for text, count in rows.items():  # A consumer may have had an entry before its erasure.
             if count > 1 or key_of(text) not in self._record.erased:
                 yield f"the consumer on {node.name} has {count} rows for the absent {key_of(text)}"
+
+    def _consumed_during_copy(self, node: NodeProcess, seen: list[tuple[str, int]]) -> set[str]:
+        """Return the entries that a restored consumer's database may have had without its progress.
+
+        A copy takes the node's database before the agent's. The consumer's task that was running
+        when the copy began, and later ones, can commit in between.
+        """
+        texts = set()
+        for restore in self._record.restores:
+            if restore.node == node.name:
+                first_ms = max((ms for _, ms in seen if ms <= restore.copied_ms), default=0)
+                texts.update(text for text, ms in seen if first_ms <= ms <= restore.lost_ms)
+        return texts
 
     def _tasks(self) -> Iterator[str]:
         listed = defaultdict(list)

@@ -111,6 +111,7 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         restored = run(node, "restore", path, "--yes", "--json", typed=mesh.recovery_code)
         (mesh.folder / f"{node.name}-restore.txt").write_text(restored.stderr)
         assert "a task that arrived after the backup runs again" in restored.stderr
+        assert "may be handled again" in restored.stderr
         mesh.start(node)
         paused = node.client.call(tasks.resume_all)
         unfinished += [node.client.call(tasks.get, task_id) for task_id in paused]

@@ -44,8 +44,10 @@ LEDGER = """
 import akshi
 
 def answer(task):
-    akshi.database.execute("CREATE TABLE IF NOT EXISTS seen (text)")
-    akshi.database.execute_many("INSERT INTO seen VALUES (?)", [(e.text,) for e in task.entries])
+    akshi.database.execute("CREATE TABLE IF NOT EXISTS seen (text, began_ms)")
+    began_ms = akshi.task.now()
+    rows = [(entry.text, began_ms) for entry in task.entries]
+    akshi.database.execute_many("INSERT INTO seen VALUES (?, ?)", rows)
     return "stored"
 """
 

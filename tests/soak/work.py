@@ -5,6 +5,7 @@ import itertools
 import random
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 
 from akshi_mesh.api.errors import BadToken, Unavailable
@@ -104,7 +105,7 @@ class User:
             command += ["--home", str(self._mesh.nodes["desk"].home.path)]
             began_ms = now_ms()
             while not self._run_for_a_while(command):
-                self._record.note("batch command repeated", source.name)
+                time.sleep(1)  # The node may be down.
             self._record.batches.append(Batch(inputs, output, began_ms, now_ms()))
 
     def _run_for_a_while(self, command: list[str]) -> bool:
@@ -116,6 +117,7 @@ class User:
                 _, said = process.communicate(timeout=self._random.uniform(1, 40))
             except subprocess.TimeoutExpired:
                 process.kill()
+                self._record.note("batch command killed", f"pid {process.pid}")
                 return False
         if process.returncode in (0, CommandFailed.exit_code):
             return True
