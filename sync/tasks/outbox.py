@@ -373,9 +373,10 @@ class Delivery:
     def sending(self, peer: bytes, number: int, id_: bytes, now: float) -> None:
         """Note that the envelope is being sent, for the first time or again."""
         link = self._links[peer]
-        link.after = max(link.after, number)
         attempt = link.attempts.get(id_)
         if attempt is None:
+            # A retry must not advance the position, or it would skip the rows of `from_start`.
+            link.after = max(link.after, number)
             attempt = link.attempts[id_] = _Attempt(number)
             link.in_flight += 1
         else:

@@ -6,10 +6,13 @@ from dataclasses import replace
 import pytest
 
 from sync.errors import SubmitRefused
+from sync.messages import LinkRoom, LinkUp
 from sync.tasks.events import (
     AgentStopped,
     AttemptEnded,
     AttemptLost,
+    LinkFull,
+    PeerHello,
     ProgressMade,
     RightsChanged,
     TrustLost,
@@ -175,6 +178,33 @@ def test_tasks_are_resent_to_a_peer_that_lost_its_state(ann: Node, bob: Node) ->
     assert state(ann, task_id) is TaskState.COMPLETED
     assert ann.tasks.views.ledger(bob.me).acknowledged == 1
     assert ann.is_conserved()
+
+
+@pytest.mark.parametrize("backlog", [1, 200])
+@pytest.mark.parametrize("obstacle", ["full link", "slow link"])
+def test_lost_task_is_resent_when_later_tasks_are_retried_first(ann, bob, obstacle, backlog):
+    linked(ann, bob)
+    image = bob.db.image()
+    lost = ann.submit(bob)
+    pass_time(1, ann, bob)
+    unlinked(ann, bob)
+    bob.db.restore(image)
+    bob.restart()
+    ready(bob)
+    for _ in range(backlog):
+        ann.submit(bob)
+    ann.handle(LinkUp(bob.me))
+    bob.handle(LinkUp(ann.me))
+    if obstacle == "full link":
+        ann.handle(LinkFull(bob.me, ann.wire.pop().id))
+    ann.handle(PeerHello(bob.me, bob.epoch.to_bytes(16)))
+    if obstacle == "full link":
+        ann.handle(LinkRoom(bob.me))
+    else:
+        ann.clock.mono_s = ann.tasks.deadline + 5
+        ann.wake()
+    pass_time(60, ann, bob)
+    assert bob.store.received.get(lost) is not None
 
 
 def test_reconnect_with_the_same_epoch_resends_nothing(ann: Node, bob: Node) -> None:
