@@ -50,8 +50,8 @@ from sandbox.runtimes.wasm.forks import FORKS_MAX
 
 LINGER_S = LONG_WAIT_MS / 1_000
 # Above this many worker processes per node, waiting tasks release theirs. They must then be forked
-# and replayed again, which nearly doubles their cost.
-PROCESSES_MAX = FORKS_MAX // 2
+# and replayed again, which nearly doubles their cost. The remaining forks are for running tasks.
+PROCESSES_MAX = FORKS_MAX - 256
 KEPT_MAX = 64  # kept processes; leaves most of the total for short waits
 # A task that exceeds either limit is costly to replay, so it keeps its process.
 REPLAYED_CALLS_MAX: Final = 32

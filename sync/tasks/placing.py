@@ -124,7 +124,7 @@ class Placing:
         issued_ms, body = own_payload(refused.data)
         placement = Placement(tag_of(task.pool), may_move=False)
         self._outbox.drop(task.peer, refused.number)
-        # The member compares the issue time with that of its restore, to decide on a pause.
+        # The member needs the original issue time to tell that the task predates its restore.
         row, effects = self._outbox.put(
             Kind.TASK,
             replace(TaskBody.decode(body), placement=placement).encode(),

@@ -24,12 +24,13 @@ from sandbox.worker.control import Purpose
 def forks_max_for(memory_bytes: int) -> int:
     """Return how many forks a node may have on a machine with this much memory.
 
-    Each fork uses about 3 MB of private memory and two descriptors.
+    Each fork uses about 3 MB of private memory and two descriptors. The upper bound leaves a
+    quarter of Linux's default hard limit of 4,096 descriptors for everything else.
 
     >>> [forks_max_for(gib << 30) for gib in (1, 8, 12, 16, 64)]
-    [512, 512, 768, 1024, 1024]
+    [512, 512, 768, 1024, 1536]
     """
-    return min(max(memory_bytes // (16 << 20), 512), 1_024)
+    return min(max(memory_bytes // (16 << 20), 512), 1_536)
 
 
 FORKS_MAX: Final = forks_max_for(machine_memory.total_bytes())  # additional tasks wait
