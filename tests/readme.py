@@ -92,7 +92,7 @@ def assert_testnet_example_works(directory, environment):
 def run_script(script, directory, environment, *, on_failure="true"):
     """Run `script` beside the agent, check its "# prints" comments, and return its output.
 
-    Without an `environment`, the commands are those of this checkout.
+    Without an `environment`, the script uses this checkout's commands.
     """
     (directory / "shipping.py").write_text(AGENT)
     if environment is None:
