@@ -346,7 +346,8 @@ class Link:
             self._unsent = b""
             if record:
                 self._write_began = now
-                self._write_s = WRITE_S + crossing_s(len(record))
+                wait_s = WRITE_S if self._is_direct else SILENT_WHILE_RELAYING_S
+                self._write_s = wait_s + crossing_s(len(record))
                 await self._stream.send_all(record)
                 self._write_began = None
             if self._outbox.has_room_again():

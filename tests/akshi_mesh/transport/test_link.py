@@ -6,10 +6,17 @@ from dataclasses import replace
 
 import pytest
 import trio
-from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock, memory_stream_pair
+from trio.testing import (
+    MemoryReceiveStream,
+    MemorySendStream,
+    MockClock,
+    lockstep_stream_pair,
+    memory_stream_pair,
+)
 
 from akshi_mesh.transport import link as link_module
 from akshi_mesh.transport import wire
+from akshi_mesh.transport.base import THROUGH
 from akshi_mesh.transport.handshake import Cipher
 from akshi_mesh.transport.link import Link
 from akshi_mesh.transport.wire import RecordReader, RecordWriter
@@ -342,6 +349,21 @@ async def test_stalled_write_closes_link(autojump_clock: MockClock) -> None:
         link.tick(trio.current_time())
         assert not link.send(wire.ENVELOPE, b"x")
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("address", "limit_s"), [("there", 10), (f"{THROUGH}a peer", 90)])
+async def test_relayed_write_may_wait_longer_behind_other_traffic(address, limit_s, autojump_clock):
+    left, _ = lockstep_stream_pair()
+    link = Link(replace(met(left, ONE, TWO), address=address), deliver=drop, on_room=lambda: None)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        link.send(wire.ENVELOPE, b"x")
+        await trio.testing.wait_all_tasks_blocked()
+        link._received_at = limit_s - 1  # the peer itself keeps sending
+        link.tick(limit_s - 1)
+        assert link.is_open
+        link.tick(limit_s + 1)
+    assert link._why == f"the peer read no data for {limit_s} s"
 
 
 @pytest.mark.parametrize(
