@@ -20,6 +20,7 @@ from sync.tasks.events import AgentReady
 from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 from tests.sync.engine_node import Everything, Heard
 
 NETWORK = "test"
@@ -111,7 +112,7 @@ class Node:
 
 def offer() -> bytes:
     """The envelope of a task that Alice sends to Bob."""
-    database = Database.open(":memory:", schemas=TABLES)
+    database = empty_database(TABLES)
     dice = random.Random(1)
     author = Author(ALICE, network=NETWORK, nonce=lambda: dice.randbytes(16))
     tasks = TaskEngine(store=TaskStore(database), author=author, policy=Everything(), random=dice)

@@ -7,9 +7,9 @@ from akshi_mesh.assistant.memory.history import HistoryStore
 from akshi_mesh.assistant.memory.service import TABLES
 from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.ports import TaskRun
-from sync.storage.database import Database
 from sync.tasks.conversations import UNFINISHED, Conversation, ConversationTable, StoredMessage
 from sync.tasks.schema import SCHEMA
+from tests.databases import empty_database
 
 KEY = b"conversation"
 
@@ -30,7 +30,7 @@ class StoredConversation:
         self.akshi, self._testing = guest
         self.model = model
         self.notices = []
-        self.database = Database.open(":memory:", schemas=[*SCHEMA, *TABLES])
+        self.database = empty_database([*SCHEMA, *TABLES])
         self._table = ConversationTable(self.database)
         received = SimpleNamespace(message="{}", conversation_key=KEY)
         self._store = HistoryStore(self.database, lambda _: received)

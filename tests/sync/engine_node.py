@@ -18,6 +18,7 @@ from sync.tasks.messages import text_parts
 from sync.tasks.schema import SCHEMA
 from sync.tasks.sender import NewTask
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 
 NETWORK = "test"
 NOW = Moment(mono_s=100.0, wall_ms=1_800_000_000_000)
@@ -96,9 +97,10 @@ class Heard:
 
 
 class Node:
-    def __init__(self, key: SigningKey, path: str = ":memory:") -> None:
+    def __init__(self, key: SigningKey, path: str = "") -> None:
         dice = random.Random(key.seed)
-        self.database = Database.open(path, schemas=[*SCHEMA, *JOURNALS_SCHEMA])
+        schemas = [*SCHEMA, *JOURNALS_SCHEMA]
+        self.database = Database.open(path, schemas=schemas) if path else empty_database(schemas)
         author = Author(key, network=NETWORK, nonce=lambda: dice.randbytes(16))
         policy = Everything()
         self.heard = Heard()

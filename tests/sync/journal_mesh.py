@@ -14,7 +14,7 @@ from sync.journal.store import JournalStore as Store
 from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.messages import LinkDown, LinkUp
-from sync.storage.database import Database
+from tests.databases import empty_database
 
 NETWORK = "test"
 START_MS = 1_700_000_000_000
@@ -61,7 +61,7 @@ class Node:
         self.author = Author(self.key, network=NETWORK, nonce=lambda: self.random.randbytes(16))
         self.policy = OpenPolicy()
         self.members = None
-        self.database = Database.open(":memory:", schemas=JOURNALS_SCHEMA)
+        self.database = empty_database(JOURNALS_SCHEMA)
         self.keys = {self.key.public_key: self.author}
         self.effects: list[Effect] = []
         self.start(Moment(0.0, START_MS))

@@ -11,7 +11,6 @@ from identity.errors import Expired, FromTheFuture
 from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.messages import LinkDown, LinkUp
-from sync.storage.database import MEMORY, Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import (
     AgentReady,
@@ -41,6 +40,7 @@ from sync.tasks.schema import SCHEMA
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 
 NETWORK = "test"
 START_MS = 1_700_000_000_000
@@ -98,7 +98,7 @@ class Node:
         self.me = self.key.public_key
         self._nonces = nonces(self.name)
         self.policy = Policy()
-        self.db = Database.open(MEMORY, schemas=SCHEMA)
+        self.db = empty_database(SCHEMA)
         self.epoch = 0
         self.wire: list[SendEnvelope] = []  # left the node, not yet arrived anywhere
         self.running: dict[bytes, StartAttempt] = {}

@@ -10,11 +10,12 @@ from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
-from sync.storage.database import MEMORY, Database
+from sync.storage.database import Database
 from sync.tasks.engine import DEFAULT_LIMITS, TaskEngine
 from sync.tasks.messages import TaskBody, text_parts, user_message
 from sync.tasks.schema import SCHEMA
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 from tests.sync.engine_node import Heard
 
 NETWORK = "ours"
@@ -42,7 +43,7 @@ def task_body(message_id: str) -> bytes:
 
 @cache
 def _disk(_name: str, schemas: tuple[str, ...]) -> tuple[Database, bytes]:
-    database = Database.open(MEMORY, schemas=schemas)
+    database = empty_database(schemas)
     return database, database.image()
 
 

@@ -18,8 +18,8 @@ from sync.journal.tables.schema import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.merkle import Frontier, leaf_hash
 from sync.storage import migrations
-from sync.storage.database import MEMORY, Database
 from sync.tag_index import TagIndex
+from tests.databases import empty_database
 from tests.sync.journal.fork_proofs import LOG, NETWORK, OTHER, author_of, branch, signed
 
 SIZE = 40
@@ -50,7 +50,7 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.database = Database.open(MEMORY, schemas=JOURNALS_SCHEMA)
+        self.database = empty_database(JOURNALS_SCHEMA)
         self.feed = JournalFeed(self.database, "notes")
         self.model: list[Arrived] = []
         self.outcomes = Counter[str]()

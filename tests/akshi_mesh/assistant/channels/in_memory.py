@@ -25,7 +25,6 @@ from akshi_mesh.features.task.operations import Confirmation, TaskState
 from identity.blobs import BlobRef
 from sandbox.pacing.signal import Signal
 from sandbox.rules.secrets import Redactor, Search, Watch
-from sync.storage.database import MEMORY, Database
 from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TOKEN,
     ApiError,
@@ -33,6 +32,7 @@ from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TelegramPhone,
     arguments_of,
 )
+from tests.databases import empty_database
 from tests.sync.engine_node import ALICE
 
 SECRET = "sk:live/4f9a1c7e2b8d"  # a file name cannot contain some of these characters
@@ -434,7 +434,7 @@ async def unpaired_chat(monkeypatch, directory, clock, messenger):
         server = MemoryCore(directory)
         core = "akshi_mesh.assistant.channels.deltachat.running_core"
         monkeypatch.setattr(core, lambda *_: nullcontext(server))
-    with closing(Database.open(MEMORY, schemas=SCHEMA)) as database:
+    with closing(empty_database(SCHEMA)) as database:
         node = RecordingNode(database, directory)
         service = RunningChannelService(node)
         async with trio.open_nursery() as nursery:

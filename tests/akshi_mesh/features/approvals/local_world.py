@@ -13,6 +13,7 @@ from sandbox.errors import AuditUnavailable
 from sandbox.rules.approvals import Approval, Decision, Question
 from sync.clock import Moment, SteadyClock
 from sync.storage.database import Database
+from tests.databases import empty_database
 
 START_MS = 1_800_000_000_000
 ME = SigningKey.from_seed(b"\1" * 32)
@@ -26,7 +27,7 @@ HERE = str(ME.did)
 class World:
     """The clock, operators and audit log of the approvals."""
 
-    database: Database = field(default_factory=lambda: Database.open(":memory:", schemas=TABLES))
+    database: Database = field(default_factory=lambda: empty_database(TABLES))
     wall_ms: int = START_MS
     mono_s: float = 0.0
     operators: set[str] = field(default_factory=lambda: {str(ME.did)})

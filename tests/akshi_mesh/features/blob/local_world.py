@@ -13,12 +13,12 @@ from identity.blobs import PIECE_BYTES, BlobRef, uploader
 from identity.cid import wasm_cid
 from identity.envelope import Envelope, Kind
 from identity.keys import Did, SigningKey
-from sync.storage.database import Database
 from sync.tasks.messages import TaskBody
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.schema import SCHEMA
 from sync.tasks.states import SenderPhase
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 from tests.sandbox.fakes import task
 
 ME, PEER, OTHER = (SigningKey.from_seed(bytes([n]) * 32).public_key for n in range(3))
@@ -33,7 +33,7 @@ class World:
     """One node's blob service. Its peer serves `served`, or does not respond."""
 
     def __init__(self) -> None:
-        self.db = Database.open(":memory:", schemas=(*SCHEMA, *store.SCHEMA))
+        self.db = empty_database((*SCHEMA, *store.SCHEMA))
         self.tasks, self.store = TaskStore(self.db), store.BlobStore(self.db, self.leaks)
         self.blobs = BlobService(self.store, self.tasks, bytes, me=ME)
         trust: Any = SimpleNamespace(sponsor_of=bytes, covers=lambda peer, *_: peer == PEER)

@@ -19,7 +19,6 @@ from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore
 from sync.journal.tables.schema import JOURNALS_SCHEMA
-from sync.storage.database import MEMORY, Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import AgentReady, AttemptEnded, TaskHeld
 from sync.tasks.messages import Completed, Failed, text_parts
@@ -27,6 +26,7 @@ from sync.tasks.pools import pool_key
 from sync.tasks.schema import SCHEMA
 from sync.tasks.sender import NewTask
 from sync.tasks.store import TaskStore
+from tests.databases import empty_database
 from tests.sync.engine_node import Everything, Heard
 
 ONE_WAY_S = 0.005
@@ -47,7 +47,7 @@ class Site(Heard, Everything):
         key = SigningKey.from_seed(name.encode().ljust(32))
         self.me, self.dice = key.public_key, random.Random(name)
         self.author = Author(key, network="n", nonce=lambda: self.dice.randbytes(16))
-        self.database = Database.open(MEMORY, schemas=(*SCHEMA, *JOURNALS_SCHEMA))
+        self.database = empty_database((*SCHEMA, *JOURNALS_SCHEMA))
         self.linked, self.claims, self.dialled = set(), set(), []
         self.agents, self.gives_right, self.is_in_fleet = {"clerk"}, True, False
         self.lacks, self.is_broken, self.failures = False, False, (0, 0.0)

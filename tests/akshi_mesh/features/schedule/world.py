@@ -31,6 +31,7 @@ from sync.tasks.schema import SCHEMA
 from sync.tasks.sender import NewTask
 from sync.tasks.store import TaskStore
 from tests.akshi_mesh.features.task.posts.world import post_store
+from tests.databases import empty_database
 from tests.sync.engine_node import Everything, Heard
 
 NETWORK = "test"
@@ -69,9 +70,7 @@ class Node:
         self.mono_s = 100.0
         self.wall_ms = START_MS
         self.dice = random.Random(1)
-        self.database = MortalDatabase.open(
-            ":memory:", schemas=[*SCHEMA, *JOURNALS_SCHEMA, *TABLES]
-        )
+        self.database = empty_database([*SCHEMA, *JOURNALS_SCHEMA, *TABLES], MortalDatabase)
         self.texts: dict[bytes, str] = {}
         self.held: dict[bytes, str] = {}
         self.orders: dict[bytes, NewTask] = {}

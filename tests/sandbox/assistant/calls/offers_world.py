@@ -23,9 +23,9 @@ from sandbox.hostcall import Call
 from sandbox.rules.approvals import ApprovalDenied
 from sandbox.rules.endpoint import WEB
 from sandbox.rules.labels import CLEAN, Label, LabelRules
-from sync.storage.database import MEMORY, Database
 from sync.tasks.label_bits import LabelBits
 from sync.tasks.schema import SCHEMA
+from tests.databases import empty_database
 from tests.sandbox.fakes import ALL, ME, NOW_MS, FakeNode, task
 
 ROUTE = Route("local", "model", "http://127.0.0.1:1", True, 4_096)
@@ -70,7 +70,7 @@ class World(FakeNode):
 
     def __init__(self, folder, agent=ASSISTANT):
         super().__init__()
-        self.database = Database.open(MEMORY, schemas=[*SCHEMA, *TABLES])
+        self.database = empty_database([*SCHEMA, *TABLES])
         self.asked, self.prompts, self.confirmed, self.kept = [], [], [], {}
         self.conversations, self.trackers = {}, {}
         self.untagged_reasoners = set()

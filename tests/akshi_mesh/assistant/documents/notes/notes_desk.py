@@ -16,8 +16,8 @@ from sandbox.errors import Fault
 from sandbox.hostcall import Call
 from sandbox.rules.approvals import ApprovalDenied, Approved
 from sandbox.rules.labels import CLEAN, Label, LabelRules
-from sync.storage.database import Database
 from sync.tasks.schema import SCHEMA
+from tests.databases import empty_database
 from tests.sandbox.fakes import FakeNode, spec, task
 
 WEB = Label.from_outside("https://a.example")
@@ -30,7 +30,7 @@ class Desk:
     def __init__(self, directory, database=None):
         self.folder = directory / "notes"
         self.folder.mkdir()
-        self.database = database or Database.open(":memory:", schemas=[*SCHEMA, *TABLES])
+        self.database = database or empty_database([*SCHEMA, *TABLES])
         self.node = FakeNode()
         self.asked, self.confirmed, self.others = [], [], []
         self.approves, self.is_owner = False, True

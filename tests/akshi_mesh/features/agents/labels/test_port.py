@@ -14,11 +14,11 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.assistant.calls.history import LoadConversation
 from sandbox.capabilities.labels import DATABASE, JOURNAL, TaskLabel
 from sandbox.rules.labels import CLEAN, CONVERSATIONS, HISTORY, Carrier, Label, LabelRules
-from sync.storage.database import MEMORY, Database
 from sync.tasks.conversations import received_key
 from sync.tasks.label_bits import LabelBits
 from sync.tasks.rows import ReceivedTask
 from tests.akshi_mesh.features.agents.labels.entries import NOTES, WEB, say, write_entry
+from tests.databases import empty_database
 from tests.sandbox.fakes import task
 
 ME, BOB, PHONE, AGENT = (SigningKey.from_seed(bytes([seed]) * 32) for seed in range(4))
@@ -31,7 +31,7 @@ class Node:
     """The node state that the port reads. Agent `a` has labels enabled, and agent `b` does not."""
 
     def __init__(self, path):
-        self.database = Database.open(MEMORY, schemas=TABLES)
+        self.database = empty_database(TABLES)
         self.store = LabelStore(self.database)
         self.me, self.did, self.name_of = ME.public_key, ME.did, NAMES.get
         self.agents = {
