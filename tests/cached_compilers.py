@@ -1,4 +1,4 @@
-"""Reuse the output of componentize-py, componentize-qjs and wasmtime for unchanged input."""
+"""Reuse the output of componentize-py, componentize-qjs, Zig and wasmtime for unchanged input."""
 
 import hashlib
 import os
@@ -6,6 +6,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 from tests.build_cache import cached
@@ -19,13 +20,17 @@ COMPILERS = {
 }
 
 
-def search_path(folder: Path) -> str:
-    """Return a PATH with the tools of `make agents`, and with caching wrappers in `folder`."""
+def use_tools(monkeypatch, folder: Path) -> None:
+    """Put the tools of `make agents` on the PATH, behind caching wrappers in `folder`."""
     for compiler in filter(Path.exists, COMPILERS):
         command = shlex.join([sys.executable, "-I", "-m", __name__, compiler.name])
         (folder / compiler.name).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
         (folder / compiler.name).chmod(0o755)
-    return os.pathsep.join([str(folder), *map(str, TOOLS), *os.get_exec_path()])
+    monkeypatch.setenv("PATH", os.pathsep.join(map(str, [folder, *TOOLS, *os.get_exec_path()])))
+    # Zig compiles its C library again whenever the path of the sources changes.
+    for version in AGENTS.glob("lib/*/site-packages/ziglang-*/METADATA"):
+        copy = partial(shutil.copytree, version.parents[1] / "ziglang/lib", dirs_exist_ok=True)
+        monkeypatch.setenv("ZIG_LIB_DIR", str(cached("zig", [version.read_bytes()], copy)))
 
 
 def _componentize(name: str, *arguments: str) -> None:

@@ -6,15 +6,29 @@ This halves the CPU time of a short test. A plain `NodeProcess` takes none of th
 import functools
 import os
 from importlib import import_module, metadata
+from pathlib import Path
 
 from akshi_mesh.program.run import lean_imports
 from tests.akshi_mesh.features.backups import packer_relay
+from tests.build_cache import cached
+
+ROOT = Path(__file__).parents[1]
 
 # The modules that a node imports later than `akshi_mesh.node`.
 LATE_MODULES = (
+    *(f"akshi_mesh.assistant.memory.{name}" for name in ("adding", "hidden_facts", "history")),
+    *(f"akshi_mesh.assistant.memory.{name}" for name in ("offers", "port", "recall")),
+    *(f"akshi_mesh.features.journal.{name}" for name in ("device_shares", "erasing", "following")),
+    *(f"akshi_mesh.features.journal.{name}" for name in ("gaps", "purging", "retention")),
+    "akshi_mesh.assistant.ports",
     "akshi_mesh.cli.passphrase",
+    "akshi_mesh.features.agents.changes.grant_warnings",
+    "akshi_mesh.features.agents.changes.preview",
     "akshi_mesh.process.logs",
+    "akshi_mesh.transport.nats_bridge",
     "encodings.idna",
+    "encodings.utf_8_sig",
+    "importlib.resources.readers",
     "sandbox.builtin.documents.query",
 )
 
@@ -37,6 +51,18 @@ def load_node() -> None:
     shared_digest()
     code_cache.engine_id()
     installed_engine()
+    _keep_compiled_templates()
+
+
+def _keep_compiled_templates() -> None:
+    """Let all dashboards share their templates' bytecode. Jinja notices a changed template."""
+    import jinja2
+
+    settings = (ROOT / "akshi_mesh/gateways/dashboard/view.py").read_bytes()
+    folder = cached("templates", [str(ROOT), jinja2.__version__, settings], lambda _: None)
+    jinja2.Environment.__init__ = functools.partialmethod(
+        jinja2.Environment.__init__, bytecode_cache=jinja2.FileSystemBytecodeCache(str(folder))
+    )
 
 
 class SharedWork:

@@ -12,7 +12,7 @@ from tests import cached_compilers
 from tests.releases.nodes import ROOT, Node, installed, python_of
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow("releases"), needs_jail]
+pytestmark = [pytest.mark.slow("releases", first=True), needs_jail]
 
 RELEASE = "6627d3b8"
 TOOLS = ROOT / ".venv-agents/bin"
@@ -115,8 +115,9 @@ def new_project(folder, python=sys.executable):
 def answer_of_component(project, input_schema=None):
     """Build a project, and return its answer on a node."""
     node = Node(project.with_name("home"))
-    path = cached_compilers.search_path(project.parent)
-    node.command("agents", "build", project, env={"PATH": path})
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        cached_compilers.use_tools(monkeypatch, project.parent)
+        node.command("agents", "build", project)
     node.command("init")
     # test_project_templates.py checks that a node can compile such a component.
     cached_compilers.precompile(project / "old.wasm", node.home)

@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from contextlib import ExitStack, closing
@@ -29,7 +30,8 @@ from testnet.fleet import free_ports, wait_mailbox
 from testnet.processes import COMMAND, agent, running_nodes
 from tests.attacks.broker_checks import try_all_reply_subjects
 from tests.brokers import needs_broker, tls_settings
-from tests.forks import ForkedNode, running_fleet
+from tests.forks import Fork, ForkedNode, running_fleet
+from tests.testnet.forked_launcher import WITH_FORKS
 
 pytestmark = [pytest.mark.slow, needs_broker]
 TIMEOUT_S = 90
@@ -146,9 +148,7 @@ def test_scripted_join_works_on_fresh_homes_and_late_node_renews(directory, type
     with running_nodes([hq], listen="off"), configured_broker(hq.home.path / "fleet/nats.conf"):
         pipe = subprocess.PIPE
         joins = [
-            subprocess.Popen(
-                [*COMMAND, "join", "--json", "--home", home.path], stdin=pipe, stdout=pipe
-            )
+            Fork([*COMMAND, "join", "--json", "--home", home.path], stdin=pipe, stdout=pipe)
             for home in homes
         ]
         for join in joins:
@@ -271,7 +271,8 @@ def test_doctor_reports_publish_denied_by_broker(directory, typed, monkeypatch):
 
 @pytest.mark.parametrize("options", [["--fleet"], ["--fleet", "--broker"]])
 def test_testnet_up_makes_a_fleet_whose_suggestions_work(directory, capsys, options):
-    command = [*COMMAND, "testnet", "up", "2", *options, "--home", directory]
+    command = [sys.executable, "-c", WITH_FORKS, "testnet", "up", "2", *options]
+    command += ["--home", directory]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as up:
         try:
             tried = 0

@@ -33,7 +33,7 @@ export const run = agent((task) => {
 
 @pytest.fixture(autouse=True)
 def _tools(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setenv("PATH", cached_compilers.search_path(tmp_path))
+    cached_compilers.use_tools(monkeypatch, tmp_path)
 
 
 @pytest.fixture(scope="module")

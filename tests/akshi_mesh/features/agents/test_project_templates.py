@@ -84,7 +84,7 @@ def built(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Built]:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setenv("PATH", cached_compilers.search_path(tmp_path_factory.mktemp("bin")))
+        cached_compilers.use_tools(monkeypatch, tmp_path_factory.mktemp("bin"))
         require(request.param)
         directory = tmp_path_factory.mktemp(request.param) / "project"
         akshi("agents", "new", NAME, "--lang", request.param, "--dir", directory)
