@@ -13,7 +13,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 
 .DEFAULT_GOAL := setup
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
-.PHONY: test-all test-unit test-processes test-stories test-releases test-frameworks test-libraries
+.PHONY: test-all test-ci test-unit test-processes test-stories test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
 .PHONY: test-soak test-whisper coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
@@ -91,11 +91,15 @@ clean: ## remove the virtual environments and build output
 test-all: $(DEV) ## run test-processes and test-stories
 	$(PYTEST_ALL) -n auto --slow processes --slow long --slow stories
 
+# One run keeps all CPUs busy, because the tests that wait overlap with those that compute.
+test-ci: $(DEV) java $(TLC) $(VERIFY_JS) $(CLIENTS) ## run test-all, test-releases, test-conformance and the short verify
+	$(PYTEST_ALL) -n auto $(patsubst %,--slow %,processes long stories releases conformance verify)
+
 # Each worker runs whole files, in an order that the seed determines: make test-unit SEED=7.
 # These tests are CPU-bound, so there is one worker per CPU.
 # AFTER_COVERAGE=1 leaves out the tests that `make coverage` has already run.
 test-unit: $(DEV) ## run the tests that start no process, and a dozen smoke tests with real nodes
-	$(PYTEST_ALL) -n $$(getconf _NPROCESSORS_ONLN) $(if $(AFTER_COVERAGE),--after-coverage)
+	$(PYTEST_ALL) -p tests.one_report -n $$(getconf _NPROCESSORS_ONLN) $(if $(AFTER_COVERAGE),--after-coverage)
 
 test-processes: $(DEV) ## run the tests that start a process or compute for many seconds
 	$(PYTEST_ALL) -n auto --slow processes --slow long

@@ -11,7 +11,6 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import nullcontext
 from functools import cache
 from itertools import chain, count
 from pathlib import Path
@@ -68,7 +67,7 @@ os.environ["PATH"] = os.pathsep.join([str(Path(__file__).with_name("bin")), *os.
 os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
 
 # The garbage collection threshold. With Python's 700, collections take a tenth of the run time.
-NEW_OBJECTS_MAX = 5_000
+NEW_OBJECTS_MAX = 50_000
 SLOWEST_FILES = 20
 _SLOW_FILES = pytest.StashKey[dict[str, float]]()
 _folder_numbers = count()
@@ -133,9 +132,11 @@ def is_asked_for(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Keep `make test` quick: a test that belongs to it fails if it starts a process."""
-    is_allowed = job_of(item.path) or item.get_closest_marker("smoke")
-    with nullcontext() if is_allowed else no_processes.refused():
+    """Keep `make test` quick: its tests may start no process, and do not wait for the disk."""
+    if job_of(item.path) or item.get_closest_marker("smoke"):
+        return (yield)
+    with no_processes.refused(), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fsync", os.fstat)  # only a power cut would show a difference
         return (yield)
 
 
@@ -180,8 +181,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Use two more workers than CPUs, because tests wait for nodes and timers."""
-    return (os.cpu_count() or 1) + 2
+    """Use three more workers than CPUs, because tests wait for nodes and timers."""
+    return (os.cpu_count() or 1) + 3
 
 
 # Matches the skip reason for a missing compiler, browser, client or model.
@@ -233,8 +234,8 @@ def autojump_clock(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.fixture(autouse=True)
-def _logging_of_its_own() -> Generator[None]:
-    """Restore the logging configuration after each test, and disable logger caching."""
+def _process_settings_of_its_own() -> Generator[None]:
+    """Disable logger caching, and undo what a command sets for the process: logging and proxy."""
     before, configure = structlog.get_config(), structlog.configure
 
     def without_cache(**settings: Any) -> None:
@@ -244,10 +245,4 @@ def _logging_of_its_own() -> Generator[None]:
         patch.setattr(structlog, "configure", without_cache)
         yield
     configure(**before)
-
-
-@pytest.fixture(autouse=True)
-def _no_proxy_for_later_tests() -> Generator[None]:
-    """Reset the process-wide proxy, which an in-process command may have set."""
-    yield
     use_proxy(None)

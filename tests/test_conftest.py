@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests import conftest, file_times
+from tests import conftest, file_times, one_report
 from tests.conftest import is_asked_for, job_of, jobs_in, pytest_terminal_summary
 from tests.forks import Fork
 
@@ -67,6 +67,23 @@ def test_the_slowest_files_are_named_first():
     stats = {"passed": [report(number) for number in range(50)], "warnings": [object()]}
     pytest_terminal_summary(SimpleNamespace(stats=stats, line=lines.append))
     assert (len(lines), lines[1], lines[-1]) == (21, "   73.0 s  24.py", "   35.0 s  5.py")
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "expected"),
+    [
+        (["passed", "passed", "passed"], [("passed", 3)]),
+        (["passed", "passed", "failed"], [("passed", 1), ("passed", 1), ("failed", 1)]),
+        (["skipped", "passed"], [("skipped", 1), ("passed", 1)]),
+    ],
+)
+def test_only_a_passed_test_is_reduced_to_one_report(outcomes, expected, monkeypatch):
+    reports = [pytest.TestReport("t", (), {}, outcome, None, "call", (), 1) for outcome in outcomes]
+    monkeypatch.setattr(one_report, "runtestprotocol", lambda *_, **__: reports)
+    logged = []
+    hooks = SimpleNamespace(pytest_runtest_logreport=lambda **call: logged.append(call["report"]))
+    one_report.pytest_runtest_protocol(SimpleNamespace(ihook=hooks), None)
+    assert [(report.outcome, report.duration) for report in logged] == expected
 
 
 def collected(file, *markers):

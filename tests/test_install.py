@@ -20,7 +20,7 @@ from testnet.processes import agent
 from tests import readme
 from tests.sources import SOURCES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow(first=True)
 
 ROOT = Path(__file__).parents[1]
 TOOLS = Path(sys.executable).parent

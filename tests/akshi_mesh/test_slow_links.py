@@ -11,7 +11,7 @@ from testnet.workload import LinkShape, Workload
 from tests.akshi_mesh.link_sweep import LAN, sweep
 from tests.akshi_mesh.linked_engines import Spins, running, wait_delivered
 
-pytestmark = pytest.mark.slow("long")
+pytestmark = pytest.mark.slow("long", first=True)
 
 KEYS = Workload(0).keys(3)
 

@@ -18,7 +18,7 @@ from tests.faults import hanging_node
 from tests.testnet.pair import wait_until
 
 pytestmark = [
-    pytest.mark.slow("processes"),
+    pytest.mark.slow("processes", first=True),
     pytest.mark.skipif(sys.platform != "linux", reason="the CPU timers are Linux only"),
 ]
 

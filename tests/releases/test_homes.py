@@ -30,7 +30,7 @@ from tests.releases.programs import OLD
 from tests.releases.record import READS, SECRET
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("processes", first=True)
 
 BACKUPS = [release for release in RELEASES if (FIXTURES / release / "backup.akshi").exists()]
 BIRDS = ["database.query", "SELECT name FROM birds", "[]"]

@@ -28,7 +28,7 @@ from tests.releases.record import (
     trust,
 )
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases", first=True)
 
 FIRST = "c7dbeb3"
 VERSIONS = {

@@ -71,6 +71,7 @@ def talk(say, turns):
 
 
 @pytest.mark.parametrize("window_chars", [SMALL, 60_000, LARGE])
+@pytest.mark.job("long")
 def test_code_word_survives_300_turns_with_few_rejections(start, window_chars):
     model, stored, say = start(window_chars, summarize=True)
     talk(say, 299)
@@ -82,6 +83,7 @@ def test_code_word_survives_300_turns_with_few_rejections(start, window_chars):
 
 
 @pytest.mark.parametrize("window_chars", [SMALL, LARGE])
+@pytest.mark.job("long")
 def test_without_summaries_the_user_is_told_once_that_turns_are_lost(start, window_chars):
     model, stored, say = start(window_chars)
     talk(say, 299)

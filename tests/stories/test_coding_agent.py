@@ -25,7 +25,7 @@ from tests.coding import coder, git, model, repository, state_of, tracker
 from tests.promises.world import WAIT_S, directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow, needs_jail]
+pytestmark = [pytest.mark.slow(first=True), needs_jail]
 
 PAYS = 'capabilities.inference = true\nspend.daily = "5.00USD"\n'
 SMALL = 'environment.REMEMBERS = "load"\nlimits.disk_mb = 8\n'

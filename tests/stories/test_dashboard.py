@@ -39,7 +39,7 @@ from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import agent
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow(first=True)
 
 KEY = "sk-x7Qm2LpV9cRt4WzB8nYe"
 IMAGES = Path(__file__).parents[2] / "docs" / "images"

@@ -21,7 +21,7 @@ from tests.verify import (
 from tests.verify.tlc import HOLDS, MODELS, VIOLATED, Graph, Instance, states_found
 from tests.verify.walk import Differs, planted, walk
 
-pytestmark = pytest.mark.slow("verify")
+pytestmark = pytest.mark.slow("verify", first=True)
 
 ALL = {
     module.MODEL.name: module.MODEL

@@ -176,6 +176,7 @@ async def test_dead_address_does_not_delay_a_relayed_link(
     [("123", 3.5), ("2", 3.5), ("13", 7), ("1", 15), ("3", 15)],
     ids=["all", "the neighbour", "both ends", "the sender", "the receiver"],
 )
+@pytest.mark.job("long")
 async def test_relayed_link_survives_fast_sender_and_slow_receiver(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_new: str, seconds_max: float
 ) -> None:

@@ -129,6 +129,7 @@ NEEDS_APPROVAL = {
 
 
 @pytest.mark.parametrize("guest", NEEDS_APPROVAL)
+@pytest.mark.job("long")
 def test_an_action_runs_exactly_once_whenever_the_wait_ends(guest, monkeypatch):
     rules = {Capability.HTTP_FETCH: ApprovalRule("never")}
     rules |= dict.fromkeys(NEEDS_APPROVAL[guest], ApprovalRule("always"))

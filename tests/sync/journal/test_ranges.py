@@ -32,6 +32,7 @@ def remove_all(mesh: Mesh, node: Node) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.job("long")
 def test_one_entry_after_a_restart_costs_few_bytes(reverse: bool) -> None:
     mesh, station, base = synced(300, reverse=reverse)
     mesh.cut_all()
@@ -45,6 +46,7 @@ def test_one_entry_after_a_restart_costs_few_bytes(reverse: bool) -> None:
     assert sent_bytes(mesh) < 3_000
 
 
+@pytest.mark.job("long")
 def test_first_sync_lists_each_log_once_and_waits_for_no_timer() -> None:
     mesh, _, base = synced(1_100)
     assert base.view.counts("notes")["entries"] == 1_100
@@ -78,6 +80,7 @@ def test_restored_peer_is_behind_by_exactly_what_it_lost() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.job("long")
 def test_nodes_converge_despite_loss_a_fork_and_an_old_peer(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,7 +22,7 @@ from sandbox.errors import ActFailed
 from tests.akshi_mesh.features.mcp.signed_in import LoginWorld
 from tests.akshi_mesh.gateways import stock
 
-pytestmark = pytest.mark.slow("conformance")
+pytestmark = pytest.mark.slow("conformance", first=True)
 
 REQUIRED: Final = {"2025-11-25": 18, "2026-07-28": 32}
 # These need a client that forwards a server's questions to the user. The how-to page lists them.

@@ -36,7 +36,7 @@ from tests.promises.world import EXAMPLES, HOSTILE, Node, agent, wait_until
 
 # ruff: noqa: F811 - imported fixtures
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow(first=True)
 
 
 def charge(payee: str, memo: str = SCRIPT) -> list[object]:
