@@ -27,6 +27,7 @@ from tests.akshi_mesh.gateways.a2a import sdk_client
 from tests.akshi_mesh.gateways.partner_agents import PLAIN, QUERY, SALES, TOTAL
 from tests.promises import world
 from tests.releases.nodes import unpack_home
+from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -195,6 +196,7 @@ def test_task_send_uploads_and_prints_large_data(mesh):
 
 
 @pytest.mark.parametrize("mode", [(), ("--plain", "--name", "here")])
+@pytest.mark.usefixtures("guest")  # --plain replaces the SDK's host in this process
 def test_agents_dev_sends_and_prints_data(mesh, mode):
     dev = ("agents", "dev", mesh.source("sales"), "--once", *mode)
     assert json.dumps(TOTAL) in mesh.acme.must(*dev, "--data", json.dumps(QUERY)).out
