@@ -132,7 +132,7 @@ def is_asked_for(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Keep `make test` quick: its tests may start no process, and do not wait for the disk."""
+    """Keep `make test` quick: its tests may start no process, and they skip `os.fsync`."""
     if job_of(item.path) or item.get_closest_marker("smoke"):
         return (yield)
     with no_processes.refused(), pytest.MonkeyPatch.context() as patch:
