@@ -92,6 +92,19 @@ def test_agent_calls_a_typed_agent_on_another_node(mesh):
     assert task["result"]["artifacts"][0]["parts"] == [{"data": [12.5, "invalid-input"]}]
 
 
+def test_join_suggests_json_for_a_typed_agent(mesh):
+    line = mesh.ada.must("invite", "--name", "cy", "--allow", "a2a:sales").out
+    with world.directory() as parent:
+        cy = world.node(parent, "cy")
+        with world.running(cy):
+            hints = cy.join(line, "--name", "ada").err
+            assert "task send ada/sales --data JSON" in hints
+            assert "agents list ada --json" in hints
+            assert "hello" not in hints
+            sent = cy.must("task", "send", "ada/sales", "--data", '{"region": "north"}')
+    assert "12.50" in sent.out
+
+
 def test_every_listing_has_the_same_schemas(mesh):
     schemas = schemas_in(mesh.ada.must("agents", "list", "--json").objects[0])
     assert schemas["input_schema"]["properties"]["region"] == REGION

@@ -19,7 +19,7 @@ from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
-from akshi_mesh.errors import Unreachable, UsageError
+from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.invite import consent, operations, reachability
 from akshi_mesh.features.invite.invitation import Invitation
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
@@ -244,7 +244,7 @@ def join(
             command_hooks().service.offer_boot(session)
         if not session.as_json:
             command_hooks().backups.note_copies(session)
-            _print_device_steps(joined, was_asked=asks)
+            _print_device_steps(session, joined, was_asked=asks)
         return
     if accept or start:
         raise UsageError(
@@ -304,7 +304,7 @@ def _join_node(
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
         command_hooks().discovery.offer_lan(session, is_agreed=lan)
     if not session.as_json:
-        _print_next_steps(joined)
+        _print_next_steps(session, joined)
 
 
 def _join_devices(
@@ -323,8 +323,8 @@ def _join_devices(
     return joined
 
 
-def _print_device_steps(joined: Joined, *, was_asked: bool) -> None:
-    _print_next_steps(joined)
+def _print_device_steps(session: Session, joined: Joined, *, was_asked: bool) -> None:
+    _print_next_steps(session, joined)
     output.hint("akshi-node devices list")
     if not was_asked:
         models = shlex.quote(f"{joined.name or joined.did}/*")
@@ -350,16 +350,36 @@ def _pasted(chars_max: int) -> str:
     return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
 
 
-def _print_next_steps(joined: Joined) -> None:
+def _typed_agents(session: Session, joined: Joined) -> set[str]:
+    """Return the names of the other node's agents that take JSON, as far as it reports them."""
+    from akshi_mesh.features.directory import operations as directory
+
+    if not any(right.startswith("a2a:") and "*" not in right for right in joined.may):
+        return set()
+    try:
+        listings = session.call(directory.agents, joined.did)
+    except OperatorError:  # the join itself succeeded
+        return set()
+    agents = (agent for listing in listings for agent in listing.agents)
+    return {agent.address.rpartition("/")[2] for agent in agents if agent.is_typed}
+
+
+def _print_next_steps(session: Session, joined: Joined) -> None:
     for error in joined.relay_errors:
         output.note(error)
+    typed = _typed_agents(session, joined)
     for right in joined.may:
         act, _, target = right.partition(":")
         if "*" in target:
             continue
         if act == "a2a":
             agent = shlex.quote(f"{joined.name or joined.did}/{target}")
-            output.hint(f'akshi-node task send {agent} "hello"')
+            if target in typed:
+                node = shlex.quote(joined.name or joined.did)
+                output.hint(f"akshi-node task send {agent} --data JSON")
+                output.hint(f"to see its input schema: akshi-node agents list {node} --json")
+            else:
+                output.hint(f'akshi-node task send {agent} "hello"')
         elif act == "inference":
             model = shlex.quote(f"{joined.name or joined.did}/{target}")
             output.hint(f"akshi-node models add {model}")

@@ -416,6 +416,8 @@ ELSEWHERE = {  # other tests run these as printed
     "trust show self": "tests/akshi_mesh/batch/test_on_a_node.py",
     "agents list @X": "tests/stories/test_pools.py",
     "agents list PEER --json": "tests/promises/test_typed_agents.py",
+    "agents list X --json": "tests/promises/test_typed_agents.py",
+    "task send X --data JSON": "tests/promises/test_typed_agents.py",
     "agents list X": "tests/stories/test_pools.py",
     "fleet invite --tag X": "tests/stories/test_pools.py",
     "fleet resume": "tests/stories/test_pools.py",

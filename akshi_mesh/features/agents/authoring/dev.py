@@ -324,6 +324,7 @@ def some_node(session: Session) -> Iterator[Client]:
         Unreachable: the node did not start.
     """
     if not session.home.exists:
+        output.note("this command needs a node, so it creates one, with a new key")
         init(session)
     if session.home.is_held():
         yield session.node()

@@ -165,6 +165,18 @@ def test_dev_creates_home_and_reruns_on_each_save_until_sigint(tmp_path: Path) -
         assert "no node" in status.err
 
 
+def test_dev_says_that_it_creates_a_node(tmp_path: Path) -> None:
+    clerk = tmp_path / "clerk.py"
+    clerk.write_text("def answer(task):\n    return 'one'\n")
+    with world.directory() as directory:
+        first, second = (
+            world.typed(directory / "home", "agents", "dev", str(clerk), "--once") for _ in range(2)
+        )
+    assert (first.code, second.code) == (0, 0)
+    assert "so it creates one" in first.err
+    assert "so it creates one" not in second.err
+
+
 def test_file_watch_detects_save_and_ignores_half_written_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
