@@ -43,6 +43,16 @@ async def test_forgotten_task_is_rejected_if_its_permission_is_gone(autojump_clo
         assert len(bob.refusals) == 2
 
 
+async def test_forgotten_task_is_not_resent_after_it_was_cancelled(autojump_clock):
+    async with open_world() as world:
+        ann, bob, task_id = await lose_accepted_task(world)
+        ann.cancel_task(task_id)
+        world.link(ann, bob)
+        await ann.wait_ended(task_id)
+        await trio.sleep(5 * WORK_S)
+        assert task_id not in dict(world.runs)
+
+
 async def test_member_can_still_tell_that_the_task_predates_its_restore(autojump_clock):
     async with open_world() as world:
         ann, bob, task_id = await lose_accepted_task(world)
