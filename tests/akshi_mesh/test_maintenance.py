@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from akshi_mesh.maintenance import INDEX_WITHIN_TICKS, Maintenance
+from akshi_mesh.router import MessageRouter
 from sync.storage.database import WAL_BYTES_KEPT, Database
 
 
@@ -29,7 +30,7 @@ class BusyNode:
 
     def __init__(self):
         self.database = SimpleNamespace(written=0, commits=0, log_bytes=0)
-        self.router = SimpleNamespace(growths=0)
+        self.router = MessageRouter(me=b"m" * 32)
         self.runs = []
         self.wakes = 0
         self._maintenance = Maintenance(self, journal_search=self)
@@ -39,7 +40,8 @@ class BusyNode:
 
     async def tick(self, *, rows=1, growths=0):
         self.database.written += rows
-        self.router.growths += growths
+        for _ in range(growths):
+            self.router.grew("notes")
         await self._maintenance._tick()
 
 
@@ -48,6 +50,13 @@ async def test_new_entries_wake_the_indexer_at_the_next_tick():
     await node.tick(growths=1)
     assert node.wakes == 1
     await node.tick(rows=0)
+    assert node.wakes == 1
+
+
+async def test_earlier_entries_do_not_keep_waking_the_indexer():
+    node = BusyNode()
+    await node.tick(growths=1)
+    await node.tick()
     assert node.wakes == 1
 
 
