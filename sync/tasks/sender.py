@@ -361,6 +361,8 @@ class TaskSender:
                 return self._end(task, SenderEvent.REFUSED, Rejected("conflict", why), now)
             case _:
                 why = line.reason or "no reason given"
+                if task.status is DeliveryStatus.ACKNOWLEDGED:  # the peer was restored since then
+                    why += "; the task was accepted earlier, so it may have run"
                 return self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
 
     def re_sign(self, outgoing: Outgoing, now: Moment) -> list[Effect]:

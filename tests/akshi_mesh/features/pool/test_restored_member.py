@@ -41,6 +41,7 @@ async def test_forgotten_task_is_rejected_if_its_permission_is_gone(autojump_clo
         await ann.wait_ended(task_id)
         assert ann.view(task_id).state is TaskState.REJECTED
         assert len(bob.refusals) == 2
+        assert "may have run" in ann.view(task_id).reason
 
 
 async def test_forgotten_task_is_not_resent_after_it_was_cancelled(autojump_clock):
@@ -51,6 +52,7 @@ async def test_forgotten_task_is_not_resent_after_it_was_cancelled(autojump_cloc
         await ann.wait_ended(task_id)
         await trio.sleep(5 * WORK_S)
         assert task_id not in dict(world.runs)
+        assert "may have run" in ann.view(task_id).reason
 
 
 async def test_member_can_still_tell_that_the_task_predates_its_restore(autojump_clock):
