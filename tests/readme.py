@@ -97,7 +97,7 @@ def run_script(script, directory, environment, *, on_failure="true"):
     (directory / "shipping.py").write_text(AGENT)
     if environment is None:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        environment = {**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory)}
+        environment = {**os.environ, "PATH": path, "AKSHI_HOME_DIR": str(directory / "home")}
     done = subprocess.run(
         ["bash", "-eu", "-c", f"trap '{on_failure}' ERR\n{script}"],
         cwd=directory,
