@@ -25,7 +25,7 @@ def rules_for_unattended(spec: "AgentSpec", journal: str, *, is_shared: bool = T
         if name != spec.name
     ]
     for rule in spec.endpoints if Capability.HTTP_FETCH in spec.capabilities else ():
-        if not rule.is_web and "*" not in rule.host:
+        if "*" not in rule.host:
             origin = Url(rule.scheme, rule.host, rule.port).origin
             methods = sorted(rule.methods, key=lambda method: (method != "POST", method))
             reach = Reach.LOOKS if {*methods} <= {"GET", "HEAD"} else Reach.SENDS

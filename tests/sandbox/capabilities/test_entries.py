@@ -14,6 +14,7 @@ from tests.sandbox.fakes import asked
 from tests.sandbox.gate_driver import STATE
 
 READER = AgentSpec("clerk", "clerk.wasm", journals_allowed=("log",))
+COLUMNS = {"text": ["Zoë"]}
 
 
 def request(**fields):
@@ -43,3 +44,14 @@ async def test_only_the_last_page_counts_as_receipt(is_native, next_start):
     assert port.note_received.called == (next_start is None)
     assert page.startswith('{"body"') == is_native
     assert b"next" not in keep(request(), page), "the replay log has only a hash"
+
+
+async def test_page_starts_at_the_first_entry_and_is_an_http_response_by_default():
+    port = Mock(
+        page=Mock(side_effect=lambda *_, is_bare: page_response(COLUMNS, 1, is_bare=is_bare))
+    )
+    context = Mock(agent=READER, ports=Mock(consumers=port, labels=None))
+    page = await request().call.perform(context, "log")
+    assert port.page.call_args.args == (context.task.id, "log", 0)
+    assert json.loads(page)["status"] == 200
+    assert "Zoë" in page, "escapes would make the page up to six times as long"

@@ -12,10 +12,19 @@ from identity.keys import Did
 from identity.trust import Capability, CapRight, Scope, TrustStore
 from sandbox.agent_spec import AgentSpec, fingerprint
 from sandbox.capabilities import RISKS, journal, named_journals
-from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState, Rules, Unreadable
+from sandbox.capabilities.base import (
+    THREAD_MS,
+    Allow,
+    Deny,
+    NeedApproval,
+    NodeState,
+    Rules,
+    Unreadable,
+)
+from sandbox.capabilities.labels import JOURNAL
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import decide
-from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.endpoint import WEB, EndpointRule
 from sandbox.rules.journal_grants import rules_for_unattended
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from sandbox.rules.permissions import permissions_of
@@ -70,6 +79,7 @@ def test_agent_needs_a_grant_for_exactly_that_journal(path):
 def test_named_journal_does_not_grant_the_agents_own():
     assert verdict(WRITER, asked(1, "journal.read", ("", 1))).code is FaultCode.CAPABILITY_DENIED
     assert journal.covers(WRITER) == ("log (writable)",)
+    assert journal.covers(READER) == ("log",)
 
 
 def test_refusal_gives_the_command_that_allows_the_call():
@@ -81,7 +91,9 @@ def test_refusal_gives_the_command_that_allows_the_call():
 @pytest.mark.parametrize("path", PATHS)
 def test_sender_needs_the_journal_by_name(path):
     for caps in ([], ["journal"], ["journal:other"]):
-        assert verdict(WRITER, request(path), caps).reason.endswith("bob --cap journal:log")
+        reason = verdict(WRITER, request(path), caps).reason
+        assert "may not use journal for log here" in reason
+        assert reason.endswith("bob --cap journal:log")
     for caps in (["journal:log"], ["journal:*"]):
         assert isinstance(verdict(WRITER, request(path), caps), Allow)
         assert isinstance(verdict(BARE, request(path, "clerk"), caps), Deny)
@@ -137,6 +149,24 @@ async def test_write_without_labels_makes_the_journal_outside_and_private(labels
     marks = [call.args for call in node.ports.labels.mark.call_args_list]
     assert marks == ([] if labels else [("clerk", "journal:log", SHARED)])
     assert node.ports.journals.stage.call_args.kwargs["journal"] == "log"
+
+
+async def test_own_journal_is_the_same_store_by_name_as_without_one():
+    node = context(BARE)
+    await request("append", "clerk").call.perform(node, "")
+    assert not node.ports.labels.mark.called
+    assert request("read", "clerk").call.flow(BARE, node).reads == JOURNAL
+
+
+@pytest.mark.parametrize("path", READS)
+async def test_read_is_charged_to_the_agent_and_answers_with_status_200(path):
+    node = context(READER)
+    assert json.loads(await request(path).call.perform(node, "log"))["status"] == 200
+    node.charge.assert_called_once_with(THREAD_MS)
+
+
+def test_page_has_100_entries_by_default():
+    assert request("read").call.page.limit == 100
 
 
 @pytest.mark.parametrize("path", READS)
@@ -231,3 +261,27 @@ def test_suggested_rules_let_a_consumer_run_unattended():
     vouched = LabelRules(trusted=("journal:log",), public=("journal:log",))
     for labels in (LabelRules(allow=tuple(rules)), vouched):
         assert rules_for_unattended(replace(agent, labels=labels), "log") == []
+
+
+REACHING = replace(
+    BARE,
+    labels=LabelRules(),
+    endpoints=tuple(map(EndpointRule.parse, ("GET,HEAD a.example", "GET b.example", "c.example"))),
+    peers_allowed=("bob/pager", "bob/*"),
+)
+
+
+def test_no_rule_is_suggested_for_the_own_journal_or_without_the_capability():
+    agent = replace(REACHING, journals_allowed=("clerk",), journals_writable=("clerk",))
+    assert rules_for_unattended(agent, "log") == []
+
+
+def test_no_rule_is_suggested_for_a_pattern():
+    agent = replace(REACHING, capabilities=frozenset(Capability), endpoints=(WEB,))
+    assert rules_for_unattended(agent, "log") == ["send bob/pager"]
+
+
+def test_public_journal_needs_no_rule_for_a_host_that_is_only_read():
+    public = LabelRules(public=("journal:log",))
+    agent = replace(REACHING, capabilities=frozenset({Capability.HTTP_FETCH}), labels=public)
+    assert rules_for_unattended(agent, "log") == ["POST https://c.example"]

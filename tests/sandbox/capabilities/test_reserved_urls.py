@@ -15,6 +15,7 @@ from sandbox.assistant.calls.history import SaveNotes
 from sandbox.assistant.calls.routes import ROUTES
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.base import Deny, Unreadable
+from sandbox.capabilities.reserved_urls import Routes
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Audit, Recall, Remember, decide, keep, whole
 from sandbox.hostcall import Call
@@ -139,3 +140,9 @@ async def test_task_replay_recognizes_the_assistants_calls():
     context.spec = spec()
     call = Call.of_guest(0, "http-fetch.fetch", (json.dumps({"url": ASSISTANT + "date"}),))
     assert await Rerun(context, trace).answer(call) == "today"
+
+
+def test_longest_matching_prefix_wins():
+    short, long = f"{ASSISTANT}load".encode(), f"{ASSISTANT}load-more".encode()
+    routes = Routes({short: Unreadable, long: SaveNotes}, set())
+    assert routes.function_at(cbor.dumps({"url": long.decode()})) is SaveNotes

@@ -15,7 +15,7 @@ from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.http_fetch import Fetch
 from sandbox.capabilities.mcp import UseTool
-from sandbox.capabilities.web_question import exact_rule, is_web_agent
+from sandbox.capabilities.web_question import confirm_if_offered, exact_rule, is_web_agent
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.rules.endpoint import WEB, EndpointRule, Url
 from sandbox.rules.labels import THE_WEB, Label, LabelRules, Reach, objection
@@ -238,3 +238,19 @@ async def test_invalid_question_is_not_declassified_when_it_is_sent():
 def test_request_is_rated_as_sending_a_secret_only_if_one_is_bound(names, fields):
     ports = SimpleNamespace(secrets=SimpleNamespace(names_for=lambda *_: names), labels=None)
     assert Fetch.read({"url": "https://a.example/"}).preview("clerk", ports).fields == fields
+
+
+@pytest.mark.parametrize("word", ["k" * 130, "key-" * 25 + "end"])
+def test_offered_question_is_shown_in_pieces_that_keep_words_whole(word):
+    node, start = Mock(), "Is this " + "very " * 10 + "long"
+    confirm_if_offered(node, f"{start} {word}")
+    assert node.ports.confirmations.confirm.call_args_list == [
+        call(node.task, "Asked the web:", start),
+        call(node.task, "Continued:", word),
+    ]
+
+
+def test_offered_question_needs_no_place_to_show_it():
+    node = Mock(ports=Mock(confirmations=None))
+    confirm_if_offered(node, "Why?")
+    assert node.ports.offers.is_used_by.called

@@ -194,3 +194,4 @@ async def test_late_question_is_reported_only_while_one_is_open(questions):
     ports = {"delegations": Mock(late_questions=lambda _task: questions)}
     told = await grants(peers_allowed=("self/clerk",), ports=ports)
     assert told.get("has_late_question", False) is bool(questions)
+    assert "has_late_question" not in await grants(peers_allowed=(), ports=ports)

@@ -128,6 +128,7 @@ class Turn:
 
     async def call(self, function, *arguments):
         answer = await self._attempt.answer(Call.of_guest(next(self._numbers), function, arguments))
+        self.answer = answer
         self.why = answer.why if isinstance(answer, Fault) else ""
         return str(answer.code) if isinstance(answer, Fault) else "done"
 

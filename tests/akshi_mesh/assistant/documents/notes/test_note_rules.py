@@ -1,6 +1,7 @@
 """Which writes to a folder need approval, and which are refused."""
 
 import base64
+import json
 import os
 from dataclasses import replace
 
@@ -291,6 +292,15 @@ async def test_attachment_of_a_message_that_the_owner_did_not_type_needs_approva
 async def test_node_derives_the_stored_name_and_keeps_no_note_or_program(desk, name, stored):
     await desk.turn("keep it", parts=[BILL | {"filename": name}]).keep(name)
     assert sorted(desk.files().keys() - LIST.keys()) == stored
+
+
+async def test_result_names_a_kept_file_but_no_note(desk):
+    turn = desk.turn("keep it", parts=[BILL])
+    assert await turn.keep("bill.pdf") == "done"
+    assert json.loads(json.loads(turn.answer)["body"]) == "/notes/bill.pdf"
+    turn = desk.turn("put socks on a packing list")
+    assert await turn.append("Packing list", "- socks") == "done"
+    assert json.loads(json.loads(turn.answer)["body"]) is None
 
 
 @pytest.mark.parametrize("name", ["photo.jpg", "receipt"])
