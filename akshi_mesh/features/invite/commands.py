@@ -3,15 +3,16 @@
 import codecs
 import shlex
 import sys
+import time
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Final
 
 import click
 
 from akshi_mesh.api.options import budget_option
 from akshi_mesh.cli import init, output
 from akshi_mesh.cli.arguments import from_now_ms
-from akshi_mesh.cli.background_node import start_node
+from akshi_mesh.cli.background_node import POLL_S, start_node
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
@@ -28,6 +29,7 @@ from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
 from sandbox.formats.hints import run_on
 
+LINK_WAIT_S: Final = 3.0  # the link to a new peer opens only after the join
 SHORT_DIGITS = 12
 DEVICE_ELSEWHERE = "from another network: akshi-node devices add NAME --anywhere"
 AllWriters = Annotated[
@@ -356,8 +358,12 @@ def _typed_agents(session: Session, joined: Joined) -> set[str]:
 
     if not any(right.startswith("a2a:") and "*" not in right for right in joined.may):
         return set()
+    end_s = time.monotonic() + LINK_WAIT_S
     try:
         listings = session.call(directory.agents, joined.did)
+        while any(listing.is_absent for listing in listings) and time.monotonic() < end_s:
+            time.sleep(POLL_S)
+            listings = session.call(directory.agents, joined.did)
     except OperatorError:  # the join itself succeeded
         return set()
     agents = (agent for listing in listings for agent in listing.agents)
