@@ -698,8 +698,9 @@ class _TaskSession:
             is_final = task["final"]
         while not is_final:
             if not task.get("question") and not self._left_s(WAIT_S):
+                why = f": {task['why']}" if task.get("why") else ""
                 raise TimeoutError(
-                    f"no answer within {self._wait_s:g} s; task {task['id']} is still running"
+                    f"no answer within {self._wait_s:g} s; task {task['id']} is still running{why}"
                 )
             task = await (self._replied(task) if task.get("question") else self._wait(task))
             is_final = task["final"]

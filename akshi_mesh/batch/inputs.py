@@ -61,6 +61,7 @@ class InputFile:
     format: str
     encoding: str | None
     note: Callable[[str], object]  # reports what was guessed or skipped
+    input_schema: Mapping[str, Any] | None = None  # of a typed agent, to compare with CSV columns
     _line: int = 0  # the line on which the current input starts
     _skipped: int = 0
 
@@ -153,7 +154,29 @@ class InputFile:
             else:
                 names = _column_names(cells)
                 self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
+                if unmatched := _unmatched(names, self.input_schema or {}):
+                    self.note(unmatched)
             self._line = first_line + reader.line_num
+
+
+def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
+    """Describe the ignored columns if an optional field has none, since one may be misspelled."""
+    if TYPE_CHECKING:
+        from akshi_schema.convert import folded
+    else:
+        from sandbox.sdk.python.akshi_schema.convert import folded
+    fields, required = schema.get("properties"), schema.get("required", [])
+    if not (isinstance(fields, dict) and isinstance(required, list)):  # another node wrote it
+        return ""
+    known, given = set(map(folded, fields)), set(map(folded, columns))
+    ignored = [name for name in columns if name and folded(name) not in known]
+    unset = [name for name in fields if name not in required and folded(name) not in given]
+    if not (ignored and unset):
+        return ""
+    return (
+        f"the agent ignores the columns {', '.join(ignored)[:200]}, and uses its default for "
+        f"{', '.join(unset)[:200]}; if a column is misnamed, rename it and add --restart"
+    )
 
 
 def _delimiter(header: str, lines: list[str]) -> str:

@@ -106,7 +106,7 @@ def test_missing_permission_has_a_hint(alice: Node, bob: Node) -> None:
         f'refused: bob says "no right a2a:echo; if the agent exists, on its node, run: {command}"'
         in refused.err
     )
-    assert f"hint: if it has an agent 'echo', on the other machine: {command}" in refused.err
+    assert f"`; if it has an agent 'echo', on the other machine: {command}" in refused.err
     task = refused.err.split("task ", 1)[1].split()[0]
     assert alice.process.client.call(task_operations.get, task)["refused_sender"] == str(alice.did)
     why = alice.must("why", task)
@@ -138,7 +138,8 @@ def test_unknown_agent_has_a_hint(alice: Node, bob: Node) -> None:
         unknown = alice.type("task", "send", f"bob/{name}", "hello")
         assert unknown.code == 3
         assert f"no right a2a:{name};" in unknown.err, "the same words, whether it is there or not"
-        assert f"hint: if it has an agent '{name}', on the other machine: " in unknown.err
+        assert "hint: check the name with `agents list bob`; " in unknown.err
+        assert f"; if it has an agent '{name}', on the other machine: " in unknown.err
     task = unknown.err.split("task ", 1)[1].split()[0]
     assert bob.must("why", task).err == "akshi-node: hint: akshi-node agents list\n"
 

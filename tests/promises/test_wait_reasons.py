@@ -102,6 +102,16 @@ def test_interrupted_send_says_that_the_task_continues() -> None:
             assert here.must(*shlex.split(cancel)).out.endswith("canceled\n")
 
 
+def test_python_timeout_says_that_the_peer_is_offline() -> None:
+    with world.directory() as directory:
+        ann, bob = world.node(directory, "ann"), world.node(directory, "bob")
+        with world.running(ann, bob):
+            ann.trust(bob)
+            bob.must("stop")
+            with pytest.raises(TimeoutError, match=r"still running: .*bob is not linked"):
+                ann.process.client.request("bob/echo", {}, wait_s=0.5)
+
+
 def test_peer_without_address_is_reported_at_startup() -> None:
     with world.directory() as directory:
         here, there = (world.node(directory, name, "") for name in ("here", "there"))

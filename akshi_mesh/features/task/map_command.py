@@ -6,7 +6,7 @@ import time
 from collections import deque
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Final, Literal
+from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from akshi_mesh.batch.api import (
     JOBS,
@@ -22,7 +22,7 @@ from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import same_command
-from akshi_mesh.errors import CommandFailed, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.presentation.escape import columns
 
 if TYPE_CHECKING:
@@ -100,9 +100,14 @@ def map_inputs(
     try:
         with ExitStack() as stack:
             report = stack.enter_context(closing(_Report(path)))
+            inputs = (
+                None if cancel else _open_inputs(stack, file, file_format, encoding, path.parent)
+            )
+            if inputs and inputs.format == "csv":
+                inputs.input_schema = _input_schema(session, target)
             results = stack.enter_context(connect(home=session.home.path)).map(
                 target,
-                () if cancel else _open_inputs(stack, file, file_format, encoding, path.parent),
+                inputs or (),
                 state=state,
                 jobs=jobs,
                 retries=retries,
@@ -138,6 +143,21 @@ def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
     if path.exists() and not restart and not (state.exists() and state.stat().st_size):
         raise UsageError(f"{path} exists without its state file, {state}", hint=RESTART_HINT)
     return state
+
+
+def _input_schema(session: Session, target: str) -> dict[str, Any] | None:
+    """Return the input schema of a typed agent, if its node reports it now."""
+    from akshi_mesh.features.directory import operations as directory
+
+    node, _, agent = target.rpartition("/")
+    if node.startswith("@"):  # a listing would query every member
+        return None
+    try:
+        listings = session.call(directory.agents, node)
+    except OperatorError:  # the batch reports an unknown node
+        return None
+    agents = (listed for listing in listings for listed in listing.agents)
+    return next((each.input_schema for each in agents if each.address.endswith(f"/{agent}")), None)
 
 
 def _open_inputs(

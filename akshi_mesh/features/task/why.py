@@ -498,7 +498,9 @@ class Explainer:
     def _hint(self, view: TaskView) -> str:
         """Return a command that may fix a waiting or refused task, or an empty string."""
         if view.is_ended or view.role == "received":
-            return hint_for_peer(view, me=self._grantee_at(view.peer)) or hint_for_denied_call(
+            if grant := hint_for_peer(view, me=self._grantee_at(view.peer)):
+                return f"check the name with `agents list {self.name_of(view.peer)}`; {grant}"
+            return hint_for_denied_call(
                 view, me=self.did, as_member=own_grantees(self.trust) if view.role == "sent" else ()
             )
         if not self.trust.may_dial(view.peer) and view.peer != self.did.public_key:

@@ -128,3 +128,21 @@ def test_any_bytes_give_inputs_or_a_line_number(file_format):
             errors.append(str(error))
     assert 0 < len(errors) < 150
     assert all(error.startswith("in, line ") for error in errors)
+
+
+@pytest.mark.parametrize(
+    ("header", "schema"),
+    [
+        ("id,Weight KG,EXPRESS", {"properties": {"weight_kg": {}, "express": {}}}),
+        ("weight_kg", {"properties": {"weight_kg": {}, "express": {}}}),
+        (",weight_kg", {"properties": {"weight_kg": {}, "express": {}}}),
+        ("id", {"properties": {"weight_kg": {}}, "required": ["weight_kg"]}),
+        ("id", {"properties": ["weight_kg"]}),
+        ("id", {"properties": {"weight_kg": {}}, "required": 7}),
+    ],
+)
+def test_no_column_is_reported_unless_it_may_be_meant_for_an_optional_field(header, schema):
+    notes = []
+    file = io.BytesIO(f"{header}\n{'1,' * header.count(',')}1\n".encode())
+    list(inputs.InputFile(file, "in", "csv", None, notes.append, schema))
+    assert [note for note in notes if "ignores" in note] == []

@@ -132,6 +132,12 @@ def test_large_csv_row_keeps_its_mark(node):
     assert ambiguous["code"] == "invalid-input"
 
 
+def test_ignored_column_is_reported_if_a_field_gets_its_default(node):
+    done = run(node, "Subject,Users?\nrefund,12\n", "--format", "csv", target="self/triage")
+    assert "ignores the columns Users?, and uses its default for users" in done.err
+    assert done.code == 0
+
+
 def test_input_whose_upload_is_refused_fails_alone(node):
     secret = "a-value-that-is-not-guessed"
     options = ("--endpoint", "https://example.com/", "--agent", "triage", "--key", "file")

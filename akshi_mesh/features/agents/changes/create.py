@@ -58,7 +58,8 @@ def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, o
     for spec in node.last_config().agents if once else ():
         if spec.path == str(source):
             why = f"{source} is already configured as agent {spec.name} in {node.path()}"
-            hint = f"use `agents allow` for permissions, or: akshi-node agents reload {spec.name}"
+            reload = f"akshi-node agents reload {spec.name} --approve"
+            hint = f"use `agents allow` for permissions, or load its changed code: {reload}"
             raise UsageError(why, hint=hint)
     refuse_taken(node, name)
     if not inherits:

@@ -130,7 +130,7 @@ def reload(
 ) -> None:
     """Load an agent's changed code. Running tasks finish on the old code.
 
-    Example: akshi-node agents reload reader
+    Example: akshi-node agents reload reader --approve
     """
     if approve:
         from akshi_mesh.features.agents.authoring.libraries import install_libraries

@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from akshi_schema.convert import Json, Mismatch, data_in
+from akshi_schema.convert import Json, Mismatch, data_in, folded
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 # pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
@@ -41,16 +41,12 @@ def _renamed(row: Json, names: set[str]) -> Json:
     """Give each field that has no column of its exact name a similar one, such as "User Count"."""
     renamed = dict(row)
     for name in sorted(names - row.keys()):
-        similar = [key for key in row if key not in names and _folded(key) == _folded(name)]
+        similar = [key for key in row if key not in names and folded(key) == folded(name)]
         if len(similar) > 1:
             raise Mismatch((name, "several columns have this name; rename all but one"))
         if similar:
             renamed[name] = row[similar[0]]
     return renamed
-
-
-def _folded(name: str) -> str:
-    return "".join(name.casefold().replace("_", " ").replace("-", " ").split())
 
 
 def _options(schema: Json) -> list[Json]:

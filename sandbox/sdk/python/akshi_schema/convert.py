@@ -419,3 +419,8 @@ _SCALARS: dict[Any, Shape] = {
     time: _formatted(_TIME, 'a time such as "23:59:00"', time.fromisoformat),
     UUID: _formatted(_UUID, "a UUID", UUID, "uuid"),
 }
+
+
+def folded(name: str) -> str:
+    """Return the form in which the names of a field and of a CSV column are compared."""
+    return "".join(name.casefold().replace("_", " ").replace("-", " ").split())
