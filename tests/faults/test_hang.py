@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -55,7 +56,10 @@ def innermost_function(node):
     return json.loads(node.home.crash_path.read_text())["stack"][-1].split()[-1]
 
 
-@pytest.mark.parametrize(("fault", "function"), [("spin", "spin"), ("backtrack", "match")])
+# In Python 3.15, `re.match` is an alias of `re.prefixmatch`.
+@pytest.mark.parametrize(
+    ("fault", "function"), [("spin", "spin"), ("backtrack", re.match.__name__)]
+)
 def test_detached_node_restarts_after_a_hang(node, fault, function):
     with running(node, "--detach"):
         pid = ready_status(node)["pid"]
