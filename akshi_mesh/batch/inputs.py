@@ -160,13 +160,14 @@ class InputFile:
 
 
 def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
-    """Describe the ignored columns if an optional field has none, since one may be misspelled."""
+    """Return a note if a column matches no field and an optional field has no column, or ""."""
     if TYPE_CHECKING:
         from akshi_schema.convert import folded
     else:
         from sandbox.sdk.python.akshi_schema.convert import folded
+    # The schema comes from another node, so it may have any shape.
     fields, required = schema.get("properties"), schema.get("required", [])
-    if not (isinstance(fields, dict) and isinstance(required, list)):  # another node wrote it
+    if not (isinstance(fields, dict) and isinstance(required, list)):
         return ""
     known, given = set(map(folded, fields)), set(map(folded, columns))
     ignored = [name for name in columns if name and folded(name) not in known]
