@@ -3,7 +3,8 @@
 Mail and chat clients may fetch links automatically, which can exfiltrate data to any host. They
 find URLs in markup, and bare host names such as `example.org` in plain text. The latter are
 detected with linkify-it-py, as in Markdown renderers. Text that is too expensive to check counts as
-a link. docs/spec/labels.md lists the forms that are not detected.
+a link, and so does every text if the library fails its self-test. docs/spec/labels.md lists the
+forms that are not detected.
 """
 
 import html
@@ -25,6 +26,8 @@ LABELS_MAX: Final = 10  # DNS labels per host name; linkify misses longer names
 AROUND_CHARS_MAX: Final = 4  # punctuation around a user-typed link; more could encode data
 # Special-use top-level domains, and those common on private networks.
 _RESERVED: Final = "corp example home internal invalid lan local localhost onion test"
+# The self-test. linkify-it-py 3.0 misses some of these, even with the options that we set.
+SAMPLE_HOSTS: Final = ("a.b.com", "b.com?d=1", "b.com:443", "a.пример.com", "192.0.2.7")
 
 _MAY_LINK: Final = re.compile(r"[.:/\\&].")
 # Any scheme with slashes, a web scheme without them, and a host without a scheme.
@@ -54,7 +57,20 @@ def has_link(texts: Iterable[str], *, is_typed: Callable[[str], bool]) -> bool:
     False
     """
     finder = _Finder(is_typed)
-    return any(finder.finds(" ".join(text.split())) for text in texts)
+    return any(detector_fault() or finder.finds(" ".join(text.split())) for text in texts)
+
+
+@cache
+def detector_fault() -> str | None:
+    """Return why the installed linkify-it-py is unusable, or None if it passes the self-test."""
+    for sample in SAMPLE_HOSTS:
+        try:
+            is_found = _Finder(lambda _: False).finds(sample)
+        except Exception as error:  # another version can fail in any way
+            return f"linkify-it-py failed with {error!r}"
+        if not is_found:
+            return f"linkify-it-py did not detect the link {sample}"
+    return None
 
 
 class _Finder:
@@ -152,4 +168,5 @@ def _domains() -> frozenset[str]:
 def _linkify() -> "LinkifyIt":
     from linkify_it import LinkifyIt
 
-    return LinkifyIt(options={"fuzzy_ip": True, "fuzzy_email": False}).tlds(["com"])
+    options = {"fuzzy_link": True, "fuzzy_ip": True, "fuzzy_email": False}
+    return LinkifyIt(options=options).tlds(["com"])

@@ -65,8 +65,13 @@ def isolation_at_start(
 def check_program() -> "Iterator[Finding]":
     from importlib import metadata  # loads 40 modules
 
+    from sandbox.rules.links import detector_fault
+
     yield passed("python", f"{sys.version.split()[0]}, akshi-mesh {metadata.version('akshi-mesh')}")
     yield _clock()
+    if fault := detector_fault():
+        why = f"{fault}, so every text counts as having a link, and more calls need approval"
+        yield failed("link detection", why, "reinstall Akshi in its clone: pipx install --force .")
 
 
 def check_config(config: "Config") -> "Finding":

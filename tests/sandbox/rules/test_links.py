@@ -6,6 +6,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from sandbox.rules import destinations, links
+from tests.sandbox.rules.link_detector import detector
 
 URL = "https://a.org/page?x=1&copy=2"
 TYPED = f"Send {URL} and https://b.org, or c.org, to Ann."
@@ -169,3 +170,22 @@ def test_ip_address_is_a_link_but_a_list_of_mail_addresses_is_not():
     links._linkify.cache_clear()  # so that this test also runs the code that sets the options
     assert has_link("192.0.2.7")
     assert not has_link("ann@example.org,bob@example.org")
+
+
+def test_installed_detector_passes_the_self_test():
+    links.detector_fault.cache_clear()
+    assert links.detector_fault() is None
+
+
+@pytest.mark.parametrize("missed", ["", *links.SAMPLE_HOSTS])
+def test_every_text_has_a_link_if_the_detector_misses_a_sample(missed):
+    with detector(lambda text: missed not in text):
+        assert has_link("pin4711.evil.example")
+        assert has_link("", "plain words")
+        assert not has_link()
+
+
+def test_every_text_has_a_link_if_the_detector_raises():
+    with detector(lambda text: 1 / 0):
+        assert has_link("plain words")
+        assert "ZeroDivisionError" in links.detector_fault()
