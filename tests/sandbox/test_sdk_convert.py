@@ -207,3 +207,33 @@ def test_message_is_bounded_for_any_input():
         from_json(list[wide], [{f"field{number}": "\n" * 9_999 for number in range(50)}] * 99)
     assert len(str(caught.value)) < 1_000
     assert "\n" not in str(caught.value)
+
+
+def test_numpy_values_convert_wherever_they_are():
+    import numpy as np
+
+    moment = "2026-01-02T03:04:05.000006"
+    for value, expected in [
+        ({np.int8(1): Large("a", np.uint64(2**64 - 1))}, {"1": {"name": "a", "size": 2**64 - 1}}),
+        ([np.True_, np.float32(0.5), np.array(3)], [True, 0.5, 3]),
+        (np.arange(4).reshape(2, 2), [[0, 1], [2, 3]]),
+        (np.array([Decimal(1), np.int32(2)], dtype=object), ["1", 2]),
+        (np.ma.array([1, 2], mask=[False, True]), [1, None]),
+        (np.datetime64("2026-01-02"), "2026-01-02"),
+        (np.array([moment, "NaT"], dtype="M8[ns]"), [moment, None]),
+        (
+            np.array([(1, moment)], dtype=[("id", "i4"), ("at", "M8[ns]")]),
+            [{"id": 1, "at": moment}],
+        ),
+    ]:
+        assert repr(to_json(value)) == repr(expected)
+
+
+def test_numpy_value_that_would_change_is_refused():
+    import numpy as np
+
+    times = [np.timedelta64(5, "ns"), np.datetime64(5, "ns"), np.datetime64("12026-01-01")]
+    for value in [*times, np.float32("nan"), np.complex64(1), np.longdouble(1)]:
+        for form in (value, np.array([value])):
+            with pytest.raises(TypeError, match="JSON"):
+                to_json(form)

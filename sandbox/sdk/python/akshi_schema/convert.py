@@ -7,6 +7,7 @@ agree. The Python clients use this module too, so it imports only the standard l
 import json
 import math
 import re
+import sys
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -123,8 +124,28 @@ def _object_to_json(value: Any) -> Any:
         return str(value)
     if hasattr(type(value), "model_dump"):
         return to_json(value.model_dump(mode="json", by_alias=True))
+    numpy = sys.modules.get("numpy")
+    if numpy and isinstance(value, numpy.generic | numpy.ndarray):
+        return to_json(_from_numpy(value))
     name = value if isinstance(value, float | Decimal) else f"a {type(value).__name__} object"
     raise TypeError(f"{name} cannot be converted to JSON")
+
+
+def _from_numpy(value: Any) -> Any:
+    """Return a NumPy scalar or array as Python values, or raise TypeError if it would change."""
+    dtype = value.dtype
+    if value.ndim and (dtype.names or dtype.kind == "M"):
+        return list(value)
+    if dtype.names:
+        return {name: value[name] for name in dtype.names}
+    plain = value.tolist()
+    if dtype.kind == "M" and isinstance(plain, int):  # `tolist` makes nanoseconds a bare number
+        rounded = value.astype("datetime64[us]")
+        if rounded == value and isinstance(rounded.tolist(), date):
+            return rounded.tolist()
+    elif dtype.char not in "mgG":  # a duration would lose its unit, and a long double its digits
+        return plain
+    raise TypeError(f"this {dtype} value cannot be converted to JSON exactly; use astype() first")
 
 
 def _key(key: Any) -> str:
