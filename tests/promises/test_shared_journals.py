@@ -147,6 +147,13 @@ def test_append_lines_writes_up_to_a_bad_line_and_says_so(nodes: tuple[Node, Nod
     assert ada.type("journal", "append", "log", "file.txt", "--lines").code == 2
 
 
+def test_append_lines_keeps_a_cr_with_line_end_lf(nodes: tuple[Node, Node]) -> None:
+    ada, _ = nodes
+    command = ("journal", "append", "bars", "-", "--line-end", "lf")
+    assert ada.type(*command, "--lines", stdin=b"a\rb\r").out == "bars: 1 entry written\n"
+    assert ada.type(*command, stdin=b"a").code == 2
+
+
 def test_journal_accepted_without_index_is_searchable_once_it_is_turned_on(
     nodes: tuple[Node, Node],
 ) -> None:

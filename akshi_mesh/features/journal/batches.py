@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
-from akshi_mesh.cli.lines import numbered_lines
+from akshi_mesh.cli import output
+from akshi_mesh.cli.lines import LineEnd, numbered_lines
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.journal.operations import APPENDED_MAX
 
@@ -26,15 +27,18 @@ class LineBatch:
     json_bytes: int = 0  # the size of the texts as JSON strings
 
 
-def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
+def batches_of(stream: BinaryIO, line_end: LineEnd = "auto") -> Iterator[LineBatch]:
     """Yield the non-blank lines of `stream` in batches. A pause in the input also ends a batch.
 
     Raises:
         UsageError: a line is too long or is not text. All earlier lines have been yielded.
     """
     batch = LineBatch()
+    lines = numbered_lines(
+        stream, if_too_long=_TOO_LONG, line_end=line_end, on_mixed_ends=_note_mixed_ends
+    )
     try:
-        for number, line in numbered_lines(stream, if_too_long=_TOO_LONG):
+        for number, line in lines:
             _check_line(number, line)
             batch.texts.append(line)
             batch.last_line = number
@@ -49,6 +53,13 @@ def batches_of(stream: BinaryIO) -> Iterator[LineBatch]:
         raise
     if batch.texts:
         yield batch
+
+
+def _note_mixed_ends() -> None:
+    output.note(
+        "the input has an LF after lines that ended with CR, and both end an entry; "
+        "to keep a CR inside its entry, add --line-end lf"
+    )
 
 
 def _check_line(number: int, line: str) -> None:

@@ -20,6 +20,7 @@ from akshi_mesh.cli.arguments import given_text, past_ms
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.journal_rows import scope_of, shares_of
+from akshi_mesh.cli.lines import LineEnd
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
@@ -75,26 +76,29 @@ def append(
     lines: Annotated[
         bool, Option("--lines", help="Write one entry per non-blank line of standard input.")
     ] = False,
+    line_end: Annotated[LineEnd, Option(help="With lf, a bare CR never ends a line.")] = "auto",
 ) -> None:
     """Write one entry as this node, or one for each line of input.
 
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
+    if line_end != "auto" and not lines:
+        raise UsageError("--line-end applies only to --lines", hint=same_command(lines=True))
     if not lines:
         entry = session.call(operations.append, journal, given_text(text), tag=tag)
         session.answer(entry, text=entry["id"])
     elif text == "-":
-        _append_lines(session, journal, tag)
+        _append_lines(session, journal, tag, line_end)
     else:
         raise UsageError("--lines reads standard input, so TEXT must be -")
 
 
-def _append_lines(session: Session, journal: str, tag: str) -> None:
+def _append_lines(session: Session, journal: str, tag: str, line_end: LineEnd) -> None:
     """Append standard input in batches. After a failure, say how much of it was written."""
     entries = 0
     last_line = 0
     try:
-        for batch in batches_of(sys.stdin.buffer):
+        for batch in batches_of(sys.stdin.buffer, line_end):
             session.call(operations.append_batch, journal, batch.texts, tag=tag)
             entries += len(batch.texts)
             last_line = batch.last_line

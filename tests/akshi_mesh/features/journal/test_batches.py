@@ -69,6 +69,27 @@ def test_pause_in_a_pipe_ends_a_batch(ending: bytes) -> None:
         assert next(batches_of(source)).texts == ["first"]
 
 
+@pytest.mark.parametrize(
+    ("line_end", "reads", "texts", "is_noted"),
+    [
+        ("auto", [b"a\r", b"b\rc\nd\n"], ["a", "b", "c", "d"], True),
+        ("auto", [b"a\r", b"b\r\n"], ["a", "b"], True),
+        ("auto", [b"a\r", b"b\rc"], ["a", "b", "c"], False),
+        ("auto", [b"a\r", b"\nb\r\n"], ["a", "b"], False),
+        ("lf", [b"a\r", b"b\rc\nd\r\n"], ["a\rb\rc", "d"], False),
+    ],
+)
+def test_lf_after_cr_line_ends_is_noted_once(line_end, reads, texts, is_noted, capsys) -> None:
+    class PausingInput(io.BytesIO):
+        def read1(self, _size):
+            return next(pieces, b"")
+
+    pieces = iter(reads)
+    batches = batches_of(PausingInput(), line_end)
+    assert [text for batch in batches for text in batch.texts] == texts
+    assert capsys.readouterr().err.count("--line-end lf") == is_noted
+
+
 def test_any_input_yields_lines_or_a_usage_error() -> None:
     chance = random.Random(1)
     pieces = [b"\n", b"\r", b"a", b"\0", b"\xff\xfe", b"\xef\xbb\xbf", b"\xc3\xa9", b"\xd8"]
