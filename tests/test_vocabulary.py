@@ -10,8 +10,8 @@ REFUSED = re.compile(r"(?<![A-Z])LOOK_S(?![A-Z])|(?i:trouble|patience)")
 PINNED = ("sandbox/builtin/", "sandbox/runtimes/python/guest/", "sandbox/sdk/")
 # Names that a release has published, with the modules that may use them.
 PUBLIC = {
-    "PATIENCE_S": ("akshi_mesh/client.py", "akshi_mesh/assistant/chat/"),
-    "patience_s": ("akshi_mesh/client.py",),
+    "PATIENCE_S": ("akshi_mesh/client/", "akshi_mesh/assistant/chat/"),
+    "patience_s": ("akshi_mesh/client/",),
     "broker_trouble": ("akshi_mesh/features/fleet/",),
     "trouble": ("akshi_mesh/features/mcp/commands.py", "akshi_mesh/features/mcp/operations.py"),
 }

@@ -134,7 +134,9 @@ def sdk_blocks() -> Iterator[str]:
 
 
 def client_blocks() -> Iterator[str]:
-    names = ("client", "api/connection", "api/errors", "client_journals", "batch/api")
+    modules = sorted(path.stem for path in ROOT.glob("akshi_mesh/client/*.py"))
+    names = [f"client/{name}" for name in (*modules, "batch/api")]
+    names += ["api/connection", "api/errors"]
     paths = [f"akshi_mesh/{name}.py" for name in names]
     return module_blocks("", paths)
 

@@ -210,6 +210,10 @@ def python_names():
     assistant = () if IS_FIRST else ("akshi_assistant",)
     for package in ("identity", "identity.trust", "sync", "testnet", "akshi", *assistant):
         names |= {f"{package}:{name}" for name in getattr(import_module(package), "__all__", ())}
+    if not IS_FIRST:
+        client = import_module("akshi_mesh.client")
+        if hasattr(client, "__path__"):  # Since 0.10, it is a package that only exports names.
+            names |= {f"akshi_mesh.client:{name}" for name in client.__all__}
     imports = r"^\s*from ((?:akshi_mesh|identity|sync|testnet)[\w.]*) import ([\w, ]+)$"
     for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
         for module, words in re.findall(imports, page.read_text(), re.MULTILINE):

@@ -8,7 +8,12 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 
-from akshi_mesh.batch.api import (
+from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.shortened import same_command
+from akshi_mesh.client.batch.api import (
     JOBS,
     JOBS_MAX,
     RESTART_HINT,
@@ -17,16 +22,11 @@ from akshi_mesh.batch.api import (
     MapResult,
     describe_failure,
 )
-from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import span_s
-from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.session import Session
-from akshi_mesh.cli.shortened import same_command
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.presentation.escape import columns
 
 if TYPE_CHECKING:
-    from akshi_mesh.batch.inputs import InputFile
+    from akshi_mesh.client.batch.inputs import InputFile
 
 FORMATS: Final = {
     **dict.fromkeys(("", ".txt"), "lines"),
@@ -166,7 +166,7 @@ def _open_inputs(
     import shutil
     import tempfile
 
-    from akshi_mesh.batch.inputs import InputFile
+    from akshi_mesh.client.batch.inputs import InputFile
 
     is_stdin = str(file) == "-"
     name = "standard input" if is_stdin else str(file)

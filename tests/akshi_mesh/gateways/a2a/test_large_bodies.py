@@ -9,14 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.client import _run
+from akshi_mesh.client.blocking import run_blocking
 from akshi_mesh.gateways.a2a import large
 
 
 def cut(text: str) -> list[bytes]:
     body = bytearray(text.encode())
     with patch.object(large, "PIECE_BYTES", 13):
-        return [b"".join(large._decoded(body, content)) for content in _run(large._contents(body))]
+        return [
+            b"".join(large._decoded(body, content))
+            for content in run_blocking(large._contents(body))
+        ]
 
 
 @given(st.text('ab"\\[{}:\nä😀u'), st.binary(), st.integers(950, 1_024), st.booleans())

@@ -1,4 +1,4 @@
-"""The journal methods of the two Python clients in `akshi_mesh/client.py`.
+"""The journal methods of the two Python clients.
 
 Every command loads this module, so each method imports the operations only when it is called.
 """

@@ -11,7 +11,8 @@ import anyio
 import pytest
 
 from akshi_mesh.api.errors import NotFound
-from akshi_mesh.client import MapProgress, _Requests, connect
+from akshi_mesh.client import MapProgress, connect
+from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.task import map_command
 from akshi_mesh.features.task import operations as tasks
@@ -161,7 +162,7 @@ def test_unreadable_answer_is_unknown_until_it_is_reread(node, monkeypatch):
         raise NotFound("no such blob")
 
     with monkeypatch.context() as patch:
-        patch.setattr(_Requests, "download", download)
+        patch.setattr(RequestSender, "download", download)
         assert "1 input may have run" in run(node, "a").err
     (lost,) = written()
     assert run(node, "a", "--retry-failed").code == 0
@@ -180,7 +181,7 @@ def test_task_that_waits_for_a_person_is_shown_and_can_be_cancelled(node, monkey
     assert interrupted.code == 130
     assert "task reply" in interrupted.err
     assert "to resume: akshi-node task map" in interrupted.err
-    monkeypatch.setattr("akshi_mesh.batch.runner.CANCEL_S", world.WAIT_S)
+    monkeypatch.setattr("akshi_mesh.client.batch.runner.CANCEL_S", world.WAIT_S)
     assert run(node, "", "--cancel").out == "out: 0 of 2 completed, 1 failed, 1 pending\n"
     assert [result["state"] for result in written()] == ["TASK_STATE_CANCELED"]
 

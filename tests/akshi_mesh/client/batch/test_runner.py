@@ -9,11 +9,11 @@ from itertools import count, pairwise
 import apsw
 import pytest
 
-from akshi_mesh.batch import runner
 from akshi_mesh.client import BatchStopped, NoNode
+from akshi_mesh.client.batch import runner
 from akshi_mesh.errors import Refused, UsageError
 from sync.tasks.events import SHARE_OF_AGENTS, TaskLimits
-from tests.akshi_mesh.batch.model_node import Killed, ModelNode
+from tests.akshi_mesh.client.batch.model_node import Killed, ModelNode
 
 OK = ("completed", "", 1)
 BROKEN = ("failed", "guest-error", 1)

@@ -17,8 +17,8 @@ import apsw
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.batch import results
-from akshi_mesh.batch.api import (
+from akshi_mesh.client.batch import results
+from akshi_mesh.client.batch.api import (
     JOBS,
     JOBS_MAX,
     RESTART_HINT,
@@ -27,8 +27,8 @@ from akshi_mesh.batch.api import (
     MapResult,
     forgotten_ms,
 )
-from akshi_mesh.batch.inputs import encode_inputs
-from akshi_mesh.batch.state import BatchBinding, BatchState, InputAttempt
+from akshi_mesh.client.batch.inputs import encode_inputs
+from akshi_mesh.client.batch.state import BatchBinding, BatchState, InputAttempt
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
 from identity.blobs import COUNTED_BYTES_MIN, kind_of

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from akshi_mesh.batch import inputs
+from akshi_mesh.client.batch import inputs
 from akshi_mesh.errors import UsageError
 
 CSV = "id,text\n1,Die Größe der Tür ist für uns völlig ungenügend\n2,\n"

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from akshi_mesh.api.connection import Waits
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.batch.api import MapResult
+from akshi_mesh.client.batch.api import MapResult
 from identity import strict_json
 from identity.blobs import kind_of
 from sync.tasks.states import TaskState

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from akshi_mesh.batch.api import MapResult
+from akshi_mesh.client.batch.api import MapResult
 from akshi_mesh.errors import UsageError
 
 FORMAT: Final = 1

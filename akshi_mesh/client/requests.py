@@ -1,4 +1,4 @@
-"""Send the HTTP requests of the two Python clients in `akshi_mesh/client.py`."""
+"""Send the HTTP requests of the two Python clients."""
 
 import json
 import math
@@ -10,20 +10,25 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNode, Place, Waits
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
 from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.errors import InvalidResult, NodeBug
+from akshi_mesh.client.parts import parts_of
 from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.http.messages import write_head
-from identity.blobs import PIECE_BYTES, blob_at, fits_inline
+from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
 from sandbox.formats.hints import run_on
 
+P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 
+AGAIN_S: Final = 0.5  # delay between reconnection attempts
+DATA_INLINE_BYTES_MAX: Final = 48 << 10  # leaves room in the envelope for text and metadata
 _PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
 _MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _ENCODER: Final = json.JSONEncoder(default=plain)
@@ -31,10 +36,6 @@ _ENCODER: Final = json.JSONEncoder(default=plain)
 
 class RequestSender:
     """Sends a client's requests over a pool of persistent connections."""
-
-    # The subclass sets these to public names, which must be defined in `akshi_mesh.client`.
-    retry_s: float
-    unknown_error: Callable[[int], ControlError]  # takes the status of an unrecognized response
 
     def __init__(self, place: "Place", token: str, waits: "Waits", timeout_s: float) -> None:
         self._place = place
@@ -105,6 +106,41 @@ class RequestSender:
             raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
         return bytes(data)
 
+    async def data_part(self, value: object) -> dict[str, Any]:
+        data = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+        if len(data) > BLOB_BYTES_MAX:
+            why = f"the data exceeds {BLOB_BYTES_MAX >> 20} MiB as JSON"
+            raise UsageError(why, hint="split it into several tasks")
+        if len(data) <= DATA_INLINE_BYTES_MAX:
+            return {"data": value}
+        return await self.with_retries(partial(self.store, "data", data))
+
+    async def text_of(self, task: Mapping[str, Any]) -> str:
+        parts = [part for part in parts_of(task) if kind_of(part) == "text"]
+        if all("text" in part for part in parts):
+            return str((task.get("question") or task)["text"])
+        return b"\n".join([await self.download(task["id"], part) for part in parts]).decode(
+            errors="replace"
+        )
+
+    async def json_of(self, task: Mapping[str, Any]) -> str:
+        values = [part["data"] for part in await self.loaded_parts(task) if "data" in part]
+        return "\n".join(json.dumps(value, ensure_ascii=False) for value in values)
+
+    async def loaded_parts(self, task: Mapping[str, Any]) -> list[dict[str, Any]]:
+        """Return the parts of a task's result, with large text and data downloaded."""
+        parts = [dict(part) for part in parts_of(task)]
+        for part in parts:
+            kind = kind_of(part)
+            if kind in {"text", "data"} and "url" in part:
+                text = (await self.download(task["id"], part)).decode(errors="replace")
+                del part["url"]
+                try:
+                    part[kind] = text if kind == "text" else json.loads(text)
+                except (ValueError, RecursionError) as malformed:
+                    raise InvalidResult(task, "a data part is not valid JSON") from malformed
+        return parts
+
     async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
 
@@ -123,7 +159,7 @@ class RequestSender:
                     missed_s = now_s
                 if now_s - missed_s > self._timeout_s:
                     raise
-            await self.waits.sleep(self.retry_s)
+            await self.waits.sleep(AGAIN_S)
 
     async def open(
         self, operation: Operation[..., Any], passed: Mapping[str, Any]
@@ -165,10 +201,8 @@ class RequestSender:
                 raise
             self._keep(connection)
             if status != HTTPStatus.TOO_MANY_REQUESTS or time.monotonic() > end_s:
-                raise self._explained(
-                    _refusal(status, refusal, self.unknown_error), operation, sent
-                )
-            await self.waits.sleep(self.retry_s)
+                raise self._explained(_refusal(status, refusal), operation, sent)
+            await self.waits.sleep(AGAIN_S)
 
     def _explained(
         self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
@@ -238,8 +272,8 @@ def expecting_a_node() -> Iterator[None]:
         raise NoNode(why, hint="akshi-node doctor") from failure
 
 
-def _refusal(status: int, body: bytes, unknown: Callable[[int], ControlError]) -> ControlError:
-    """Build the exception for an error response, using `unknown` if it is not a known error."""
+def _refusal(status: int, body: bytes) -> ControlError:
+    """Build the exception for an error response, using `NodeBug` if it is not a known error."""
     kind = BY_STATUS.get(status)
     try:
         answer = json.loads(body)
@@ -250,9 +284,9 @@ def _refusal(status: int, body: bytes, unknown: Callable[[int], ControlError]) -
         return (
             NoNode(f"a proxy returned http {status}")
             if status in _PROXY_ERRORS
-            else unknown(status)
+            else NodeBug(status)
         )
-    return unknown(status) if kind is None else kind(message, hint=hint)
+    return NodeBug(status) if kind is None else kind(message, hint=hint)
 
 
 def _trace_headers() -> list[tuple[bytes, bytes]]:

@@ -1,0 +1,191 @@
+"""The client for trio and asyncio. Its docstrings also describe the blocking client."""
+
+import math
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Unpack, overload
+
+from akshi_mesh.api.connection import Place, Suspending
+from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.batch.api import MapOptions, MapResult
+from akshi_mesh.client.journals import AsyncJournalMixin
+from akshi_mesh.client.requests import P, RequestSender, ResultT
+from akshi_mesh.client.streams import EventStream, EventT
+from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, request_value
+
+
+class AsyncClient(AsyncJournalMixin):
+    """An async client for trio and asyncio. Any number of tasks can use it concurrently."""
+
+    def __init__(self, place: "Place", *, token: str, patience_s: float) -> None:
+        self._requests = RequestSender(place, token, Suspending(), patience_s)
+
+    async def call(
+        self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ResultT:
+        """Call `operation` on the node and return its result.
+
+        Raises:
+            NoNode: The node is not running or did not respond in time.
+            ControlError: The node rejected the call.
+        """
+        assert not operation.is_stream, f"{operation.name} is a stream: use `events`"
+        found: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
+        return found
+
+    def events(
+        self, operation: Operation[P, Iterator[EventT]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "EventStream[EventT]":
+        """Return an async iterator over a streaming operation, such as `approvals.watch`."""
+        return EventStream(self._requests, operation, operation.bind(*args, **kwargs))
+
+    async def ask(
+        self,
+        agent: str,
+        text: str,
+        *,
+        message_id: str | None = None,
+        wait_s: float = math.inf,
+        context_id: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        on_question: OnQuestion | None = None,
+        at_least_once: bool = False,
+    ) -> str:
+        """Send a task to an agent and return the result as text.
+
+        The task is delivered exactly once, even if the connection breaks or the node restarts.
+        Cancelling this call does not cancel the task. If the result has data and no text part,
+        each data part becomes one line of JSON.
+
+        Args:
+            agent: The target, such as ``self/reader``, or ``bob/reader`` on another node.
+            text: The message to send.
+            message_id: An idempotency key. The same id and text return the same task's result.
+            wait_s: How long to wait for the result.
+            context_id: Tasks that you send with the same id form a conversation.
+            metadata: Extra data that the agent receives with the text.
+            at_least_once: Reassign a pool task if its member is lost. The task may then run twice.
+            on_question: A function such as `input` that replies to the agent's questions.
+
+        Raises:
+            InputRequired: The agent asked a question, and `on_question` was not given.
+            NotCompleted: The task failed, or was rejected or cancelled.
+            TimeoutError: The task did not finish within `wait_s`.
+            NoNode: The node could not be reached.
+            ControlError: The node did not accept the task.
+        """
+        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
+        more = {**about, "at_least_once": at_least_once}
+        return await TaskSession(self._requests, wait_s, on_question).ask(agent, text, more)
+
+    async def reply(
+        self,
+        task_id: str,
+        text: str,
+        *,
+        wait_s: float = math.inf,
+        on_question: OnQuestion | None = None,
+        question_id: str | None = None,
+    ) -> str:
+        """Reply to an agent's question exactly once, then wait for the result as `ask` does.
+
+        With `question_id`, from `InputRequired`, the reply is refused unless that question is open.
+        """
+        session = TaskSession(self._requests, wait_s, on_question)
+        return await session.reply(task_id, text, question_id)
+
+    @overload
+    async def request(
+        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
+    ) -> ResultT: ...
+
+    @overload
+    async def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any: ...
+
+    async def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any:
+        """Send up to 32 MiB of JSON to an agent and return its JSON result.
+
+        The result is the answer's first data part, or else its text as JSON. Delivery, `options`
+        and the other errors are as for `ask`.
+
+        Args:
+            agent: The target, such as ``acme/sales``.
+            data: Plain values, dataclasses, pydantic models, dates, decimals or enums.
+            returns: The type of the result, such as a dataclass or ``list[Total]``. Unknown keys
+                are ignored. By default, the result has plain values, with dates as ISO text.
+
+        Raises:
+            InvalidInput: The agent refused `data`.
+            InvalidResult: The result is not JSON, or does not match `returns`.
+            TypeError: `data` or `returns` has an unsupported type. Nothing was sent.
+        """
+        return await request_value(self._requests, agent, data, returns, options)
+
+    def stream(
+        self,
+        agent: str,
+        text: str,
+        *,
+        message_id: str | None = None,
+        context_id: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> AsyncIterator[str]:
+        """Send a task as `ask` does, and yield the agent's output as it arrives.
+
+        Any intermediate output comes first, followed by the result.
+        """
+        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
+        return TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
+
+    def map(
+        self,
+        agent: str,
+        inputs: Iterable[object],
+        *,
+        state: Path | str,
+        **options: Unpack[MapOptions],
+    ) -> AsyncGenerator[MapResult, None]:
+        """Send a task for each input, and yield the results in order, including failures.
+
+        The batch advances only while you iterate. Repeat the call to resume it: every result is
+        yielded again, and no input runs twice. If you leave the loop early, close the generator to
+        unlock `state`. The open tasks continue.
+
+        Args:
+            agent: The target, such as ``@gpu/clerk``.
+            inputs: A string is sent as text, and other values as in `request`.
+            state: The file that records the batch. All inputs are copied to it first.
+
+        Raises:
+            BatchStopped: Twenty inputs failed in a row.
+            UsageError: An input cannot be sent, or `state` belongs to a different batch.
+            Refused: The batch is already running.
+        """
+        from akshi_mesh.client.batch.runner import BatchRunner
+
+        return BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+
+    async def upload(self, content: bytes | str) -> dict[str, Any]:
+        """Upload up to 32 MiB of bytes or text, and return a part for `task.send(parts=...)`.
+
+        The node keeps an upload for 10 minutes, or for as long as a task refers to it.
+        """
+        return await self._requests.upload(content)
+
+    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        """Download one of the parts from `parts_of(task)`. Structured data is returned as JSON.
+
+        Raises:
+            CommandFailed: The content does not match the hash that the agent's node signed.
+            ControlError: The node does not have the content.
+        """
+        return await self._requests.download(task_id, part)
+
+    def close(self) -> None:
+        """Close the pooled connections."""
+        self._requests.close()

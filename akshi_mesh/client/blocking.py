@@ -1,0 +1,188 @@
+"""The blocking client, which runs the async client's coroutines without an event loop."""
+
+import math
+from collections.abc import AsyncIterator, Coroutine, Generator, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
+
+from akshi_mesh.api.connection import Blocking, LocalNode, NoNode, Place
+from akshi_mesh.api.operation import Operation
+from akshi_mesh.client.batch.api import MapOptions, MapResult
+from akshi_mesh.client.journals import JournalMixin
+from akshi_mesh.client.requests import P, RequestSender, ResultT
+from akshi_mesh.client.streams import EventStream, EventT
+from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, request_value
+
+if TYPE_CHECKING:
+    from akshi_mesh.process.home import Home  # it cannot be imported on Windows
+
+
+class Client(JournalMixin):
+    """A blocking client. It is thread-safe and reuses its connections."""
+
+    def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
+        """Create a client for the node at `place`, such as the path of its socket."""
+        found = LocalNode(place) if isinstance(place, Path) else place
+        self._requests = RequestSender(found, token, Blocking(), patience_s)
+
+    @classmethod
+    def at(cls, home: "Home") -> Self:
+        """Return a client for the node in `home`.
+
+        Raises:
+            NoNode: The home has no API token, so no node has ever run there.
+        """
+        return cls(home.socket_path, token=token_of(home))
+
+    def call(
+        self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ResultT:
+        """Call `operation` and return its result. A streaming operation returns an iterator.
+
+        Raises:
+            NoNode: The node is not running or did not respond in time.
+            ControlError: The node rejected the call.
+        """
+        passed = operation.bind(*args, **kwargs)
+        if operation.is_stream:
+            return cast(ResultT, blocking_events(EventStream(self._requests, operation, passed)))
+        return cast(ResultT, run_blocking(self._requests.call(operation, passed)))
+
+    def ask(
+        self,
+        agent: str,
+        text: str,
+        *,
+        message_id: str | None = None,
+        wait_s: float = math.inf,
+        context_id: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        on_question: OnQuestion | None = None,
+        at_least_once: bool = False,
+    ) -> str:
+        """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
+        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
+        more = {**about, "at_least_once": at_least_once}
+        return run_blocking(TaskSession(self._requests, wait_s, on_question).ask(agent, text, more))
+
+    def reply(
+        self,
+        task_id: str,
+        text: str,
+        *,
+        wait_s: float = math.inf,
+        on_question: OnQuestion | None = None,
+        question_id: str | None = None,
+    ) -> str:
+        """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
+        session = TaskSession(self._requests, wait_s, on_question)
+        return run_blocking(session.reply(task_id, text, question_id))
+
+    @overload
+    def request(
+        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
+    ) -> ResultT: ...
+
+    @overload
+    def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any: ...
+
+    def request(
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+    ) -> Any:
+        """Send JSON to an agent and return its JSON result. See `AsyncClient.request`."""
+        return run_blocking(request_value(self._requests, agent, data, returns, options))
+
+    def stream(
+        self,
+        agent: str,
+        text: str,
+        *,
+        message_id: str | None = None,
+        context_id: str | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> Iterator[str]:
+        """Send a task to an agent and yield its output as it arrives. See `AsyncClient.stream`."""
+        about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
+        pieces = TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
+        with suppress(StopAsyncIteration):
+            while True:
+                yield run_blocking(next_of(pieces))
+
+    def map(
+        self,
+        agent: str,
+        inputs: Iterable[object],
+        *,
+        state: Path | str,
+        **options: Unpack[MapOptions],
+    ) -> Generator[MapResult, None, None]:
+        """Send a task for each input, and yield the results in order. See `AsyncClient.map`."""
+        from akshi_mesh.client.batch.runner import BatchRunner
+
+        results = BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+        try:
+            with suppress(StopAsyncIteration):
+                while True:
+                    yield run_blocking(next_of(results))
+        finally:
+            run_blocking(results.aclose())
+
+    def upload(self, content: bytes | str) -> dict[str, Any]:
+        """Upload content and return a message part for it. See `AsyncClient.upload`."""
+        return run_blocking(self._requests.upload(content))
+
+    def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        """Download one part of a task's result. See `AsyncClient.download`."""
+        return run_blocking(self._requests.download(task_id, part))
+
+    def text_of(self, task: Mapping[str, Any]) -> str:
+        """Return the full text of a task's result, even if it is too long for `task["text"]`."""
+        return run_blocking(self._requests.text_of(task))
+
+    def data_part(self, value: object) -> dict[str, Any]:
+        """Return a message part for a plain JSON value, and upload the value if it is large."""
+        return run_blocking(self._requests.data_part(value))
+
+    def json_of(self, task: Mapping[str, Any]) -> str:
+        """Return the data parts of a task's result, each as one line of JSON."""
+        return run_blocking(self._requests.json_of(task))
+
+    def close(self) -> None:
+        """Close the pooled connections."""
+        self._requests.close()
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+    """Run a coroutine that never suspends, without an event loop, and return its result."""
+    try:
+        coroutine.send(None)
+    except StopIteration as ended:
+        return cast(ResultT, ended.value)
+    raise AssertionError("a coroutine of the blocking client tried to suspend")
+
+
+async def next_of(items: AsyncIterator[ResultT]) -> ResultT:
+    return await anext(items)
+
+
+def blocking_events(events: EventStream[EventT]) -> Iterator[EventT]:
+    try:
+        while True:
+            try:
+                event = run_blocking(events.__anext__())
+            except StopAsyncIteration:
+                return
+            yield event
+    finally:
+        events.close()
+
+
+def token_of(home: "Home") -> str:
+    try:
+        return home.token_path.read_text(encoding="ascii").strip()
+    except (OSError, UnicodeDecodeError) as failure:
+        raise NoNode(f"no node is running at {home.path}") from failure

@@ -1,0 +1,49 @@
+"""The errors that the client raises, besides those that a node returns."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.errors import CommandFailed
+
+
+class NodeBug(ControlError):
+    """The node hit an internal error. The traceback is in its log."""
+
+    exit_code = 1
+
+    def __init__(self, status: int) -> None:
+        super().__init__(f"internal error of the node (http {status}); the traceback is in its log")
+
+
+class NotCompleted(CommandFailed):
+    """The task did not complete successfully. The `task` attribute is its `TaskInfo`."""
+
+    def __init__(self, task: Mapping[str, Any]) -> None:
+        state = task["state"].removeprefix("TASK_STATE_").lower().replace("_", " ")
+        why = task["why"] or task["text"] or "no reason given"
+        super().__init__(f"task {task['id']} {state}: {why}", hint=task["hint"])
+        self.task = task
+
+
+class InputRequired(NotCompleted):
+    """The agent asked `question`. Call `reply(task["id"], text, question_id=question_id)`."""
+
+    def __init__(self, task: Mapping[str, Any], question: str) -> None:
+        super().__init__({**task, "why": f"it asks {question[:200]!r}"})
+        self.task = task
+        self.question = question
+        self.question_id: str | None = (task.get("question") or {}).get("id")
+
+
+class InvalidInput(NotCompleted):
+    """The agent refused the task's input. The message names each field and its expected type."""
+
+
+class InvalidResult(CommandFailed):
+    """The task completed, but not with the JSON that was expected. `task` is its `TaskInfo`."""
+
+    def __init__(self, task: Mapping[str, Any], why: str) -> None:
+        hint = f"akshi-node task get {task['id']}"
+        super().__init__(f"task {task['id']} returned an unexpected result: {why}", hint=hint)
+        self.task = task
