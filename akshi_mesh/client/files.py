@@ -1,0 +1,70 @@
+"""Upload local files as a task's attachments."""
+
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.errors import UsageError
+from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX
+
+
+async def upload_files(
+    requests: RequestSender, files: Iterable[Path | str]
+) -> list[dict[str, Any]]:
+    """Upload the files of one message, after checking that the message can carry them all."""
+    paths = [Path(files)] if isinstance(files, str | Path) else [Path(file) for file in files]
+    if not paths:
+        return []
+    total_bytes = await requests.waits.run(lambda: sum(map(checked_size, paths)))
+    if len(paths) >= NAMED_MAX or total_bytes > NAMED_BYTES_MAX:  # the input is a part too
+        raise UsageError(
+            f"could not attach {len(paths)} files with {total_bytes:,} bytes: a task carries at "
+            f"most {NAMED_MAX - 1} files and {NAMED_BYTES_MAX >> 20} MiB",
+            hint="send them in several tasks",
+        )
+    return [await upload_file(requests, path) for path in paths]
+
+
+async def upload_file(requests: RequestSender, path: Path) -> dict[str, Any]:
+    """Upload a file, and return a message part with its name and media type.
+
+    Raises:
+        UsageError: The file cannot be read, or is too large.
+    """
+    content, media_type = await requests.waits.run(partial(_read, path))
+    part = await requests.with_retries(partial(requests.store, "raw", content))
+    name = path.name.encode(errors="replace").decode()  # a file name need not be valid UTF-8
+    return part | {"filename": name, "mediaType": media_type}
+
+
+def checked_size(path: Path) -> int:
+    """Return a file's size in bytes. Raises UsageError if it is missing or too large."""
+    try:
+        return _within_limit(path, path.stat().st_size)
+    except OSError as failure:
+        raise _unreadable(path, failure) from failure
+
+
+def _read(path: Path) -> tuple[bytes, str]:
+    import mimetypes
+
+    try:
+        with path.open("rb") as file:
+            content = file.read(BLOB_BYTES_MAX + 1)
+    except OSError as failure:
+        raise _unreadable(path, failure) from failure
+    _within_limit(path, len(content))  # a pipe has no size until it is read
+    return content, mimetypes.guess_type(path)[0] or "application/octet-stream"
+
+
+def _within_limit(path: Path, size_bytes: int) -> int:
+    if size_bytes > BLOB_BYTES_MAX:
+        why = f"could not attach {str(path)!r}: it exceeds {BLOB_BYTES_MAX >> 20} MiB"
+        raise UsageError(why, hint="split it into smaller files")
+    return size_bytes
+
+
+def _unreadable(path: Path, failure: OSError) -> UsageError:
+    return UsageError(f"could not read {str(path)!r}: {str(failure.strerror).lower()}")
