@@ -7,7 +7,7 @@ import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
-from typing import Literal
+from typing import Any, Literal
 
 import pytest
 
@@ -87,6 +87,21 @@ def test_input_is_the_data_part_or_else_the_text(akshi, run, parts):
 @pytest.mark.parametrize("text", ["hello", "123", "null", "{"])
 def test_string_input_needs_no_quotes(akshi, run, text):
     assert run(echo(akshi, str), {"text": text}) == [{"data": text}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "expected"),
+    [
+        (str, r'"C:\new"', r'"C:\new"'),
+        (str | None, "null", "null"),
+        (date, '"2026-01-02"', "2026-01-02"),
+        (int | None, "null", None),
+        (Any, '"a"', "a"),
+    ],
+)
+def test_literal_text_is_read_as_json_only_if_it_does_not_fit(akshi, run, kind, text, expected):
+    part = {"text": text, "metadata": {"akshi": {"literal": True}}}
+    assert run(echo(akshi, kind), part) == [{"data": expected}]
 
 
 @pytest.mark.parametrize(

@@ -47,6 +47,10 @@ class TypedSignature:
                     return self._input.read(row_to_json(row, self._input.schema, delimiter), RESULT)
                 case {"data": value}:
                     return self._input.read(value, INPUT)
+                # `Any` has an empty schema. It does not ask for a string, so it still reads JSON.
+                case {"text": text, "metadata": {"akshi": {"literal": True}}} if self._input.schema:
+                    with suppress(Mismatch):
+                        return self._input.read(text, INPUT)
         try:
             return self._input.read(self._parse(task), INPUT)
         except Mismatch:
