@@ -22,6 +22,7 @@ class MapResult(TypedDict):
         files: Each has a `name`, a `media_type`, and the `path` of a saved copy or else a `url`.
         error: Why the task did not complete.
         code: The error's code, such as ``invalid-input``. With ``unknown``, the task may have run.
+        line: The line on which a failed input starts in the file of `task map`.
     """
 
     index: int
@@ -32,6 +33,7 @@ class MapResult(TypedDict):
     files: NotRequired[list[dict[str, str]]]
     error: NotRequired[str]
     code: NotRequired[str]
+    line: NotRequired[int]
 
 
 class MapProgress(NamedTuple):
@@ -90,7 +92,12 @@ class BatchStopped(CommandFailed):
 
 
 def describe_failure(result: MapResult) -> str:
-    return f"input {result['index']} (counting from 0): {result['error']}"
+    return f"{describe_input(result['index'], result.get('line'))}: {result['error']}"
+
+
+def describe_input(index: int, line: int | None) -> str:
+    origin = f"line {line}, " if line else ""
+    return f"{origin}input {index} (counting from 0)"
 
 
 def forgotten_ms(expires_ms: int) -> int:

@@ -1,8 +1,9 @@
-"""Read a batch's inputs one at a time, and encode each as the JSON of a message part."""
+"""Read the lines or rows of a text file, and encode each as the JSON of a message part."""
 
 import csv
 import io
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import json
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
@@ -18,6 +19,7 @@ SAMPLE_BYTES: Final = 32 << 10  # for detecting the encoding
 SAMPLE_LINES: Final = 50  # for detecting the delimiter
 _TOO_LARGE: Final = f"an input is limited to {BLOB_BYTES_MAX >> 20} MiB"
 _AS_UTF8: Final = "save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+_KEEP_QUOTES: Final = "if the quotes are part of the text, add --keep-quotes"
 _HINTS: Final = {
     "lines": "put one input on each line",
     "jsonl": "put one JSON value on each line; to convert an array: jq -c '.[]' FILE",
@@ -26,26 +28,22 @@ _HINTS: Final = {
 }
 
 
-def encode_inputs(inputs: Iterable[object]) -> Iterator[bytes]:
-    """Yield the parts of an `InputFile`, or of Python values. Only a string is sent as text."""
-    if isinstance(inputs, InputFile):
-        yield from inputs
-        return
-    if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-        from akshi_schema.convert import to_json
-    else:
-        from sandbox.sdk.python.akshi_schema.convert import to_json
-    if isinstance(inputs, str | bytes | Mapping):
-        raise TypeError(f"expected an iterable of inputs, not a single {type(inputs).__name__}")
-    for index, value in enumerate(inputs):
-        try:
-            data = guest_json.read(guest_json.write(to_json(value)), chars_max=BLOB_BYTES_MAX)
-            yield _encode({"text" if isinstance(value, str) else "data": data})
-        except (TypeError, MalformedInput) as failure:
-            raise UsageError(f"input {index}: {failure}; nothing was sent") from failure
+def literal_part(text: str) -> dict[str, Any]:
+    """Return a text part, marked if a typed agent would otherwise read another value from it."""
+    is_ambiguous = _is_quoted(text) or text.removeprefix("\ufeff").strip() == "null"
+    return {"text": text, **({"metadata": {"akshi": {"literal": True}}} if is_ambiguous else {})}
 
 
-def _encode(part: dict[str, Any]) -> bytes:
+def _is_quoted(text: str) -> bool:
+    """Return whether `text` is a JSON string."""
+    text = text.removeprefix("\ufeff")
+    try:
+        return text.lstrip().startswith('"') and isinstance(json.loads(text), str)
+    except ValueError:
+        return False
+
+
+def encode_part(part: dict[str, Any]) -> bytes:
     encoded = guest_json.write(part).encode()
     if len(encoded) > BLOB_BYTES_MAX:
         raise MalformedInput(_TOO_LARGE)
@@ -61,21 +59,27 @@ class InputFile:
     format: str
     encoding: str | None
     note: Callable[[str], object]  # reports what was guessed or skipped
-    input_schema: Mapping[str, Any] | None = None  # of a typed agent, to compare with CSV columns
-    _line: int = 0  # the line on which the current input starts
+    # Looks up the agent's input schema: empty if the agent is not typed, and None if unknown.
+    input_schema: Callable[[], Mapping[str, Any] | None] = dict
+    keep_quotes: bool = False
+    line: int = 0  # the line on which the current input starts
+    _has_noted_quotes: bool = False
     _skipped: int = 0
 
     def __iter__(self) -> Iterator[bytes]:
         parse = self._rows if self.format == "csv" else self._values
         try:
-            parts = map(_encode, parse(self._lines()))
+            parts = map(encode_part, parse(self._lines()))
             first = next(parts, None)
             if first is None:  # usually a failed export, which must not replace a batch
                 raise self._error(1, "the file has no inputs", _HINTS[self.format])
             yield from chain([first], parts)
-        except (MalformedInput, csv.Error) as failure:
-            why = failure.why if isinstance(failure, MalformedInput) else f"bad quoting: {failure}"
-            raise self._error(self._line, why, _HINTS[self.format]) from None
+        except MalformedInput as failure:
+            raise self._error(self.line, failure.why, _HINTS[self.format]) from None
+        except csv.Error as failure:
+            why = f"bad quoting: {failure}".replace("'\t'", "a tab")
+            hint = f"close each quoted cell, and double the quotes inside it; or, {_KEEP_QUOTES}"
+            raise self._error(self.line, why, hint) from None
         if self._skipped:
             self.note(f"{self.name}: blank lines are not inputs; skipped {self._skipped:,}")
 
@@ -108,7 +112,7 @@ class InputFile:
         number = 1
         try:
             # Bad bytes become surrogates, so that the error is found on its own line.
-            with io.TextIOWrapper(self.file, encoding, "surrogateescape") as text:
+            with io.TextIOWrapper(self.file, encoding, "surrogateescape", newline="") as text:
                 while line := text.readline(BLOB_BYTES_MAX + 1):
                     if len(line.encode()) > BLOB_BYTES_MAX:
                         raise self._error(number, _TOO_LARGE, _HINTS[self.format])
@@ -124,13 +128,36 @@ class InputFile:
 
     def _values(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
         for line in lines:
-            self._line += 1
+            self.line += 1
             if not line.strip():
                 self._skipped += 1
             elif self.format == "jsonl":
                 yield {"data": guest_json.read(line, chars_max=BLOB_BYTES_MAX)}
+            elif self.keep_quotes:
+                yield literal_part(line.rstrip("\r\n"))
             else:
-                yield {"text": line.removesuffix("\n")}
+                self._note_quoted_line(line)
+                yield {"text": line.rstrip("\r\n")}
+
+    def _note_quoted_line(self, line: str) -> None:
+        if self._has_noted_quotes or not _is_quoted(line):
+            return
+        self._has_noted_quotes = True
+        schema = self.input_schema()
+        if schema is None or any(map(_is_free_text, _alternatives(schema))):
+            agent = "a typed agent" if schema is None else "the agent"
+            self._note_quotes(f"{agent} removes a line's quotes, and decodes its JSON escapes")
+
+    def _note_spanning_cell(self, names: list[str], cells: list[str]) -> None:
+        for name, cell in zip(names or cells, cells, strict=False):
+            if (breaks := cell.count("\n") or cell.count("\r")) and not self._has_noted_quotes:
+                self._has_noted_quotes = True
+                self._note_quotes(
+                    f"the quoted cell in column {name[:40]!r} spans {breaks + 1} lines"
+                )
+
+    def _note_quotes(self, effect: str) -> None:
+        self.note(f"{self.name}, line {self.line}: {effect}; {_KEEP_QUOTES} --restart")
 
     def _rows(self, lines: Iterator[str]) -> Iterator[dict[str, Any]]:
         csv.field_size_limit(BLOB_BYTES_MAX)
@@ -140,13 +167,22 @@ class InputFile:
         delimiter = first[4] if has_hint else _delimiter(first, start)
         if has_hint:
             start.remove(first)
+        elif self.name.lower().endswith(".tsv") and ("\t" in first or self.keep_quotes):
+            delimiter = "\t"  # even if every line has as many commas
         is_spaced = f"{delimiter} " in first
         reader = csv.reader(
-            chain(start, lines), delimiter=delimiter, skipinitialspace=is_spaced, strict=True
+            chain(start, lines),
+            delimiter=delimiter,
+            quoting=csv.QUOTE_NONE if self.keep_quotes else csv.QUOTE_MINIMAL,
+            skipinitialspace=is_spaced,
+            strict=True,
         )
         names: list[str] = []
-        self._line = first_line = 2 if has_hint else 1
+        self.line = first_line = 2 if has_hint else 1
         for cells in reader:
+            # Many programs write TSV or a single column without quoting, so a quote may be text.
+            if delimiter == "\t" or len(cells) == 1:
+                self._note_spanning_cell(names, cells)
             if not any(map(str.strip, cells)):
                 self._skipped += 1
             elif names:
@@ -154,9 +190,19 @@ class InputFile:
             else:
                 names = _column_names(cells)
                 self.note(f"{self.name} has the columns {', '.join(names)[:200]}")
-                if unmatched := _unmatched(names, self.input_schema or {}):
+                if unmatched := _unmatched(names, self.input_schema() or {}):
                     self.note(unmatched)
-            self._line = first_line + reader.line_num
+            self.line = first_line + reader.line_num
+
+
+def _alternatives(schema: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the members of a union, or the schema itself. A peer may send any shape."""
+    members = schema["anyOf"] if isinstance(schema.get("anyOf"), list) else [schema]
+    return [member for member in members if isinstance(member, dict)]
+
+
+def _is_free_text(schema: dict[str, Any]) -> bool:
+    return schema.get("type") == "string" and not schema.keys() & {"format", "pattern", "enum"}
 
 
 def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
@@ -165,17 +211,28 @@ def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
         from akshi_schema.convert import folded
     else:
         from sandbox.sdk.python.akshi_schema.convert import folded
-    # The schema comes from another node, so it may have any shape.
-    fields, required = schema.get("properties"), schema.get("required", [])
-    if not (isinstance(fields, dict) and isinstance(required, list)):
-        return ""
+    records = [
+        record
+        for record in _alternatives(schema)
+        if isinstance(record.get("properties"), dict)
+        and isinstance(record.get("required", []), list)
+    ]
+    fields = {name: field for record in records for name, field in record["properties"].items()}
     known, given = set(map(folded, fields)), set(map(folded, columns))
     ignored = [name for name in columns if name and folded(name) not in known]
-    unset = [name for name in fields if name not in required and folded(name) not in given]
+    unset = []
+    for name, field in fields.items():
+        is_required = all(name in record.get("required", []) for record in records)
+        match field:
+            case {"enum": [_]}:  # a tag has only one value, and needs no column
+                continue
+        if not is_required and folded(name) not in given:
+            unset.append(name)
     if not (ignored and unset):
         return ""
+    effect = "uses its default" if len(records) == 1 else "gets no column"
     return (
-        f"the agent ignores the columns {', '.join(ignored)[:200]}, and uses its default for "
+        f"the agent ignores the columns {', '.join(ignored)[:200]}, and {effect} for "
         f"{', '.join(unset)[:200]}; if a column is misnamed, rename it and add --restart"
     )
 

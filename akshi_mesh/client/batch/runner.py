@@ -27,7 +27,7 @@ from akshi_mesh.client.batch.api import (
     MapResult,
     forgotten_ms,
 )
-from akshi_mesh.client.batch.inputs import encode_inputs
+from akshi_mesh.client.batch.sources import InputSource, is_same_input
 from akshi_mesh.client.batch.state import BatchBinding, BatchState, InputAttempt
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
@@ -84,6 +84,7 @@ class BatchRunner:
         if self.retry_failed:
             self._repeated |= {"failed", "unknown"} if self.at_least_once else {"failed"}
         self._waits = self.requests.waits
+        self._source = InputSource(self.inputs)
         self._flushing = threading.Lock()  # a cancelled caller abandons the thread that commits
         self._open: dict[int, InputAttempt] = {}
         self._failures = 0
@@ -104,7 +105,7 @@ class BatchRunner:
             while is_running:
                 is_running = await self._advance()
                 while result := state.result(index, is_final=is_running):
-                    yield result
+                    yield self._source.with_origin(result)
                     index += 1
                     await self._checkpoint(index)
                 if is_running:
@@ -157,8 +158,8 @@ class BatchRunner:
                 await self._catch_up()
         self._binding = binding
         self._state.begin(binding)
-        for index, part in enumerate(encode_inputs(self.inputs)):
-            self._state.put_input(index, part)
+        for index, value in enumerate(self._source):
+            self._state.put_input(index, self._source.encode(index, value))
             await self._checkpoint(index)
         await self._cancel(self._open.values())
         self._open.clear()
@@ -184,15 +185,18 @@ class BatchRunner:
     async def _compare_inputs(self) -> None:
         total = self._state.counts.total()
         count = 0
-        for index, part in enumerate(encode_inputs(self.inputs)):
+        for index, value in enumerate(self._source):
             count += 1
-            if index < total and not _is_same(part, self._state.input(index)):
+            part = self._source.encode(index, value)
+            if index < total and part != (stored := self._state.input(index)):
                 statuses = [attempt.status for attempt in self._state.attempts(index, 1)]
-                if not (self.retry_failed and statuses == ["pending"]):
-                    why = f"input {index} (counting from 0) has changed since the batch began"
+                is_pending = statuses == ["pending"]
+                if not ((self.retry_failed and is_pending) or is_same_input(part, stored)):
+                    why = f"{self._source.describe(index)} has changed since the batch began"
                     hint = f"only a failed input may change, with --retry-failed; or {RESTART_HINT}"
                     raise UsageError(why, hint=hint)
-                self._state.put_input(index, part)
+                if is_pending:
+                    self._state.put_input(index, part)
             await self._checkpoint(index)
         if count != total:
             why = f"the number of inputs has changed from {total:,} to {count:,}"
@@ -377,7 +381,7 @@ class BatchRunner:
         elif not (attempt.has_result or attempt.is_inherited or self.keep_going):
             self._failures += 1
             if self._failures == FAILURES_MAX:
-                self._stop = BatchStopped(FAILURES_MAX, result)
+                self._stop = BatchStopped(FAILURES_MAX, self._source.with_origin(result))
         may_retry = status == "failed" and result["code"] not in {"invalid-input", "cancelled"}
         if attempt.is_inherited and status in self._repeated:
             attempt.retries = 0
@@ -401,9 +405,3 @@ def _counted_bytes(attempt: InputAttempt) -> int:
     """Return an input's size, rounded up as in the blob quota if it must be uploaded."""
     size_bytes = attempt.size_bytes
     return max(size_bytes, COUNTED_BYTES_MIN) if size_bytes > INLINE_BYTES_MAX else size_bytes
-
-
-def _is_same(part: bytes, other: bytes) -> bool:
-    """Compare two inputs, ignoring the order of their keys."""
-    ordered = partial(json.dumps, sort_keys=True)
-    return part == other or ordered(json.loads(part)) == ordered(json.loads(other))

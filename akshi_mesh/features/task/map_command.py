@@ -5,6 +5,7 @@ import sys
 import time
 from collections import deque
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 
@@ -49,6 +50,7 @@ Format = Annotated[
     Option("--format", help="Format of FILE. Default: by its extension."),
 ]
 Encoding = Annotated[str | None, Option(metavar="NAME", help="Encoding of FILE, such as cp1252.")]
+KeepQuotes = Annotated[bool, Option(help="Treat double quotes in lines and cells as text.")]
 Jobs = Annotated[int, Option(min=1, max=JOBS_MAX, help="Maximum number of open tasks.")]
 Retries = Annotated[int, Option(min=0, help="Repeat a failed task, unless its input was invalid.")]
 AtLeastOnce = Annotated[
@@ -67,6 +69,7 @@ def map_inputs(
     path: Output,
     file_format: Format = None,
     encoding: Encoding = None,
+    keep_quotes: KeepQuotes = False,
     jobs: Jobs = JOBS,
     retries: Retries = 0,
     at_least_once: AtLeastOnce = False,
@@ -103,8 +106,12 @@ def map_inputs(
             inputs = (
                 None if cancel else _open_inputs(stack, file, file_format, encoding, path.parent)
             )
-            if inputs and inputs.format == "csv":
-                inputs.input_schema = _input_schema(session, target)
+            if inputs:
+                if keep_quotes and inputs.format == "jsonl":
+                    why = "--keep-quotes does not apply to JSON Lines"
+                    raise UsageError(why, hint=same_command(keep_quotes=None))
+                inputs.keep_quotes = keep_quotes
+                inputs.input_schema = partial(_input_schema, session, target)
             results = stack.enter_context(connect(home=session.home.path)).map(
                 target,
                 inputs or (),
@@ -146,7 +153,7 @@ def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
 
 
 def _input_schema(session: Session, target: str) -> dict[str, Any] | None:
-    """Return the input schema of a typed agent, if its node reports it now."""
+    """Return an agent's input schema: empty if it is not typed, and None if that is not known."""
     from akshi_mesh.features.directory import operations as directory
 
     node, _, agent = target.rpartition("/")
@@ -156,8 +163,11 @@ def _input_schema(session: Session, target: str) -> dict[str, Any] | None:
         listings = session.call(directory.agents, node)
     except OperatorError:  # the batch reports an unknown node
         return None
-    agents = (listed for listing in listings for listed in listing.agents)
-    return next((each.input_schema for each in agents if each.address.endswith(f"/{agent}")), None)
+    for listing in listings:
+        for listed in listing.agents:
+            if listed.address.endswith(f"/{agent}"):
+                return listed.input_schema if listed.is_typed else {}
+    return None
 
 
 def _open_inputs(

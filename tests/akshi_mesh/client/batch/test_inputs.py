@@ -14,9 +14,11 @@ CSV = "id,text\n1,Die Größe der Tür ist für uns völlig ungenügend\n2,\n"
 ROWS = list(csv.DictReader(io.StringIO(CSV)))
 
 
-def parts(content, file_format="csv", encoding=None, note=lambda text: None):
+def parts(content, file_format="csv", encoding=None, note=lambda text: None, **options):
     file = io.BytesIO(content.encode() if isinstance(content, str) else content)
-    return list(map(json.loads, inputs.InputFile(file, "in", file_format, encoding, note)))
+    return list(
+        map(json.loads, inputs.InputFile(file, "in", file_format, encoding, note, **options))
+    )
 
 
 def values(*args, **options):
@@ -106,7 +108,7 @@ def test_any_written_table_is_read_back():
     for _ in range(200):
         names = list("abcd"[: chance.randint(2, 4)])
         rows = [
-            {name: "".join(chance.choices(' ,;|\t"\né', k=4)) + "x" for name in names}
+            {name: "".join(chance.choices(' ,;|\t"\r\né', k=4)) + "x" for name in names}
             for _ in range(3)
         ]
         text = io.StringIO()
@@ -117,13 +119,15 @@ def test_any_written_table_is_read_back():
 
 
 @pytest.mark.parametrize("file_format", ["lines", "jsonl", "csv"])
-def test_any_bytes_give_inputs_or_a_line_number(file_format):
+@pytest.mark.parametrize("keep_quotes", [False, True])
+def test_any_bytes_give_inputs_or_a_line_number(file_format, keep_quotes):
     chance = random.Random(2)
     pieces = [*(bytes([byte]) for byte in b'a1,;"\n\r []{}\\\0'), b"sep=", b"\xff\xfe", b"\xc3\xa9"]
     errors = []
     for _ in range(150):
         try:
-            parts(b"".join(chance.choices(pieces, k=chance.randint(0, 8))), file_format)
+            content = b"".join(chance.choices(pieces, k=chance.randint(0, 8)))
+            parts(content, file_format, keep_quotes=keep_quotes)
         except UsageError as error:
             errors.append(str(error))
     assert 0 < len(errors) < 150
@@ -139,10 +143,71 @@ def test_any_bytes_give_inputs_or_a_line_number(file_format):
         ("id", {"properties": {"weight_kg": {}}, "required": ["weight_kg"]}),
         ("id", {"properties": ["weight_kg"]}),
         ("id", {"properties": {"weight_kg": {}}, "required": 7}),
+        ("id", {"properties": {"kind": {"enum": ["parcel"]}}}),
+        ("id", {"anyOf": [7, {"properties": {"to": 7}, "required": ["to"]}]}),
     ],
 )
 def test_no_column_is_reported_unless_it_may_be_meant_for_an_optional_field(header, schema):
     notes = []
     file = io.BytesIO(f"{header}\n{'1,' * header.count(',')}1\n".encode())
-    list(inputs.InputFile(file, "in", "csv", None, notes.append, schema))
+    list(inputs.InputFile(file, "in", "csv", None, notes.append, lambda: schema))
     assert [note for note in notes if "ignores" in note] == []
+
+
+def test_misnamed_column_of_a_unions_alternative_is_reported():
+    parcel = {"properties": {"to": {}}, "required": ["to"]}
+    insured = {"properties": {"to": {}, "value": {}}, "required": ["to", "value"]}
+    notes = []
+    parts("To,Worth\na,1\n", note=notes.append, input_schema=lambda: {"anyOf": [parcel, insured]})
+    assert "ignores the columns Worth, and gets no column for value" in notes[-1]
+
+
+@pytest.mark.parametrize("before", ["x\t", ""], ids=["two columns", "one column"])
+def test_tsv_cell_that_spans_lines_is_noted_and_quoting_can_be_turned_off(before):
+    cells = ['"Great screen', "bad", 'It measures 27"']
+    table = "".join(f"{before}{cell}\n" for cell in ["review", *cells])
+    notes = []
+    assert len(values(table, note=notes.append)) == 1
+    assert notes[-1].startswith("in, line 2: the quoted cell in column 'review' spans 3 lines")
+    assert "--keep-quotes" in notes[-1]
+    assert [row["review"] for row in values(table, keep_quotes=True)] == cells
+
+
+@pytest.mark.parametrize(("before", "keep_quotes"), [("x\t", False), ("", True)])
+def test_tsv_file_is_not_split_at_its_commas(before, keep_quotes):
+    file = io.BytesIO(f"{before}city, state\n{before}Reno, NV\n".encode())
+    (part,) = inputs.InputFile(file, "a.TSV", "csv", None, print, keep_quotes=keep_quotes)
+    assert json.loads(part)["data"]["city, state"] == "Reno, NV"
+
+
+def test_refusal_of_a_tsv_cell_names_the_option_that_accepts_it():
+    table = 'id\treview\n1\t"Great" screen, 5\n'
+    with pytest.raises(UsageError, match="line 2: bad quoting") as refused:
+        values(table)
+    assert "--keep-quotes" in refused.value.hint
+    assert values(table, keep_quotes=True) == [{"id": "1", "review": '"Great" screen, 5'}]
+
+
+@pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
+def test_line_end_inside_a_quoted_csv_cell_is_kept_without_a_note(end):
+    notes = []
+    assert values(f'a,b\r\n1,"x{end}y"\r\n', note=notes.append) == [{"a": "1", "b": f"x{end}y"}]
+    assert notes == ["in has the columns a, b"]
+
+
+@pytest.mark.parametrize(
+    ("schema", "count"),
+    [
+        ({"type": "string"}, 1),
+        ({"anyOf": [{"type": "string"}, {"type": "null"}]}, 1),
+        (None, 1),
+        ({}, 0),
+        ({"type": "string", "format": "date"}, 0),
+    ],
+)
+def test_quoted_lines_are_noted_once_unless_the_agent_takes_no_string(schema, count):
+    notes = []
+    lines = ['"a" and "b"', '"c"', '"d"']
+    sent = parts("\n".join(lines), "lines", note=notes.append, input_schema=lambda: schema)
+    assert sent == [{"text": line} for line in lines]
+    assert [note.partition(":")[0] for note in notes] == ["in, line 2"] * count

@@ -34,6 +34,14 @@ def answer(task):
         return [file, file, {"url": "https://example.com/a"}, {"data": 1}, {"data": None}]
     return task.text if task.data is None else {"got": task.data}
 """
+ECHO = """
+import akshi
+
+@akshi.typed
+def answer(text: str) -> str:
+    return text
+"""
+QUOTED = r'"C:\new\table.txt"'
 ON_WINDOWS = """
 import pathlib, akshi_mesh.api.listeners
 akshi_mesh.api.listeners.TABLES = [pathlib.Path("absent")]  # Windows has no /proc
@@ -49,6 +57,8 @@ def node():
         (directory / "clerk.py").write_text(CLERK)
         config = "[clients]\nport = 0\n" + world.agent("clerk", directory / "clerk.py")
         config += world.agent("triage", world.ROOT / "examples/tickets/triage.py")
+        (directory / "echo.py").write_text(ECHO)
+        config += world.agent("echo", directory / "echo.py")
         ann = world.node(directory, "ann", config)
         with world.running(ann):
             yield ann
@@ -92,6 +102,7 @@ def test_stopped_batch_shows_the_error(node):
     done = run(node, "a\n" * 100, "--jobs", "10", target="self/absent")
     assert done.code == 5
     assert "20 failures in a row" in done.err
+    assert "in a row; line " in done.err
     assert "absent" in done.err
     assert "pending" in done.out
 
@@ -137,6 +148,34 @@ def test_ignored_column_is_reported_if_a_field_gets_its_default(node):
     done = run(node, "Subject,Users?\nrefund,12\n", "--format", "csv", target="self/triage")
     assert "ignores the columns Users?, and uses its default for users" in done.err
     assert done.code == 0
+
+
+def test_python_string_arrives_as_with_request(node):
+    texts = [QUOTED, ' "a" ', '\ufeff"a"', "null", "7", "", f'"{"x" * 100_000}"']
+    with connect(home=node.home) as client:
+        assert client.request("self/echo", QUOTED) == QUOTED
+        assert [result["data"] for result in client.map("self/echo", texts, state="a")] == texts
+        assert [result["text"] for result in client.map("self/clerk", ["null"], state="b")] == [
+            "null"
+        ]
+
+
+def test_line_loses_its_quotes_with_a_note_unless_they_are_kept(node):
+    assert "--keep-quotes" in run(node, QUOTED, target="self/echo").err
+    assert written()[0]["data"] == "C:\new\table.txt"
+    assert run(node, QUOTED, "--keep-quotes", "--restart", target="self/echo").err == ""
+    assert written()[0]["data"] == QUOTED
+    assert run(node, QUOTED, "--restart").err == ""
+    assert run(node, QUOTED, "--keep-quotes", "--restart", "--format", "jsonl").code == 2
+
+
+def test_errors_give_the_line_of_the_file(node):
+    table = 'subject,users\n"two\nlines",1\n\nb,many\n'
+    done = run(node, table, "--format", "csv", target="self/triage")
+    assert "line 5, input 1 " in done.err
+    assert [result.get("line") for result in written()] == [None, 5]
+    changed = run(node, table.replace("many", "2"), "--format", "csv", target="self/triage")
+    assert "line 5, input 1 (counting from 0) has changed" in changed.err
 
 
 def test_input_whose_upload_is_refused_fails_alone(node):
