@@ -20,7 +20,7 @@ from unittest import mock
 
 import httpx
 
-from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
+from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.features.task import operations as tasks
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import echo, pss_mb, temporary_directory

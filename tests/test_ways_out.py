@@ -96,7 +96,7 @@ WAYS = {
         " akshi_mesh/process/late_address.py ~backups/free_ports.py"
     ),
     "downloads": (
-        "~advisories/fetch.py ~agents/authoring/confined_pip.py ~agents/packages/download.py"
+        "~advisories/fetch.py akshi_mesh/authoring/confined_pip.py ~agents/packages/download.py"
         " ~advisories/engine_build.py ~inference/encoder_setup.py akshi_mesh/process/installer.py"
     ),
     "programs in a jail": (
@@ -104,7 +104,7 @@ WAYS = {
         " sandbox/runtimes/wasm/zygote.py"
     ),
     "programs outside a jail": (
-        "~agents/authoring/build.py ~agents/authoring/dev.py ~agents/commands/coding.py"
+        "akshi_mesh/authoring/build.py ~agents/commands/dev.py ~agents/commands/coding.py"
         " akshi_mesh/cli/background_node.py ~mcp/adding/git_author.py ~workspace/clone.py"
         " ~service/commands.py ~service/lingering.py ~task/repository.py ~backups/opening.py"
         " akshi_mesh/process/restart.py sandbox/kernel/processes.py sandbox/microvm/image.py"

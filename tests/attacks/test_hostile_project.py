@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.authoring import libraries
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring import libraries
 from sandbox.jail.policy import CannotJail, JailPolicy, grants
 from sandbox.runtimes.native.program import files_of, running
 from tests.attacks.jail_helpers import FOUND

@@ -8,8 +8,8 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
+from akshi_mesh.authoring.libraries import resolve, try_imports, unpack
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.libraries import resolve, try_imports, unpack
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "python-libraries.md"
 STANDARD, LIBRARIES = "## Standard library\n", "## Libraries\n"

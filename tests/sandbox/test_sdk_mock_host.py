@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.agents.authoring import mock_storage
+from akshi_mesh.authoring import mock_storage
 from sandbox.rules.sql import SqlLimits
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.agents.authoring import build
-from akshi_mesh.features.agents.authoring.build import ToolMissing
+from akshi_mesh.authoring import build
+from akshi_mesh.authoring.build import ToolMissing
 
 pytestmark = pytest.mark.slow("processes")
 

@@ -10,14 +10,15 @@ import click
 from akshi_mesh.assistant.setup import documents
 from akshi_mesh.assistant.setup.budget import ask_new_agent_budget
 from akshi_mesh.assistant.setup.dialog import grant, is_watched, offer_tools, typed_folder
+from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.project import needs_process
+from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.compiling import noting_compilation
-from akshi_mesh.features.agents.authoring.project import needs_process
 from akshi_mesh.features.agents.commands.add import Choices
 from akshi_mesh.features.agents.commands.allow import (
     asked_budget,
@@ -25,7 +26,7 @@ from akshi_mesh.features.agents.commands.allow import (
     note_missing_model,
 )
 from akshi_mesh.features.agents.operations import InstalledAgent
-from akshi_mesh.features.agents.rights import from_here, read_allowed, spec_of
+from akshi_mesh.features.agents.rights import from_here, read_allowed
 from akshi_mesh.features.agents.unused_grants import TOOL_CAPABILITIES
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability

@@ -8,6 +8,7 @@ from akshi_mesh.assistant.setup.settings import (
     write_change,
     write_new_settings,
 )
+from akshi_mesh.authoring.limits import write_new_limits
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.create import refuse_taken
@@ -15,7 +16,6 @@ from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.limits import write_new_limits
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import (
     absolute_folder,

@@ -8,12 +8,12 @@ import click
 
 from akshi_mesh.assistant.setup import dialog
 from akshi_mesh.assistant.setup.budget import ask_budget, model_of
+from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.cli import output
 from akshi_mesh.cli.late_question import ask_late
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.changes.rights import refuse_closed_folder
 from akshi_mesh.features.agents.commands.allow import offer_to_devices
 from sandbox.builtin import ASSISTANT

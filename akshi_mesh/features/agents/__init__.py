@@ -5,7 +5,8 @@ Start with `operations.py` for the API and `service.py` for its implementation.
     commands/    CLI commands, which prompt and print but leave changes to operations
     changes/     adds, updates and removes agents and their permissions in runtime.toml
     running/     runs tasks in a node and stores their results
-    authoring/   detects, installs, builds and test-runs agent code
     recipes/     installs third-party coding agents
     packages/    signed agent packages and their unpacked versions
+
+`akshi_mesh/authoring` prepares an agent's code before it is added.
 """

@@ -1,13 +1,14 @@
 """Parse agent permissions from the command line, and read the current ones from runtime.toml."""
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from akshi_mesh.api.errors import BadRequest, Denied, WouldInherit
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.config.agents import why_replaceable, why_reserved
+from akshi_mesh.authoring.specs import COMPILED, Allowed, split_journals
+from akshi_mesh.config.agents import why_replaceable
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
@@ -21,17 +22,13 @@ from sandbox.agent_spec import PYTHON_MEMORY_MB, AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
-from sandbox.rules.endpoint import EndpointRule
 
 if TYPE_CHECKING:
     from akshi_mesh.config.edit import ConfigEdit
 
-COMPILED: Final = ".wasm"
 # Placeholders that hints use for an unknown target, and an example of a real value for each.
 _PLACEHOLDER: Final = re.compile(r"(?:HOST|TARGET|DIR|DIRECTORY|NODE/AGENT|PATH)(?=/|$)")
 _EXAMPLES: Final = {"http_fetch": "example.org", "filesystem": "~/notes", "a2a": "self/reader"}
-# Capabilities and their allowlist entries. Among named journals, "" is the agent's own.
-Allowed = Mapping[Capability, tuple[str, ...]]
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 
@@ -74,16 +71,6 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
     return found
 
 
-def split_journals(allowed: Allowed) -> tuple[Allowed, tuple[str, ...]]:
-    """Separate the named journals, which do not turn the `journal` capability on, from the rest."""
-    rest = dict(allowed)
-    if (journals := rest.get(Capability.JOURNAL, ())) and "" not in journals:
-        del rest[Capability.JOURNAL]
-    elif journals:
-        rest[Capability.JOURNAL] = ()
-    return rest, tuple(filter(None, journals))
-
-
 def summary_of(allowed: Allowed) -> str:
     """List the capabilities and named journals in `allowed`, for a message."""
     rest, journals = split_journals(allowed)
@@ -119,30 +106,6 @@ def _refuse_placeholder(text: str) -> None:
     found = _PLACEHOLDER.match(target)
     if found and name in _EXAMPLES and not (name == "filesystem" and Path(target).exists()):
         raise UsageError(f"replace {found[0]} with a real value, as in {name}:{_EXAMPLES[name]}")
-
-
-def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
-    """Return the spec of a Python or compiled agent with the `allowed` permissions.
-
-    Raises:
-        MalformedInput: the name or an allowlist entry is invalid.
-        BadRequest: the name is reserved.
-    """
-    if why := why_reserved(name):
-        raise BadRequest(f"{why}; choose another --name")
-    is_compiled = source.endswith(COMPILED)
-    allowed, journals = split_journals(allowed)
-    return AgentSpec(
-        name,
-        source if is_compiled else "",
-        source="" if is_compiled else source,
-        capabilities=frozenset(allowed),
-        journals_allowed=journals,
-        peers_allowed=allowed.get(Capability.A2A, ()),
-        filesystem_allowed=allowed.get(Capability.FILESYSTEM, ()),
-        endpoints=tuple(map(EndpointRule.parse, allowed.get(Capability.HTTP_FETCH, ()))),
-        memory_mb=PYTHON_MEMORY_MB,  # the output of many compilers also needs this much
-    )
 
 
 def checked_rights(node: NodeAccess, rights: Sequence[str]) -> list[str]:

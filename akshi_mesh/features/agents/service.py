@@ -17,16 +17,17 @@ from typing import TYPE_CHECKING, Any, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
+from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.specs import allowance, spec_of
 from akshi_mesh.compat.kept_defaults import KeptDefaults, old_settings
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.history import erase_history
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
-from akshi_mesh.features.agents.limits import with_new_limits
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
 from akshi_mesh.features.agents.packages.records import AgentRecords
-from akshi_mesh.features.agents.rights import read_allowed, spec_of
+from akshi_mesh.features.agents.rights import read_allowed
 from akshi_mesh.features.agents.tables import CODE_TABLES, REQUESTS
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
@@ -36,11 +37,9 @@ from identity.keys import Did
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, with_stable_paths
 from sandbox.audit import AuditEvent
-from sandbox.capabilities import DECLARATIONS
 from sandbox.capabilities.spend import budget
 from sandbox.errors import AuditUnavailable, InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import ModuleProblem
-from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule
 from sandbox.rules.defaults import TODAY
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.remedies import allow_command
@@ -74,41 +73,6 @@ CREATE TABLE IF NOT EXISTS agent_modules (
 )
 TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA, *CODE_TABLES, REQUESTS)
 LINES_PER_STEP: Final = 16
-
-
-# --- permissions ----------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class CapabilityAllowance:
-    """One granted capability, with its targets, approval rule and maximum rate."""
-
-    covers: tuple[str, ...]
-    approval: str
-    rate: str
-
-
-def allowance(spec: AgentSpec, capability: Capability) -> CapabilityAllowance | None:
-    """Return the targets, approval rule and rate limit that an agent has for `capability`.
-
-    Return None if the agent was not granted that capability.
-    """
-    if capability not in spec.used_capabilities:
-        return None
-    rate = spec.rates.get(capability)
-    return CapabilityAllowance(
-        covers=tuple(DECLARATIONS[capability].covers(spec)),
-        approval=_asked(spec.approval.get(capability, RULE_DEFAULT)),
-        rate=str(rate) if rate is not None else "",
-    )
-
-
-def _asked(rule: ApprovalRule) -> str:
-    if rule.when == "never":
-        return "never"
-    people = f", {rule.quorum} people" if rule.quorum > 1 else ""
-    when = "always" if rule.when == "always" else f"at {rule.when} risk"
-    return f"{when}, waits {rule.timeout_s} s{people}"
 
 
 # --- approved components --------------------------------------------------------------------------
@@ -625,7 +589,7 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
     from akshi_mesh.features.agents.changes.local import EditedNode
 
     async def trial(spec: AgentSpec) -> str:
-        from akshi_mesh.features.agents.packages.trial import try_start_offline
+        from akshi_mesh.authoring.start_check import try_start_offline
         from sandbox.kernel import libc
         from sandbox.runtimes.scan import Level
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.agents.authoring import build
-from akshi_mesh.features.agents.authoring.build import ToolMissing
+from akshi_mesh.authoring import build
+from akshi_mesh.authoring.build import ToolMissing
 from sandbox.worker.guest import WasmEngine
 from tests import cached_compilers
 from tests.sandbox.worker.in_process import Node, answer

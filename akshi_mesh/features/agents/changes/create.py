@@ -11,13 +11,14 @@ from typing import Any
 
 import trio
 
+from akshi_mesh.authoring.limits import with_new_limits, write_new_limits
+from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.limits import with_new_limits, write_new_limits
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     checked_rights,
@@ -27,7 +28,6 @@ from akshi_mesh.features.agents.rights import (
     refuse_journal_of_others,
     refuse_program_folder,
     require_absolute,
-    spec_of,
     with_agent,
 )
 

@@ -10,6 +10,8 @@ from typing import Any, Final
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.authoring.limits import write_new_limits
+from akshi_mesh.authoring.specs import COMPILED, spec_of
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.agents import operations
@@ -29,7 +31,6 @@ from akshi_mesh.features.agents.changes.rights import (
     set_budget,
 )
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.limits import write_new_limits
 from akshi_mesh.features.agents.operations import (
     HELD,
     HELD_AT_START,
@@ -44,13 +45,7 @@ from akshi_mesh.features.agents.packages.records import (
     VersionChange,
 )
 from akshi_mesh.features.agents.packages.store import PackageStore
-from akshi_mesh.features.agents.rights import (
-    COMPILED,
-    entry,
-    read_allowed,
-    refuse_inheritance,
-    spec_of,
-)
+from akshi_mesh.features.agents.rights import entry, read_allowed, refuse_inheritance
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import commit, undo
 from identity.errors import AkshiError

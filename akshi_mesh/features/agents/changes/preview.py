@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable
 
+from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.local import EditedNode
@@ -16,7 +17,7 @@ from akshi_mesh.features.agents.packages.format import (
     table_of,
 )
 from akshi_mesh.features.agents.packages.store import PackageStore
-from akshi_mesh.features.agents.rights import left_behind, spec_of
+from akshi_mesh.features.agents.rights import left_behind
 from akshi_mesh.process.uploads import Uploads
 from identity.errors import Malformed
 from identity.files import load_trust

@@ -6,6 +6,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
 
+from akshi_mesh.authoring.specs import split_journals
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import DiskFiles
@@ -22,7 +23,6 @@ from akshi_mesh.features.agents.rights import (
     read_allowed,
     read_budget,
     refuse_journal_of_others,
-    split_journals,
 )
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home

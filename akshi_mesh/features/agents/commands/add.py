@@ -14,30 +14,29 @@ from typing import Any, Final, get_args, get_type_hints
 
 import click
 
+from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.inspect import inspect
+from akshi_mesh.authoring.libraries import (
+    ENVIRONMENT,
+    install_libraries,
+    make_environment,
+)
+from akshi_mesh.authoring.project import NativeProject
+from akshi_mesh.authoring.requirements import read_text, script_requirements
+from akshi_mesh.authoring.specs import COMPILED, Allowed
+from akshi_mesh.authoring.trial import TriedProgram, try_agent, try_program
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.compiling import noting_compilation
-from akshi_mesh.features.agents.authoring.inspect import inspect
-from akshi_mesh.features.agents.authoring.libraries import (
-    ENVIRONMENT,
-    install_libraries,
-    make_environment,
-)
-from akshi_mesh.features.agents.authoring.project import NativeProject
-from akshi_mesh.features.agents.authoring.requirements import read_text, script_requirements
-from akshi_mesh.features.agents.authoring.trial import TriedProgram, try_agent, try_program
 from akshi_mesh.features.agents.changes.grant_warnings import warnings_for
 from akshi_mesh.features.agents.commands.allow import asked_budget, config_path, note_missing_model
 from akshi_mesh.features.agents.commands.env_files import environment_from
 from akshi_mesh.features.agents.grant_notes import note_blocked_endpoints, note_warnings
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
-    COMPILED,
-    Allowed,
     from_here,
     read_allowed,
     refuse_program_folder,

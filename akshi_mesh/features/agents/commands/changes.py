@@ -11,7 +11,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.dev import (
+from akshi_mesh.features.agents.commands.dev import (
     AllowOption,
     InheritOption,
     NameOption,
@@ -133,7 +133,7 @@ def reload(
     Example: akshi-node agents reload reader --approve
     """
     if approve:
-        from akshi_mesh.features.agents.authoring.libraries import install_libraries
+        from akshi_mesh.authoring.libraries import install_libraries
         from akshi_mesh.features.agents.cid import file_cid
 
         spec = session.last_config().agent(agent)
@@ -157,8 +157,8 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
 
     If the node is stopped, `cid` is required, and that version runs when the node next starts.
     """
+    from akshi_mesh.authoring.compiling import noting_compilation
     from akshi_mesh.client import NoNode
-    from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 
     try:
         with noting_compilation():
@@ -320,9 +320,9 @@ def _add_source(
 ) -> operations.InstalledAgent:
     """Add a built-in agent, a file or a project."""
     from akshi_mesh.assistant.setup.builtin import is_builtin, write_builtin
+    from akshi_mesh.authoring.project import needs_process, recognise
     from akshi_mesh.config.load import placed
     from akshi_mesh.features.agents import recipes
-    from akshi_mesh.features.agents.authoring.project import needs_process, recognise
     from akshi_mesh.features.agents.commands.add import write_agent, write_program
 
     if command is None and is_builtin(file, choices):

@@ -12,9 +12,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from akshi_mesh.authoring.dotenv import parse_dotenv
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.dotenv import parse_dotenv
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agent_spec import ENV_MAX, variable_error
 from sandbox.rules.secrets import CREDENTIAL_NAME, is_for_vault

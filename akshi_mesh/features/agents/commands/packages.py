@@ -13,12 +13,12 @@ from typing import Final
 
 import click
 
+from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.commands.add import Choices, asked_rights, note_unallowed
 from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview

@@ -13,7 +13,7 @@ from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.errors import CommandFailed, UsageError
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.agents.authoring.inspect import Inspected, Verdict
+    from akshi_mesh.authoring.inspect import Inspected, Verdict
 
 
 @output.ignoring_closed_pipes()
@@ -38,7 +38,7 @@ def run_pytest(
 
     Example: akshi-node agents test --only notes
     """
-    from akshi_mesh.features.agents.authoring.testing import run_tests
+    from akshi_mesh.authoring.testing import run_tests
 
     run_tests(
         folder.absolute(), ["-k", only] if only else [], plain=plain, minimum=trial_minimum(session)
@@ -61,7 +61,7 @@ def new(
 
     Example: akshi-node agents new counter --lang python
     """
-    from akshi_mesh.features.agents.authoring.build import begin
+    from akshi_mesh.authoring.build import begin
 
     project = begin(name, lang, into if into is not None else Path(name))
     session.answer(
@@ -85,8 +85,8 @@ def build(
 
     Example: akshi-node agents build counter
     """
-    from akshi_mesh.features.agents.authoring import build as building
-    from akshi_mesh.features.agents.authoring.inspect import inspect as look
+    from akshi_mesh.authoring import build as building
+    from akshi_mesh.authoring.inspect import inspect as look
     from identity.files import replace_file
 
     project = building.open_project(directory)
@@ -131,8 +131,8 @@ def inspect(
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
-    from akshi_mesh.features.agents.authoring.inspect import inspect as look
-    from akshi_mesh.features.agents.authoring.inspect import judge
+    from akshi_mesh.authoring.inspect import inspect as look
+    from akshi_mesh.authoring.inspect import judge
 
     if agent is not None and session.config_path is None:
         raise UsageError("--agent needs a configuration: add -c FILE")

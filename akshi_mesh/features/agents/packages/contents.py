@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.features.agents.limits import NEW_LIMITS
+from akshi_mesh.authoring.limits import NEW_LIMITS
 from akshi_mesh.features.agents.packages.format import (
     DESCRIPTION_CHARS_MAX,
     Manifest,

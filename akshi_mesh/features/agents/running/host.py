@@ -351,7 +351,7 @@ class AgentHost:
         node = self.node
 
         async def trial(spec: AgentSpec) -> str:
-            from akshi_mesh.features.agents.packages.trial import start_failure_reason
+            from akshi_mesh.authoring.start_check import start_failure_reason
 
             if self.refusal is not None:
                 raise JailMissing(why=self.refusal)

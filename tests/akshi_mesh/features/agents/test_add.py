@@ -13,10 +13,11 @@ from typing import Any
 import pytest
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.commands.add import _asked, _uses, uses_of
-from akshi_mesh.features.agents.rights import entry, read_allowed, refuse_journal_of_others, spec_of
+from akshi_mesh.features.agents.rights import entry, read_allowed, refuse_journal_of_others
 from akshi_mesh.program.main import main
 from identity.trust import Capability
 from sandbox.runtimes.native.folder import ProgramFolder

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.authoring.watch import FileWatch
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.plain import caller_of
-from akshi_mesh.features.agents.authoring.watch import FileWatch
+from akshi_mesh.features.agents.commands.dev_plain import caller_of
 from akshi_mesh.features.journal import operations as journal
 from tests.promises import world
 from tests.promises.world import Node
@@ -180,7 +180,7 @@ def test_dev_says_that_it_creates_a_node(tmp_path: Path) -> None:
 def test_file_watch_detects_save_and_ignores_half_written_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("akshi_mesh.features.agents.authoring.watch.EMPTY_NS", 60 * 10**9)
+    monkeypatch.setattr("akshi_mesh.authoring.watch.EMPTY_NS", 60 * 10**9)
     (tmp_path / "agent.py").write_text("1")
     watch = FileWatch([tmp_path])
     assert not watch.has_changed()

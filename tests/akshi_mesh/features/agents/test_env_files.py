@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from akshi_mesh.authoring.dotenv import parse_dotenv
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.dotenv import parse_dotenv
 from akshi_mesh.features.agents.commands.env_files import environment_from
 
 TEXT = """\

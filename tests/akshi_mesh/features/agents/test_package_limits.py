@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.authoring.limits import NEW_MEMORY_MB
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
 from akshi_mesh.features.agents.packages.format import WantedLimits
 from sandbox.agent_spec import PACKAGE_MEMORY_MB
 from tests.akshi_mesh.features.deploy.packing import package

@@ -33,10 +33,9 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from akshi_mesh.cli import output
-from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.confined_pip import RUNTIME, pip, run_python
-from akshi_mesh.features.agents.authoring.requirements import (
+from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
+from akshi_mesh.authoring.limits import NEW_MEMORY_MB
+from akshi_mesh.authoring.requirements import (
     BY_HAND,
     REQUIREMENTS,
     Requirements,
@@ -45,7 +44,8 @@ from akshi_mesh.features.agents.authoring.requirements import (
     read_text,
     required_python,
 )
-from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
+from akshi_mesh.cli import output
+from akshi_mesh.errors import UsageError
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
 from sandbox.errors import InvalidAgent
@@ -444,7 +444,7 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
     Raises:
         UsageError: the libraries are too large.
     """
-    from akshi_mesh.features.agents.authoring.testing import JailedAgents
+    from akshi_mesh.authoring.testing import JailedAgents
 
     if str(SDK) not in sys.path:
         sys.path.append(str(SDK))

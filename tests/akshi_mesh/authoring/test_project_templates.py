@@ -17,16 +17,16 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.authoring import build
+from akshi_mesh.authoring.build import LANGUAGES, ToolMissing
 from akshi_mesh.features.agents import operations as agents
-from akshi_mesh.features.agents.authoring import build
-from akshi_mesh.features.agents.authoring.build import LANGUAGES, ToolMissing
 from tests import cached_compilers, forks
 from tests.promises import world
 from tests.testnet.pair import wait_until
 
 pytestmark = pytest.mark.slow(first=True)
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[3]
 AKSHI = (sys.executable, "-I", "-m", "akshi_mesh")
 NAME = "counter"
 WAIT_S = 600.0  # compiling takes 10 s, but has the lowest priority

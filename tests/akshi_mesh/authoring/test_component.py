@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from wasmtime import Config, Engine, component, wat2wasm
 
-from akshi_mesh.features.agents.authoring.inspect import (
+from akshi_mesh.authoring.inspect import (
     INTERFACE_VERSION,
     WASM_BYTES_MAX,
     read_component,
@@ -19,7 +19,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats.component import MAGIC, form_problem
 from sandbox.worker import contract, settings
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[3]
 FILES = [
     path
     for path in sorted([*ROOT.glob("examples/agents/*.wasm"), *ROOT.glob("tests/agents/*.wasm")])

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.authoring.project import needs_process, recognise
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.project import needs_process, recognise
 from tests.akshi_mesh.features.agents.project_files import write
 
 pytestmark = pytest.mark.slow("processes")

@@ -14,10 +14,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
+from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.client import Client
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
 from sandbox.errors import BAD_INPUT_PREFIX

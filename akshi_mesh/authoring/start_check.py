@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import trio
 
-from akshi_mesh.features.agents.rights import COMPILED, spec_of
+from akshi_mesh.authoring.specs import COMPILED, spec_of
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
 from sandbox.agents.worker_session import limits_of

@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.authoring.trial import ProgramTrial
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.trial import ProgramTrial
 from sandbox.agent_spec import AgentSpec
 from sandbox.models.openai import written_models
 from sandbox.models.traits import ModelTraits

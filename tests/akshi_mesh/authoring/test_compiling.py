@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from akshi_mesh.api.operation import OWNER
-from akshi_mesh.features.agents.authoring import compiling
+from akshi_mesh.authoring import compiling
 from akshi_mesh.features.task import why
 from akshi_mesh.features.task.operations import send
 from bench.task_counts import linked_nodes

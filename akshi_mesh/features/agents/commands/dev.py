@@ -15,6 +15,9 @@ import click
 from click.core import ParameterSource
 
 from akshi_mesh.api.errors import ControlError, NotFound
+from akshi_mesh.authoring.compiling import noting_compilation
+from akshi_mesh.authoring.specs import spec_of
+from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_json
 from akshi_mesh.cli.init import init
@@ -24,15 +27,12 @@ from akshi_mesh.client import Client, NodeBug
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.compiling import noting_compilation
-from akshi_mesh.features.agents.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.rights import (
     from_here,
     read_allowed,
     refuse_inheritance,
     refuse_journal_of_others,
-    spec_of,
 )
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.process.config_change import config_file
@@ -103,7 +103,7 @@ def dev(
 
     Example: akshi-node agents dev clerk.py "good morning" --cap journal
     """
-    from akshi_mesh.features.agents.authoring.libraries import install_libraries
+    from akshi_mesh.authoring.libraries import install_libraries
 
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
@@ -134,7 +134,7 @@ def dev(
 
 def _refuse_native(session: Session, source: Path) -> None:
     """Raise UsageError if `source` is a native agent, with a hint on how to run it."""
-    from akshi_mesh.features.agents.authoring.project import needs_process
+    from akshi_mesh.authoring.project import needs_process
 
     why = f"{source} is a native program, and `agents dev` only runs tier 1 agents"
     spec = next(
@@ -209,7 +209,7 @@ class DevLoop:
 
     def run_plain(self, *, once: bool) -> None:
         """Run the agent inside this CLI process instead of a sandbox (`agents dev --plain`)."""
-        from akshi_mesh.features.agents.authoring.plain import run_plain
+        from akshi_mesh.features.agents.commands.dev_plain import run_plain
 
         if self._is_configured:
             raise UsageError(

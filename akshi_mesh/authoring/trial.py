@@ -21,11 +21,11 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.authoring.limits import NEW_MEMORY_MB
+from akshi_mesh.authoring.start_check import NO_MODULE, try_start_offline
+from akshi_mesh.authoring.testing import show_progress
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.testing import show_progress
-from akshi_mesh.features.agents.limits import NEW_MEMORY_MB
-from akshi_mesh.features.agents.packages.trial import NO_MODULE, try_start_offline
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.agents.authoring import trial
+from akshi_mesh.authoring import trial
 from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.project_files import write
 from tests.sandbox.runtimes.native_world import needs_jail

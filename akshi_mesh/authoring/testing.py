@@ -18,11 +18,11 @@ from typing import Any, Self
 
 import trio
 
+from akshi_mesh.authoring.limits import with_new_limits
+from akshi_mesh.authoring.specs import spec_of
+from akshi_mesh.authoring.start_check import own_runtime
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.features.agents.limits import with_new_limits
-from akshi_mesh.features.agents.packages.trial import own_runtime
-from akshi_mesh.features.agents.rights import spec_of
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode

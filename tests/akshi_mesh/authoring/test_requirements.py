@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
+from akshi_mesh.authoring.requirements import default_index, read_requirements
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.requirements import default_index, read_requirements
 from tests.akshi_mesh.features.agents.project_files import write
 
 R, P = "requirements.txt", "pyproject.toml"

@@ -28,9 +28,9 @@ from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from akshi_mesh.authoring import locks
 from akshi_mesh.config.toml_text import toml_values
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring import locks
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file
 from sandbox.runtimes.python.source import SOURCE_BYTES_MAX

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from wasmtime import Engine, Module, wat2wasm
 
+from akshi_mesh.authoring.inspect import inspect, refusal
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.inspect import inspect, refusal
 from akshi_mesh.program.main import main
 
 pytestmark = pytest.mark.slow("processes")
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[3]
 SCRIBE = ROOT / "examples" / "agents" / "scribe.wasm"
 EVERY = ROOT / "examples" / "agents" / "every.wasm"
 FOREIGN = ROOT / "tests" / "agents" / "foreign_wasi.wasm"

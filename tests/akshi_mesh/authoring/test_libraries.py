@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.libraries import (
+from akshi_mesh.authoring.libraries import (
     _LOCK_HEADER,
     LOCK,
     _imports,
@@ -20,7 +19,8 @@ from akshi_mesh.features.agents.authoring.libraries import (
     make_environment,
     resolve,
 )
-from akshi_mesh.features.agents.authoring.requirements import read_requirements
+from akshi_mesh.authoring.requirements import read_requirements
+from akshi_mesh.errors import UsageError
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import LIBRARIES, read_source

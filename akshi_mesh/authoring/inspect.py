@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import trio
 
+from akshi_mesh.authoring.specs import allowance
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.service import allowance
 from identity.cid import wasm_cid
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec

@@ -2,8 +2,8 @@
 
 import pytest
 
+from akshi_mesh.authoring import build, requirements
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring import build, requirements
 
 WRONG = "name =\N{NO-BREAK SPACE}'a'\n"
 

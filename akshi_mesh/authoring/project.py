@@ -13,9 +13,8 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.libraries import ENVIRONMENT
-from akshi_mesh.features.agents.authoring.requirements import (
+from akshi_mesh.authoring.libraries import ENVIRONMENT
+from akshi_mesh.authoring.requirements import (
     FILES,
     PYPROJECT,
     Requirements,
@@ -24,7 +23,8 @@ from akshi_mesh.features.agents.authoring.requirements import (
     settings,
     table,
 )
-from akshi_mesh.features.agents.rights import COMPILED
+from akshi_mesh.authoring.specs import COMPILED
+from akshi_mesh.errors import UsageError
 from identity.trust import Capability
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import walk_folder

@@ -7,11 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.config.load import load_config
-from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring import build
-from akshi_mesh.features.agents.authoring import build as building
-from akshi_mesh.features.agents.authoring.build import (
+from akshi_mesh.authoring import build
+from akshi_mesh.authoring import build as building
+from akshi_mesh.authoring.build import (
     LANGUAGES,
     MANIFEST,
     BuildFailed,
@@ -19,6 +17,8 @@ from akshi_mesh.features.agents.authoring.build import (
     begin,
     open_project,
 )
+from akshi_mesh.config.load import load_config
+from akshi_mesh.errors import UsageError
 from akshi_mesh.program.main import main
 from identity.trust import Capability
 
@@ -130,7 +130,7 @@ def test_rustc_without_wasm_target_is_skipped(
     assert build.rust() == (str(second / "cargo"), str(second / "rustc"), OLD)
 
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[3]
 OLD = "wasm32-wasi"
 
 
