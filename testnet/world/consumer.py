@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from akshi_mesh.features.consumers.port import ConsumerAdapter
 from sync.journal.consumers import Consumer
 from sync.keep import Keep
 from sync.tasks.events import EndFound

@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 from akshi_mesh.features.agents.running.attempts import Attempts
-from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from akshi_mesh.features.consumers.port import ConsumerAdapter
 from akshi_mesh.program.main import main
 from sandbox.agents.databases import Databases
 from sandbox.errors import ActFailed, FaultCode

@@ -127,7 +127,7 @@ class ConfiguredSchedules:
     def poll(self, schedule_id: str, schedule: ScheduleConfig) -> float:
         """Start a schedule's task if it is due. Return the seconds until the next poll."""
         state = self._current_state(schedule_id)
-        if schedule.entries:  # see consumers.py
+        if schedule.entries:  # see features/consumers
             return math.inf
         if (times := schedule.times) is None:
             return self._poll_journal(schedule_id, state)

@@ -15,6 +15,10 @@ from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.providers.agents import ScheduledRuns
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.consumers.port import ConsumerAdapter
+from akshi_mesh.features.consumers.reports import ConsumerReports
+from akshi_mesh.features.consumers.runner import SCHEMA as CONSUMERS_SCHEMA
+from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.schedule.adding import ScheduleAdder
 from akshi_mesh.features.schedule.clock import SCHEMA as CLOCK_SCHEMA
@@ -27,10 +31,6 @@ from akshi_mesh.features.schedule.config import (
 )
 from akshi_mesh.features.schedule.configured import SCHEMA as CONFIGURED_SCHEMA
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
-from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
-from akshi_mesh.features.schedule.consumer_reports import ConsumerReports
-from akshi_mesh.features.schedule.consumers import SCHEMA as CONSUMERS_SCHEMA
-from akshi_mesh.features.schedule.consumers import ConsumerRunner
 from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
+from akshi_mesh.features.consumers.port import ConsumerAdapter
 from sandbox.errors import ActFailed
 from sync.errors import JournalError
 from sync.journal import messages, receiver

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.consumers.port import ConsumerAdapter
 from akshi_mesh.features.schedule.config import ScheduleConfig
-from akshi_mesh.features.schedule.consumer_port import ConsumerAdapter
 from akshi_mesh.features.schedule.restore import pass_over_due_tasks
 from akshi_mesh.features.schedule.runs import NewRun
 from sandbox.errors import ActFailed

@@ -13,9 +13,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.schedule.config import agent_of, consumer_name
 from akshi_mesh.features.schedule.configured import JOURNAL_PAUSE_S, ConfiguredSchedules
-from akshi_mesh.features.schedule.consumer_reports import ConsumerReports
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
