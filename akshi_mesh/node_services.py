@@ -22,6 +22,7 @@ from akshi_mesh.features.agents.running import on_cancel
 from akshi_mesh.features.agents.running.host import AgentHost
 from akshi_mesh.features.approvals import service as approvals
 from akshi_mesh.features.audit import service as audit
+from akshi_mesh.features.consumers.wiring import add_consumers
 from akshi_mesh.features.grant import service as grant
 from akshi_mesh.features.journal import service as journal
 from akshi_mesh.features.journal.config import QuotaConfig
@@ -98,6 +99,7 @@ class NodeServices(NodeContext):
         for name in FEATURES:
             if name not in _WIRED_BY_HAND and defines(name, "service"):
                 self._services[name] = load(name, "service").build(self)
+        add_consumers(self, self._services["schedule"])
         if HAS_ASSISTANT:
             from akshi_mesh.assistant.ports import fill_ports
 

@@ -23,8 +23,6 @@ from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import Consumer, count_of
 from sync.tasks.states import TaskState
 
-# A row means that node.db has lost consumers, so those that seem new at the next start are not.
-SCHEMA: Final = ("CREATE TABLE IF NOT EXISTS consumers_lost (id INTEGER PRIMARY KEY) STRICT",)
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
 FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a keeper open

@@ -5,6 +5,7 @@ reminder does less harm than a lost reminder.
 """
 
 from dataclasses import replace
+from typing import Final
 
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.due import occurrence_of
@@ -12,6 +13,9 @@ from akshi_mesh.features.schedule.listing import describe_held
 from akshi_mesh.features.schedule.rows import CLOCK_SKIPPED, RESTORED, select, zone_if_known
 from sync.journal.consumers import Consumer, JournalConsumers
 from sync.storage.database import Database
+
+# A row means that node.db has lost consumers, so those that seem new at the next start are not.
+SCHEMA: Final = ("CREATE TABLE IF NOT EXISTS consumers_lost (id INTEGER PRIMARY KEY) STRICT",)
 
 
 def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:

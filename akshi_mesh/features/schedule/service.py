@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 import structlog
 import trio
@@ -15,10 +15,6 @@ from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.providers.agents import ScheduledRuns
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.consumers.port import ConsumerAdapter
-from akshi_mesh.features.consumers.reports import ConsumerReports
-from akshi_mesh.features.consumers.runner import SCHEMA as CONSUMERS_SCHEMA
-from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.schedule.adding import ScheduleAdder
 from akshi_mesh.features.schedule.clock import SCHEMA as CLOCK_SCHEMA
@@ -37,6 +33,7 @@ from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
 from akshi_mesh.features.schedule.moments import Once
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.options import AddOptions
+from akshi_mesh.features.schedule.restore import SCHEMA as RESTORE_SCHEMA
 from akshi_mesh.features.schedule.restore import note_lost_consumers
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, StoredSchedule
 from akshi_mesh.features.schedule.rows import SCHEMA as STORED_SCHEMA
@@ -52,19 +49,34 @@ from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
 from sandbox.rules.journal_grants import rules_for_unattended
 from sync.errors import StorageUnavailable, SubmitRefused
-from sync.journal.consumers import JournalConsumers
+from sync.journal.consumers import Consumer, JournalConsumers
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
-TABLES: Final = (*CLOCK_SCHEMA, *CONFIGURED_SCHEMA, *CONSUMERS_SCHEMA, *RUNS_SCHEMA, *STORED_SCHEMA)
+TABLES: Final = (*CLOCK_SCHEMA, *CONFIGURED_SCHEMA, *RESTORE_SCHEMA, *RUNS_SCHEMA, *STORED_SCHEMA)
 POLL_S_MAX: Final = 30.0  # to notice clock jumps, and entries that become visible over time
 BURST_S: Final = 0.2  # entries that arrive together start one task
 NAMING_CHARS_MAX: Final = 40  # enough of a schedule's text to recognize it
 ERROR_PAUSE_S: Final = 5.0
 
 log = structlog.get_logger()
+
+
+class ConsumerControl(Protocol):
+    """What the owner's operations need from a `ConsumerRunner`."""
+
+    def reloaded(self) -> None: ...
+    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo: ...
+
+
+class ConsumerStatus(Protocol):
+    """What the owner's operations need from `ConsumerReports`."""
+
+    def info(self, schedule_id: str) -> ScheduleInfo: ...
+    def orphans(self) -> list[Consumer]: ...
+    def warnings(self) -> Iterator[str]: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -115,8 +127,9 @@ class ScheduleService(StoppedSchedules):
     editor: ScheduleEditor | None = None
     adder: ScheduleAdder | None = None
     spec_of: Callable[[str], AgentSpec | None] = lambda _agent: None
-    fetch: Callable[[str], Awaitable[object]]
-    code_of: Callable[[str], str] = lambda _agent: ""  # both are for `ConsumerRunner`
+    # `features/consumers` sets these two before the service runs.
+    consumers: ConsumerControl = field(init=False)
+    reports: ConsumerStatus = field(init=False)
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _open_runs: list[bytes] = field(default_factory=list, init=False)
 
@@ -125,15 +138,6 @@ class ScheduleService(StoppedSchedules):
         self.stored = self.listing.stored
         self._runs = self.stored.runs
         self.stored.on_added = self._wake
-        self._reports = ConsumerReports(self.listing)
-        self.consumers = ConsumerRunner(
-            self._configured,
-            self._reports,
-            wait_changed=self.wait_grown,
-            fetch=self.fetch,
-            code_of=self.code_of,
-            exists=self.stored.is_taken,
-        )
 
     @property
     def schedules(self) -> Mapping[str, ScheduleConfig]:
@@ -205,7 +209,7 @@ class ScheduleService(StoppedSchedules):
 
     def all(self, limit: int | None = None) -> list[ScheduleInfo]:
         """Return the schedules in runtime.toml by agent, and then the others by due time."""
-        configured = map(self._reports.info, sorted(self.schedules))
+        configured = map(self.reports.info, sorted(self.schedules))
         return [*configured, *map(self.listing.of_stored, self.stored.all(limit))][:limit]
 
     def of_agent(self, agent: str, limit: int | None) -> list[ScheduleInfo]:
@@ -215,7 +219,7 @@ class ScheduleService(StoppedSchedules):
 
     def consumers_of(self, journal: str) -> list[ScheduleInfo]:
         keys = sorted(key for key, config in self.schedules.items() if config.on_journal == journal)
-        return [info for info in map(self._reports.info, keys) if info.journal]
+        return [info for info in map(self.reports.info, keys) if info.journal]
 
     def count(self) -> int:
         return len(self.schedules) + self.stored.count()
@@ -224,10 +228,10 @@ class ScheduleService(StoppedSchedules):
         if self.count():
             yield from self.stored.clock.warnings()
             yield from describe_held(self.database)
-        yield from self._reports.warnings()
+        yield from self.reports.warnings()
 
     def configured(self, agent: str) -> list[ScheduleInfo]:
-        return [self._reports.info(key) for key in self.schedules if agent_of(key) == agent]
+        return [self.reports.info(key) for key in self.schedules if agent_of(key) == agent]
 
     def rules_by_agent(self) -> dict[str, str]:
         """Return a one-line description of each agent's schedules."""
@@ -287,7 +291,7 @@ class ScheduleService(StoppedSchedules):
             note = _check_grants(spec, options.on_journal or "") if spec else ""
             table = options.table(begun_by, me=me)
             added = await self.editor.add(agent, table, self.stored.names_of(agent))
-            return replace(self._reports.info(self._find(added)), note=note)
+            return replace(self.reports.info(self._find(added)), note=note)
         if not self.stored.has_agent(agent):
             raise NotFound(f"this node has no agent {agent[:80]!r}", hint="akshi-node agents list")
         schedule = options.stored(agent, begun_by, me=me, now_ms=self.stored.clock.now_ms())
@@ -305,7 +309,7 @@ class ScheduleService(StoppedSchedules):
         if orphan := self._remove_orphan(name):
             return orphan
         schedule_id = self._find(name)
-        removed = self._reports.info(schedule_id)
+        removed = self.reports.info(schedule_id)
         consumer = consumer_name(schedule_id, self.schedules[schedule_id])
         await self.editor.remove(schedule_id)
         if consumer:
@@ -316,7 +320,7 @@ class ScheduleService(StoppedSchedules):
         """Remove a consumer that is no longer configured, if `name` can only refer to that one."""
         found = [
             orphan
-            for orphan in self._reports.orphans()
+            for orphan in self.reports.orphans()
             if name in (orphan.name, orphan.schedule, agent_of(orphan.schedule))
         ]
         if len(found) != 1 or self._is_configured(name):
@@ -419,10 +423,6 @@ def _check_grants(spec: AgentSpec, journal: str) -> str:
     return note if rules else ""
 
 
-def _code_of(node: NodeContext, agent: str) -> str:
-    return next((info["wasm_cid"] for info in node.agent_host.infos() if info["name"] == agent), "")
-
-
 def build(node: NodeContext) -> ScheduleService:
     """Create the schedule service, and register its hooks and background task with `node`."""
     schedules = schedules_of(node.config)
@@ -475,8 +475,6 @@ def build(node: NodeContext) -> ScheduleService:
         editor=editor,
         adder=ScheduleAdder(node, stored),
         spec_of=lambda name: node.agents.get(name),
-        fetch=lambda journal: node.journal.fetch_from_keepers(journal),
-        code_of=partial(_code_of, node),
     )
     _register(node, service)
     return service
@@ -490,10 +488,7 @@ def _register(node: NodeContext, service: ScheduleService) -> None:
     node.schedule = service
     node.warnings.append(service.warnings)
     node.ports.run_terms = service.stored.runs.terms_of
-    node.ports.consumers = ConsumerAdapter(node.mesh.journals)
-    # A change of trust can reveal entries that a fork hid, or name a journal's keepers.
-    node.trust.listen(lambda _before, _after: service.consumers.wake())
-    node.runs += service.run, service.consumers.run
+    node.runs.append(service.run)
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
 
 

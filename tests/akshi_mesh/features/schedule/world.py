@@ -7,6 +7,8 @@ from typing import Any
 from unittest.mock import AsyncMock
 from zoneinfo import ZoneInfo
 
+from akshi_mesh.features.consumers.reports import ConsumerReports
+from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.schedule.clock import ScheduleClock
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.configured import ConfiguredSchedules
@@ -161,7 +163,15 @@ class Node:
             listing,
             find_device=str.encode,
             wait_grown=self.router.wait_changed,
+        )
+        self.service.reports = ConsumerReports(listing)
+        self.service.consumers = ConsumerRunner(
+            self.configured,
+            self.service.reports,
+            wait_changed=self.router.wait_changed,
             fetch=AsyncMock(),
+            code_of=lambda _agent: "",
+            exists=listing.stored.is_taken,
         )
         self.configured.forget_others()
 
