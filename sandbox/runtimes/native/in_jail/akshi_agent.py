@@ -18,6 +18,7 @@ those from threads that the task starts.
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextvars
 import http.client
 import inspect
@@ -37,7 +38,12 @@ from typing import Any, Callable  # noqa: UP035 - for Python 3.8
 HOST = "akshi.internal"
 NODE = f"http://{HOST}"
 _JOURNALS = f"journal.{HOST}"
+_BLOBS = f"blobs.{HOST}"  # holds large parts; docs/spec/blobs.md
 _HEADER = "akshi-task"
+_PARTS_MAX = 64
+_INLINE_BYTES_MAX = 48 << 10  # for all parts of a message, as JSON
+_BLOB_BYTES_MAX = 32 << 20
+_PIECE_BYTES = 240 << 10
 _STACK_BYTES = 1 << 20  # per thread; the jail would count the default 8 MiB in full
 _THREADS_MAX = 320  # for `asyncio.to_thread`; a process runs at most 256 tasks
 _SPARE_CONNECTIONS_MAX = 4
@@ -135,12 +141,13 @@ class Task:
 
         After `timeout` seconds, the question is cancelled and TimeoutError is raised.
         """
-        asked: dict[str, Any] = {"parts": _parts(question)}
+        asked: dict[str, Any] = {"parts": _fitted(_parts(question), self.id)}
         if timeout is not None:
             asked["timeout_ms"] = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
         reply = _request("/task/ask", _header_value(self.id), asked)
         if reply is None:
             raise TimeoutError(f"no reply within {timeout} s")
+        reply["text"] = _text_of(reply["parts"], self.id)
         return TaskMessage(**reply)
 
     async def ask_async(
@@ -160,6 +167,14 @@ class Task:
     def progress(self, text: str) -> None:
         """Send a progress message to the sender."""
         _request("/task/progress", self.id, {"text": text})
+
+
+class _LargeTask(Task):
+    """A task with text or data in blobs, which only take memory if the agent uses them."""
+
+    @cached_property
+    def text(self) -> str:  # type: ignore[override]
+        return _text_of(self.parts, self.id)
 
 
 @dataclass
@@ -230,8 +245,8 @@ def current_task() -> Task:
 def serve(answer: Callable[[Task], Any], *, overlap: bool | None = None) -> None:
     """Call `answer` for each task until the node stops this process.
 
-    `answer` is a regular or async function. It returns a string, a dict (sent as a data part) or a
-    list of A2A parts. If it raises an exception, the task fails with that error.
+    `answer` is a regular or async function. It returns a string, a list of A2A parts, or data: a
+    dict, or a list without dicts. If it raises an exception, the task fails with that error.
 
     While one task waits for an HTTP response, the next one starts, in the same event loop or in
     another thread. A task runs in the calling thread if that is free. With `overlap=False`, tasks
@@ -332,7 +347,8 @@ class _TaskRunner:
         self._futures.pop(task.id, None)
         if not isinstance(result, _Failure):
             try:
-                _request("/answer", task.id, {"parts": _parts(result)})
+                answer = _compact({"parts": _fitted(_parts(result), task.id)})
+                _exchange("POST", "/answer", task.id, answer, HOST)
             except Exception as failure:
                 result = _logged(failure)
         if isinstance(result, _Failure):
@@ -360,45 +376,106 @@ def _allow_many_threads() -> None:
 
 
 def _task_of(facts: dict[str, Any]) -> Task:
-    return Task(**{spec.name: facts[spec.name] for spec in fields(Task)})
+    values = {spec.name: facts[spec.name] for spec in fields(Task)}
+    if not any(map(_is_stored_content, facts["parts"])):
+        return Task(**values)
+    task = _LargeTask(**values)
+    del task.text  # the node's text has references in place of the content
+    return task
+
+
+def _is_stored_content(part: dict[str, Any]) -> bool:
+    return str(part.get("url")).startswith(("akshi-blob:text/", "akshi-blob:data/"))
+
+
+def _text_of(parts: list[dict[str, Any]], task_id: str) -> str:
+    """Join `parts` as the node would if their text and data were inline."""
+    lines = []
+    for part in parts:
+        inline = dict(part)
+        if _is_stored_content(part):
+            text = _read_blob(inline.pop("url"), task_id).decode()
+            is_text = part["url"].startswith("akshi-blob:text/")
+            inline = {"text": text} if is_text else {"data": json.loads(text), **inline}
+        lines.append(inline["text"] if "text" in inline else _compact(inline).decode())
+    return "\n".join(lines)
 
 
 def _parts(result: Any) -> list[Any]:
-    if isinstance(result, list):
+    if isinstance(result, list) and any(isinstance(item, dict) for item in result):
         return result
-    return [{"data": result}] if isinstance(result, dict) else [{"text": str(result)}]
+    return [{"data": result}] if isinstance(result, (dict, list)) else [{"text": str(result)}]
+
+
+def _fitted(parts: list[Any], task_id: str) -> list[Any]:
+    """Return `parts`, with the largest moved into blobs until the rest fits into a message."""
+    if len(parts) > _PARTS_MAX or not all(isinstance(part, dict) for part in parts):
+        return parts  # the node refuses these, so store none of them
+    encoders: dict[str, Any] = {"text": str.encode, "raw": _from_base64, "data": _compact}
+    parts = [dict(part) for part in parts]
+    sizes = [len(_compact(part)) + 1 for part in parts]
+    for index, part in sorted(enumerate(parts), key=lambda pair: -sizes[pair[0]]):
+        kind = next((kind for kind in encoders if part.get(kind)), None)
+        if sum(sizes) >= _INLINE_BYTES_MAX and kind and "url" not in part:
+            url = _write_blob(encoders[kind](part.pop(kind)), task_id)
+            part["url"] = url.replace("raw", kind, 1)
+            sizes[index] = len(_compact(part)) + 1
+    return parts
+
+
+def _from_base64(text: str) -> bytes:
+    return base64.urlsafe_b64decode(text + "==")  # A2A allows both alphabets, and no padding
+
+
+def _compact(value: object) -> bytes:
+    try:
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+        return text.encode()
+    except ValueError as invalid:  # the node refuses the same values, but does not look into blobs
+        raise RefusedByNode(f"the message is not valid JSON: {invalid}") from None
 
 
 def _read_blob(url: str, task_id: str) -> bytearray:
-    from urllib.request import Request, urlopen
-
     _, cid, size = url.split("/")
     content = bytearray()
-    while len(content) < int(size):
-        request = Request(f"http://blobs.{HOST}/{cid}/{len(content)}", headers={_HEADER: task_id})
-        with urlopen(request) as response:  # noqa: S310 - the scheme is fixed
-            content += response.read()
+    for offset in range(0, int(size), _PIECE_BYTES):
+        content += _exchange("GET", f"/{cid}/{offset}", task_id, None, _BLOBS)
     return content
+
+
+def _write_blob(content: bytes, task_id: str) -> str:
+    size = len(content)
+    if size > _BLOB_BYTES_MAX:
+        raise RefusedByNode(f"a part has {size:,} bytes, but the limit is 32 MiB; split it")
+    for offset in range(0, size, _PIECE_BYTES):
+        piece = content[offset : offset + _PIECE_BYTES]
+        url = _exchange("PUT", f"/{size}/{offset}", task_id, piece, _BLOBS)
+    return url.decode()
 
 
 def _request(path: str, name: str, body: object = None, host: str = HOST) -> Any:
     """Send a request to the node for the task with id `name`, and return the JSON response."""
     data = None if body is None else json.dumps(body).encode()
+    return json.loads(_exchange("GET" if data is None else "POST", path, name, data, host))
+
+
+def _exchange(method: str, path: str, name: str, data: bytes | None, host: str) -> bytes:
     spare = _spare.setdefault(host, [])
     try:
         connection = spare.pop()
     except IndexError:
         connection = http.client.HTTPConnection(host, timeout=None)
     headers = {"content-type": "application/json", _HEADER: name}
-    connection.request("GET" if data is None else "POST", path, data, headers)
+    connection.request(method, path, data, headers)
     response = connection.getresponse()
-    text = response.read().decode()
+    content = response.read()
     if response.status == 200 and len(spare) < _SPARE_CONNECTIONS_MAX:
         spare.append(connection)
     else:
         connection.close()
     if response.status == 200:
-        return json.loads(text)
+        return content
+    text = content.decode()
     with suppress(ValueError):
         error = json.loads(text)["error"]
         text = error if isinstance(error, str) else error["message"]
