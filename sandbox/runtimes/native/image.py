@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -64,7 +65,7 @@ class NativeImage:
     agent: str
     cid: str
     folder: ProgramFolder
-    stamp: bytes
+    current_cid: Callable[[], str]  # of the files as they are now; this blocks
     argv: tuple[str, ...]
     authority: Authority
     endpoints: Endpoints

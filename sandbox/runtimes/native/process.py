@@ -278,7 +278,7 @@ class ProgramProcess:
         """
         image = self.image
         try:
-            has_changed = await trio.to_thread.run_sync(image.folder.stamp) != image.stamp
+            has_changed = await trio.to_thread.run_sync(image.current_cid) != image.cid
         except (InvalidAgent, OSError) as failure:
             return Faulted(FaultKind.REFUSED, str(failure))
         if has_changed:

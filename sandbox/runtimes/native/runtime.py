@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import NoReturn
+from typing import Final, NoReturn
 
 import trio
 
@@ -23,6 +24,8 @@ from sandbox.runtimes.native.output import AgentLines
 from sandbox.runtimes.native.process import Jailer, ProgramProcess
 from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, require
 from sandbox.runtimes.native.worker import NativeWorker, ProcessTable
+
+_READS_MAX: Final = 3  # an installer may still be linking to the files during the first read
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -58,17 +61,16 @@ class NativeRuntime:
         raise AssertionError("unreachable: the runtime sleeps until it is cancelled")
 
     async def cid(self, agent: AgentSpec) -> str:
-        return (await trio.to_thread.run_sync(self._identity, agent))[1]
+        return await trio.to_thread.run_sync(self._current_cid, agent)
 
     async def prepare(self, agent: AgentSpec) -> NativeImage:
         folder = ProgramFolder(Path(agent.source))
         program = folder.program(agent.command[0])
-        stamp, cid = await trio.to_thread.run_sync(self._identity, agent)
         return NativeImage(
             agent.name,
-            cid,
+            await self.cid(agent),
             folder,
-            stamp,
+            partial(self._current_cid, agent),
             tier=agent.tier,
             argv=(program, *agent.command[1:]),
             authority=Authority(agent.name),
@@ -84,24 +86,24 @@ class NativeRuntime:
             disk_bytes=agent.disk_mb << 20,
         )
 
-    def _identity(self, agent: AgentSpec) -> tuple[bytes, str]:
-        """Return a hash of the metadata of an agent's files, and the content ID of those files.
+    def _current_cid(self, agent: AgentSpec) -> str:
+        """Return the content ID of an agent's files. This blocks, so call it in a thread.
 
-        The content ID is recomputed only if the metadata has changed. This blocks, so call it in a
-        thread.
+        The files are read only if their metadata has changed. That alone does not mean new content:
+        uv changes a library's ctime when it hard-links the library into another project.
         """
         folder = ProgramFolder(Path(agent.source))
-        stamp = folder.stamp()
         key = (folder.path, agent.command)
-        known = self._cids.get(key)
-        if known is None or known[0] != stamp:
-            known = self._cids[key] = (stamp, folder.cid(agent.command))
-            if folder.stamp() != stamp:
-                raise InvalidAgent(
-                    str(folder.path),
-                    why="the agent's files changed while the node was reading them; try again",
-                )
-        return known
+        known = self._cids.get(key, (b"", ""))
+        reads = 0
+        while (stamp := folder.stamp()) != known[0]:
+            if reads == _READS_MAX:
+                why = "the agent's files changed while the node was reading them; try again"
+                raise InvalidAgent(str(folder.path), why=why)
+            known = (stamp, folder.cid(agent.command))
+            reads += 1
+        self._cids[key] = known
+        return known[1]
 
     async def start(self, image: Image, limits: AttemptLimits) -> NativeWorker:
         """Return a worker for `image`; its program starts with the first task."""

@@ -540,6 +540,34 @@ async def test_files_changed_after_approval_do_not_run(clerk: Clerk, folder: Pat
     assert failed == AttemptFailed("worker-fault", why)
 
 
+@needs_jail
+async def test_new_hard_link_is_not_a_change_until_it_is_written_to(
+    clerk: Clerk, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await clerk.start(native(folder, "print(1)"))
+    assert await clerk.run() == AttemptCompleted('[{"text":"1"}]')
+    reads = []
+    read_cid = ProgramFolder.cid
+
+    def cid(place: ProgramFolder, command: tuple[str, ...]) -> str:
+        if not reads:  # the installer is still at work
+            (tmp_path / "later").hardlink_to(folder / "agent.py")
+        reads.append(place)
+        return read_cid(place, command)
+
+    monkeypatch.setattr(ProgramFolder, "cid", cid)
+    link = tmp_path / "link"
+    link.hardlink_to(folder / "agent.py")
+    assert await clerk.run("hi", 2) == AttemptCompleted('[{"text":"1"}]')
+    count = len(reads)
+    assert await clerk.run("hi", 3) == AttemptCompleted('[{"text":"1"}]')
+    assert len(reads) == count
+    before = link.stat()
+    link.write_text("print(2)")
+    os.utime(link, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert "have changed" in str(await clerk.run("hi", 4))
+
+
 async def test_program_does_not_start_without_namespaces(
     nursery: trio.Nursery, folder: Path
 ) -> None:
