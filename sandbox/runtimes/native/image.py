@@ -15,7 +15,7 @@ from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.microvm import Microvm
-from sandbox.runtimes.native.program import files_of
+from sandbox.runtimes.native.program import files_of, thread_counts
 from sandbox.runtimes.native.tool_settings import tool_settings
 
 THREADS_MAX: Final = 512  # threads and processes, for a program that runs tasks concurrently
@@ -133,6 +133,8 @@ class NativeImage:
                 program, directory, readable=self.readable, disk_bytes=self.disk_bytes
             )
             program = workspace_jail.read_only(program) if is_read_only else program
+        else:  # a workspace's limits leave room for a thread on each CPU
+            program = program._replace(env=(*program.env, *thread_counts(memory_bytes).items()))
         program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
         if self.tier == 2:
             return program

@@ -41,6 +41,11 @@ _LINKS_MAX: Final = 40  # the kernel's symlink limit
 _SHEBANG_BYTES_MAX: Final = 256  # the part that the kernel reads
 _SETTINGS_BYTES_MAX: Final = 8_192  # read from pyvenv.cfg, which starts with `home`
 _PROGRAMS_MAX: Final = 8  # typically three: a script, its venv's Python, and the base Python
+# OpenBLAS, MKL, BLIS, PyTorch and Arrow fall back on the first variable. Setting their own
+# variables too would override an owner or a program that only sets that one.
+_THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "RAYON_NUM_THREADS", "POLARS_MAX_THREADS")
+_MEMORY_BYTES_PER_THREAD: Final = 256 << 20  # NumPy and SciPy each reserve 40 MiB of it
+_POOL_THREADS_MAX: Final = 8  # several pools must fit into a jail's 64 threads
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +303,16 @@ def _loader_problem(policy: JailPolicy) -> str | None:
         f"its dynamic loader {loader[:200]!r} is not available in the jail; use a static build, "
         "or one that is linked against this system's /lib"
     )
+
+
+def thread_counts(memory_bytes: int) -> dict[str, str]:
+    """Return the environment variables that fit numerical libraries' thread pools into a jail.
+
+    By default, they start a thread for each CPU, whose reserved buffers count toward RLIMIT_DATA.
+    """
+    cpus = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    threads = min(cpus, memory_bytes // _MEMORY_BYTES_PER_THREAD, _POOL_THREADS_MAX)
+    return dict.fromkeys(_THREAD_VARIABLES, str(max(threads, 1)))
 
 
 def files_of(program: str) -> tuple[str, ...]:

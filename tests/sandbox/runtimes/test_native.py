@@ -21,7 +21,7 @@ from sandbox.runtimes.native.image import ENVIRONMENT
 from sandbox.runtimes.native.loopback import a2a
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.loopback.names import NameServer
-from sandbox.runtimes.native.program import COMMAND, NativeJail, probe
+from sandbox.runtimes.native.program import COMMAND, NativeJail, probe, thread_counts
 from sandbox.runtimes.native.runtime import NativeRuntime
 from sync.tasks.messages import DEPTH_MAX
 from tests.attacks.jail_helpers import AS_USER, IS_ROOT, SYSTEM_PYTHON
@@ -266,7 +266,7 @@ async def test_program_finds_no_credential_in_environment_or_files(
             """,
         )
     )
-    names = sorted(["PATH", *ENVIRONMENT, *Endpoints(spec(), tuple).environment])
+    names = sorted(["PATH", *ENVIRONMENT, *thread_counts(0), *Endpoints(spec(), tuple).environment])
     assert await clerk.run() == AttemptCompleted(f'[{{"text":"{names} none-needed\\n\'\' False"}}]')
 
 
