@@ -75,7 +75,7 @@ def _has_excess_cells(tokens: Sequence[Token], lines: Sequence[str]) -> bool:
 
 @cache
 def _parser(*, has_tables: bool) -> MarkdownIt:
-    parser = MarkdownIt("commonmark", {"html": False, "maxNesting": NESTING_MAX})
+    parser = MarkdownIt("commonmark", {"html": False, "linkify": False, "maxNesting": NESTING_MAX})
     parser.enable(["strikethrough", *(["table"] if has_tables else [])])
     # A reference could repeat one long address thousands of times.
     parser.disable(["image", "html_block", "html_inline", "reference"])

@@ -35,7 +35,13 @@ UNPACKED_BYTES_MAX: Final = 256 << 20
 EMBEDDED: Final = "other files are embedded in it, and are not read"
 _FEW_CHARS: Final = 400  # with less text, the content is probably in images
 _NAMES_CHARS_MAX: Final = 200  # for listing corrupt parts in a warning
-_PARSING: Final = {"resolve_entities": False, "huge_tree": True, "recover": True}
+_PARSING: Final = {
+    "resolve_entities": False,
+    "load_dtd": False,
+    "no_network": True,
+    "huge_tree": True,
+    "recover": True,
+}
 _HEADING_STYLE: Final = re.compile(r"heading ?([1-9])", re.IGNORECASE)
 _BESIDE_THE_TEXT: Final = {  # keyed by the last segment of the relationship type
     "header": "Header",

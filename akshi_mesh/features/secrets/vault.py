@@ -363,7 +363,7 @@ class KeySource:
         ring = self.keyring()
         if ring is None:
             # Name the library, not our extra: anyone could register our name on an index.
-            install = f"{shlex.quote(sys.executable)} -m pip install 'keyring>=25'"
+            install = f"{shlex.quote(sys.executable)} -m pip install 'keyring>=25,<26'"
             raise SecretStoreLocked(
                 "the keyring for the vault's key is not available",
                 hint=f"unlock the keyring or, if its library is missing: {install}",

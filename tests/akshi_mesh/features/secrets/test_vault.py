@@ -402,4 +402,4 @@ def test_the_keyring_hint_installs_the_library_into_the_nodes_python(tmp_path):
     with pytest.raises(SecretStoreLocked) as locked:
         keys_of(new_home(tmp_path)).find(Lock(KeyKind.KEYRING))
     assert sys.executable in locked.value.hint
-    assert locked.value.hint.endswith(" -m pip install 'keyring>=25'")
+    assert locked.value.hint.endswith(" -m pip install 'keyring>=25,<26'")
