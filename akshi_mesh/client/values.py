@@ -31,7 +31,8 @@ class ResultReader:
     def read(self, task: Mapping[str, Any], parts: list[dict[str, Any]]) -> Any:
         """Return the value in the downloaded `parts` of `task`, or raise InvalidResult."""
         try:
-            value = convert.data_in(parts)
-            return value if self._shape is None else self._shape.read(value, convert.RESULT)
+            if self._shape is None:
+                return convert.data_in(parts)
+            return self._shape.read_parts(parts, convert.RESULT)
         except convert.Mismatch as mismatch:
             raise InvalidResult(task, str(mismatch)) from mismatch

@@ -419,6 +419,7 @@ TOOLS: Final = {
             "text": _text("The task. It is optional if there is data."),
             "data": {
                 "type": "object",
+                "additionalProperties": True,  # or else some clients declare it as always empty
                 "description": "The input of an agent that has an input_schema in list_agents."
                 " Pass input that is not an object as JSON in text.",
             },

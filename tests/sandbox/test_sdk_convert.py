@@ -118,8 +118,9 @@ def check_agreement(kind, values):
     for value in values:
         try:
             converted = shape.read(value, INPUT)
-        except Mismatch:
-            assert not validator.is_valid(value), (kind, value)
+        except Mismatch as mismatch:
+            # A schema cannot tell a float from an integer of the same value.
+            assert not validator.is_valid(value) or "lost digits" in str(mismatch), (kind, value)
             yield False
         else:
             assert validator.is_valid(value), (kind, value)

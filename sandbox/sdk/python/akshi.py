@@ -800,7 +800,7 @@ class a2a:
         if not ended.completed:
             raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
         try:
-            return shape.read(convert.data_in(ended.parts), convert.RESULT)
+            return shape.read_parts(ended.parts, convert.RESULT)
         except convert.Mismatch as mismatch:
             raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
 

@@ -423,7 +423,7 @@ def request(
         ValueError: The agent's result is not JSON, or does not have the type `returns`.
     """
     akshi = _import_sdk()
-    from akshi_schema.convert import data_in, from_json, to_json
+    from akshi_schema.convert import RESULT, shape_of, to_json
 
     _enter_test()
     if isinstance(_HOST, Host):
@@ -432,8 +432,8 @@ def request(
     try:
         parts = json.loads(akshi._written([{"data": to_json(data)}]))
         fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
-        result = data_in(akshi._loaded(_run_task(agent, sender, fields, [])))
-        return from_json(returns or Any, result)
+        result = akshi._loaded(_run_task(agent, sender, fields, []))
+        return shape_of(returns or Any).read_parts(result, RESULT)
     finally:
         _HOST._blobs = None
 

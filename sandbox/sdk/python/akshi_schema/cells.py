@@ -7,16 +7,44 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from akshi_schema.convert import Json, Mismatch, data_in, folded
+from akshi_schema.convert import RESULT, Shape, folded
+from akshi_schema.plain import Json, Literals, Mismatch, Row, data_in
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 # pandas writes 2026 as 2026.0. An exponent is refused, because a spreadsheet rounds such a number.
 _INTEGER = re.compile(r"([+-]?[0-9]{1,300})(?:[.,]00?)?")
-_NUMBER = re.compile(r"[+-]?[0-9]{1,200}(?:[.,][0-9]+)?(?:[eE][+-]?[0-9]{1,2})?")
+_NUMBER = re.compile(r"[+-]?(?:[0-9]{1,200}(?:[.,][0-9]+)?|[.,][0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
 _MAYBE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 
 
-def row_to_json(row: Json, schema: Json, delimiter: str) -> Json:
+def read_row(cells: Json, shape: Shape, delimiter: str) -> Any:
+    """Return a row as a value of `shape`, or raise `Mismatch`."""
+    mode = RESULT.fresh()
+
+    def filled(schema: Json) -> Json:
+        return row_to_json(cells, schema, delimiter, mode.literals)
+
+    row = Row(filled(shape.schema))
+    if "anyOf" in shape.schema:  # prefer an alternative that needs none of the empty cells
+        row.converted_for = filled
+        with suppress(Mismatch):
+            return shape.read(row, mode)
+    row.converted_for = lambda schema: _nulls(cells, schema) | filled(schema)
+    return shape.read(row, mode)
+
+
+def _nulls(row: Json, record: Json) -> Json:
+    """Return None for each field that allows it, and has a column but no default."""
+    columns = _renamed(row, set(record["properties"]))
+    return {
+        name: None
+        for name in columns.keys() & record["required"]
+        for option in _options(record["properties"][name])
+        if option.get("type") == "null" or None in option.get("enum", ())
+    }
+
+
+def row_to_json(row: Json, schema: Json, delimiter: str, literals: Literals | None = None) -> Json:
     """Return the cells that are not empty, converted. Raises `Mismatch` for an ambiguous number."""
     objects = [option for option in _options(schema) if option.get("type") == "object"]
     names = {name for option in objects for name in option.get("properties", ())}
@@ -31,7 +59,7 @@ def row_to_json(row: Json, schema: Json, delimiter: str) -> Json:
             ]
             options = _options({"anyOf": [member for member in members if member is not False]})
             try:
-                converted[column] = _value(cell, options, delimiter)
+                converted[column] = _value(cell, options, delimiter, literals)
             except Mismatch as mismatch:
                 raise mismatch.under(column) from None
     return converted
@@ -55,7 +83,7 @@ def _options(schema: Json) -> list[Json]:
     return [option for member in schema["anyOf"] for option in _options(member)]
 
 
-def _value(cell: str, options: list[Json], delimiter: str) -> Any:
+def _value(cell: str, options: list[Json], delimiter: str, literals: Literals | None) -> Any:
     """Return `cell` as the first of the types in `options` that it can stand for."""
     text = cell.strip()
     for option in options:
@@ -74,7 +102,7 @@ def _value(cell: str, options: list[Json], delimiter: str) -> Any:
                 return _with_point(text, delimiter)  # as text, a Decimal keeps every digit
             case {"type": "array" | "object"} | {"$ref": _}:
                 with suppress(Mismatch):
-                    return data_in([{"text": text}])
+                    return data_in([{"text": text}], literals)
             case {"type": "string"} if not option.keys() & {"format", "pattern"}:
                 return cell
     return text
@@ -85,4 +113,5 @@ def _with_point(number: str, delimiter: str) -> str:
     if _MAYBE_THOUSANDS.fullmatch(number) and ("," in number or delimiter == ";"):
         whole = number[:-4] + number[-3:]
         raise Mismatch(("", f'the number "{number}" is ambiguous; write {whole} or {number}0'))
-    return number.removeprefix("+").replace(",", ".")
+    plain = number.removeprefix("+").replace(",", ".")
+    return plain.replace(".", "0.") if plain.startswith((".", "-.")) else plain

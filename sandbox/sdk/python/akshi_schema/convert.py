@@ -1,13 +1,13 @@
 """Convert between JSON and annotated Python types, for typed agents and their callers.
 
 `shape_of` builds a type's JSON schema together with the function that validates it, so that the two
-agree. The Python clients use this module too, so it imports only the standard library.
+agree. The Python clients use this module too, under another package name, so it imports only the
+standard library and, by relative names, its siblings.
 """
 
 import json
 import math
 import re
-import sys
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -16,18 +16,47 @@ from dataclasses import MISSING, InitVar, fields, is_dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
+from itertools import combinations
+from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
-Json = dict[str, Any]
+from .hints import field_hints, is_qualified, is_record, is_tag
+from .plain import (
+    FLOAT_DIGITS,
+    PROBLEMS_MAX,
+    Json,
+    Literals,
+    Mismatch,
+    Row,
+    data_in,
+    quoted,
+    to_json,
+)
+from .unions import Fit, Title, confusions, fit_of, is_dict
 
-_PROBLEMS_MAX = 8  # per message
-_QUOTED_CHARS_MAX = 60
+__all__ = [
+    "INPUT",
+    "OUTPUT",
+    "RESULT",
+    "Json",
+    "Mismatch",
+    "Mode",
+    "Shape",
+    "data_in",
+    "folded",
+    "from_json",
+    "shape_of",
+    "to_json",
+]
+
+_EXACT_FLOAT_MAX = 2**53 - 1  # the next float also stands for 2**53 + 1
 _DATE = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _HOUR_MINUTE = "([01][0-9]|2[0-3]):[0-5][0-9]"
 _TIME = rf"{_HOUR_MINUTE}(:[0-5][0-9](\.[0-9]+)?)?(Z|[+-]{_HOUR_MINUTE})?"
 _UUID = "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 _DECIMAL = r"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?"
+_DATETIME = f"{_DATE}[T ]{_TIME}"
+TEXT_PATTERNS = {date: _DATE, datetime: _DATETIME, time: _TIME, UUID: _UUID, Decimal: _DECIMAL}
 
 
 class Mode:
@@ -36,25 +65,16 @@ class Mode:
     def __init__(self, *, skips_unknown: bool, builds: bool) -> None:
         self.skips_unknown = skips_unknown
         self.builds = builds
+        self.literals: Literals = {}
+
+    def fresh(self) -> "Mode":
+        """Return a copy that can collect the `literals` of one message."""
+        return Mode(skips_unknown=self.skips_unknown, builds=self.builds)
 
 
 INPUT = Mode(skips_unknown=False, builds=True)
 OUTPUT = Mode(skips_unknown=True, builds=False)  # an agent sends only the declared fields
 RESULT = Mode(skips_unknown=True, builds=True)  # a newer agent may return more fields
-
-
-class Mismatch(ValueError):
-    """A value does not have the expected type. Each argument is a path and the problem there."""
-
-    def under(self, step: str) -> "Mismatch":
-        """Return the same problems as seen from the value's container."""
-        return Mismatch(*((step + path, why) for path, why in self.args))
-
-    def __str__(self) -> str:
-        lines = [f"{path.removeprefix('.')}: {why}" if path else why for path, why in self.args]
-        if len(lines) > _PROBLEMS_MAX:
-            lines[_PROBLEMS_MAX:] = [f"and {len(lines) - _PROBLEMS_MAX} more"]
-        return "; ".join(lines)
 
 
 class Shape:
@@ -68,6 +88,12 @@ class Shape:
         self.schema = schema
         self.expected = expected
         self.convert = convert
+        self.classes: set[type] = set()  # `shape_of` lists the records that the type declares
+
+    def read_parts(self, parts: Sequence[Json], mode: Mode) -> Any:
+        """Read a message's data, or else its text as JSON, whose numbers keep every digit."""
+        mode = mode.fresh()
+        return self.read(data_in(parts, mode.literals), mode)
 
     def read(self, value: Any, mode: Mode, step: str = "") -> Any:
         """Validate and convert `value`, or raise `Mismatch` with paths that start with `step`."""
@@ -77,7 +103,7 @@ class Shape:
             raise mismatch.under(step) from None
         if converted is MISSING:
             # A wrong result may contain what its agent never meant to send, so it is not quoted.
-            got = _quoted(value) if mode.builds else type(value).__name__
+            got = quoted(value) if mode.builds else type(value).__name__
             raise Mismatch((step, f"expected {self.expected}, but got {got}"))
         return converted
 
@@ -88,10 +114,7 @@ def shape_of(kind: Any, *, is_output: bool = False) -> Shape:
     Raises:
         TypeError: The type is not supported.
     """
-    builder = _ShapeBuilder(is_output)
-    shape = builder.shape(kind)
-    definitions = {name: builder.records[record].schema for record, name in builder.cyclic.items()}
-    return _with_keywords(shape, {"$defs": definitions} if definitions else {})
+    return _ShapeBuilder(is_output).build(kind)
 
 
 def from_json(kind: Any, value: Any) -> Any:
@@ -99,100 +122,63 @@ def from_json(kind: Any, value: Any) -> Any:
     return shape_of(kind).read(value, RESULT)
 
 
-def to_json(value: Any) -> Any:
-    """Convert `value` to plain JSON values, or raise TypeError. Dates and decimals become text."""
-    if isinstance(value, Enum):
-        return to_json(value.value)
-    if value is None or isinstance(value, str | int):
-        return value
-    if isinstance(value, float) and math.isfinite(value):
-        return float(value)
-    if isinstance(value, Mapping):
-        return {_key(key): to_json(item) for key, item in value.items()}
-    if isinstance(value, list | tuple | set | frozenset):
-        items = [to_json(item) for item in value]
-        return sorted(items, key=str) if isinstance(value, set | frozenset) else items
-    return _object_to_json(value)
-
-
-def _object_to_json(value: Any) -> Any:
-    if is_dataclass(type(value)):
-        return {field.name: to_json(getattr(value, field.name)) for field in fields(value)}
-    if isinstance(value, date | time):
-        return value.isoformat()
-    if isinstance(value, UUID) or (isinstance(value, Decimal) and value.is_finite()):
-        return str(value)
-    if hasattr(type(value), "model_dump"):
-        return to_json(value.model_dump(mode="json", by_alias=True))
-    numpy = sys.modules.get("numpy")
-    if numpy and isinstance(value, numpy.generic | numpy.ndarray):
-        return to_json(_from_numpy(value))
-    name = value if isinstance(value, float | Decimal) else f"a {type(value).__name__} object"
-    raise TypeError(f"{name} cannot be converted to JSON")
-
-
-def _from_numpy(value: Any) -> Any:
-    """Return a NumPy scalar or array as Python values, or raise TypeError if it would change."""
-    dtype = value.dtype
-    if value.ndim and (dtype.names or dtype.kind == "M"):
-        return list(value)
-    if dtype.names:
-        return {name: value[name] for name in dtype.names}
-    plain = value.tolist()
-    if dtype.kind == "M" and isinstance(plain, int):  # `tolist` makes nanoseconds a bare number
-        rounded = value.astype("datetime64[us]")
-        if rounded == value and isinstance(rounded.tolist(), date):
-            return rounded.tolist()
-    elif dtype.char not in "mgG":  # a duration would lose its unit, and a long double its digits
-        return plain
-    raise TypeError(f"this {dtype} value cannot be converted to JSON exactly; use astype() first")
-
-
-def _key(key: Any) -> str:
-    plain = to_json(key)
-    if not isinstance(plain, str | int):
-        raise TypeError(f"a {type(key).__name__} object cannot be a key in JSON")
-    return str(plain)
-
-
-def data_in(parts: Sequence[Json]) -> Any:
-    """Return the first data part's value, or else the text as JSON. Raises `Mismatch`."""
-    for part in parts:
-        if "data" in part:
-            return part["data"]
-    text = "\n".join(part["text"] for part in parts if "text" in part)
-    try:
-        value = json.loads(text.removeprefix("\ufeff"))
-        # Python's parser also accepts NaN, infinite numbers and unpaired surrogates.
-        json.dumps(value, allow_nan=False, ensure_ascii=False).encode()
-    except (ValueError, RecursionError) as error:
-        raise Mismatch(("", f"the text {_quoted(text)} is not JSON ({error})")) from None
-    return value
+def unreachable_in(kind: Any) -> list[str]:
+    """Describe each class in a union within `kind` that an earlier alternative can hide."""
+    builder = _ShapeBuilder(is_output=False, has_all_titles=True)
+    builder.build(kind)
+    found = []
+    for options in builder.unions:
+        for first, later in combinations(options, 2):
+            for reader, sent in confusions(first.schema, later.schema, builder.definitions):
+                hidden = getattr(sent.get("title"), "kind", None)
+                taker = getattr(reader.get("title"), "kind", dict)
+                is_plain = hidden is None or (issubclass(hidden, dict) and issubclass(taker, dict))
+                if not is_plain and hidden is not taker and not hasattr(taker, "model_dump"):
+                    name = reader.get("title") or f"a plain {reader.get('type', 'value')}"
+                    found.append(f"{sent['title']} can arrive as {name}")
+    return list(dict.fromkeys(found))
 
 
 class _ShapeBuilder:
     """Builds the shape of one type, and tracks the records that contain themselves."""
 
-    def __init__(self, is_output: bool) -> None:
+    def __init__(self, is_output: bool, *, has_all_titles: bool = False) -> None:
         self._is_output = is_output
+        self._has_all_titles = has_all_titles  # also for enums, dates and the like
         self._started: set[type] = set()
         self.records: dict[type, Shape] = {}
         self.cyclic: dict[type, str] = {}  # with their names in `$defs`
+        self.definitions: Json = {}
+        self.unions: list[list[Shape]] = []
+
+    def build(self, kind: Any) -> Shape:
+        shape = self.shape(kind)
+        self.definitions |= {name: self.records[key].schema for key, name in self.cyclic.items()}
+        shape = _with_keywords(shape, {"$defs": self.definitions} if self.definitions else {})
+        shape.classes = {get_origin(record) or record for record in self.records}
+        return shape
+
+    def _titled(self, shape: Shape, kind: Any) -> Shape:
+        if self._has_all_titles and (kind in TEXT_PATTERNS or isinstance(kind, type(Enum))):
+            return _with_keywords(shape, {"title": Title.of(kind)})
+        return shape
 
     def shape(self, kind: Any) -> Shape:
         kind = types.NoneType if kind is None else kind
         origin = get_origin(kind) or kind
         arguments = get_args(kind)
-        if origin in (Annotated, typing.Required, typing.NotRequired):
+        if is_qualified(kind):
             notes = arguments[1:]
             if not all(isinstance(note, str) for note in notes):  # nothing would enforce it
                 raise TypeError(f"{kind!r} may only add descriptions; check it in __post_init__")
             keywords = {"description": " ".join(notes)} if notes else {}
             return _with_keywords(self.shape(arguments[0]), keywords)
         if origin in (typing.Union, types.UnionType):
-            return _union([self.shape(argument) for argument in arguments])
+            options = [self.shape(argument) for argument in arguments]
+            self.unions.append(options)
+            return _union(options, self.definitions)
         if origin is Literal or isinstance(kind, type(Enum)):
-            return _choice(list(arguments or kind))
+            return self._titled(_choice(list(arguments or kind)), kind)
         if origin in (list, Sequence) or (origin is tuple and arguments[1:] == (...,)):
             item = self.shape(arguments[0] if arguments else Any)
             return _array(item, tuple if origin is tuple else list)
@@ -203,8 +189,8 @@ class _ShapeBuilder:
     def _named(self, kind: Any) -> Shape:
         if kind in _SCALARS:
             _SCALARS[kind].convert("", INPUT)  # compiles any pattern now, and not in each task
-            return _SCALARS[kind]
-        if isinstance(kind, type) and (is_dataclass(kind) or typing.is_typeddict(kind)):
+            return self._titled(_SCALARS[kind], kind)
+        if is_record(get_origin(kind) or kind):
             return self._record(kind)
         if hasattr(kind, "model_validate_json"):
             return _model(kind)
@@ -219,7 +205,7 @@ class _ShapeBuilder:
     def _record(self, kind: type) -> Shape:
         if kind not in self._started:
             self._started.add(kind)
-            self.records[kind] = _record(kind, *self._members(kind))
+            self.records[kind] = _record(get_origin(kind) or kind, *self._members(kind))
         if kind in self.records:
             return self.records[kind]
         name = self.cyclic.setdefault(kind, f"record{len(self.cyclic) + 1}")
@@ -233,11 +219,16 @@ class _ShapeBuilder:
         """Return the fields of a dataclass or TypedDict, and the names of the required ones."""
         members = {}
         required = []
+        hints = field_hints(kind)
+        kind = get_origin(kind) or kind
         declared = {field.name: field for field in fields(kind)} if is_dataclass(kind) else {}
-        for name, hint in get_type_hints(kind, include_extras=True).items():
+        for name, final in declared.items():
+            if hints[name] is Final:  # the type is that of the default
+                hints[name] = Any if final.default is MISSING else type(final.default)
+        for name, hint in hints.items():
             keywords = {}
             field = declared.get(name)
-            if typing.is_typeddict(kind):
+            if not is_dataclass(kind):
                 # `__required_keys__` misses these markers if annotations are postponed.
                 markers = {typing.Required: True, typing.NotRequired: False}
                 is_required = markers.get(get_origin(hint), name in kind.__required_keys__)
@@ -245,6 +236,8 @@ class _ShapeBuilder:
                 is_required = field.default is MISSING and field.default_factory is MISSING
                 with suppress(TypeError):  # also if the default is MISSING
                     keywords["default"] = to_json(field.default)
+            elif field is not None and is_tag(hint):
+                is_required = False
             elif isinstance(hint, InitVar) and not self._is_output:
                 raise TypeError(f"{kind.__name__}.{name}: InitVar is not supported; use a field")
             else:
@@ -264,10 +257,13 @@ def _with_keywords(shape: Shape, keywords: Json) -> Shape:
 
 def _record(kind: type, members: dict[str, Shape], required: list[str]) -> Shape:
     names = ", ".join(members) or "no fields"
+    fixed = [field.name for field in fields(kind) if not field.init] if is_dataclass(kind) else []
 
     def convert(value: Any, mode: Mode) -> Any:
         if not isinstance(value, dict):
             return MISSING
+        if isinstance(value, Row):
+            value = value.converted_for(schema)
         found = {}
         problems: list[tuple[str, str]] = []
         for name, member in members.items():
@@ -280,16 +276,18 @@ def _record(kind: type, members: dict[str, Shape], required: list[str]) -> Shape
                 problems.append((f".{name}", f"is missing, expected {member.expected}"))
         unknown = [] if mode.skips_unknown else [key for key in value if key not in members]
         if unknown:
-            problems.append(("", f"unknown field {_quoted(unknown[0])} (expected {names})"))
+            problems.append(("", f"unknown field {quoted(unknown[0])} (expected {names})"))
         if problems:
             raise Mismatch(*problems)
+        for name in fixed if mode.builds else ():
+            found.pop(name, None)
         try:
             return kind(**found) if mode.builds else found
         except ValueError as error:  # from a check in `__post_init__`
             raise Mismatch(("", str(error))) from None
 
     schema = {
-        "title": kind.__name__,
+        "title": Title.of(kind),
         "type": "object",
         "properties": {name: member.schema for name, member in members.items()},
         "required": required,
@@ -307,25 +305,42 @@ def _model(kind: Any) -> Shape:
         except ValueError as error:
             raise Mismatch(("", str(error))) from error
 
-    return Shape({"title": kind.__name__}, kind.__name__, convert)
+    return Shape({"title": Title.of(kind)}, kind.__name__, convert)
 
 
-def _union(options: list[Shape]) -> Shape:
+def _union(options: list[Shape], definitions: Json) -> Shape:
+    unranked = [(option, Fit()) for option in options]
+    containers = sum(option.schema.get("type") in ("object", "array", None) for option in options)
+
+    def ranked(value: Any, mode: Mode) -> list[tuple[Shape, Fit]]:
+        if type(value) is int and abs(value) > _EXACT_FLOAT_MAX:  # a float would round it
+            return sorted(unranked, key=lambda pair: pair[0].schema.get("type") == "number")
+        # If unknown keys are refused, every alternative that fits uses all the keys.
+        if containers < 2 or not mode.skips_unknown or not isinstance(value, dict | list):
+            return unranked
+        known: dict[object, Fit] = {}
+        pairs = [(option, fit_of(value, option.schema, definitions, known)) for option in options]
+        return sorted(pairs, key=lambda pair: pair[1].rank, reverse=True)
+
     def convert(value: Any, mode: Mode) -> Any:
-        # Prefer an exact match, so that a smaller record does not drop the fields of a larger one.
-        exact = Mode(skips_unknown=False, builds=mode.builds)
-        for attempt in (exact, mode) if mode.skips_unknown else (mode,):
-            mismatches = []
-            for option in options:
-                try:
-                    converted = option.convert(value, attempt)
-                except Mismatch as mismatch:
-                    mismatches.append(mismatch)
-                else:
-                    if converted is not MISSING:
-                        return converted
-        if mismatches:
-            raise min(mismatches, key=lambda mismatch: len(mismatch.args))
+        failures: list[tuple[Shape, Fit, Mismatch]] = []
+        for option, fit in ranked(value, mode):
+            # An invalid record must not pass as a smaller one that drops the invalid field. A dict
+            # uses any key, so its failure says nothing against a record.
+            if failures and any(
+                better.rules_out(fit) and (is_dict(option.schema) or not is_dict(failed.schema))
+                for failed, better, _ in failures
+            ):
+                continue
+            try:
+                converted = option.convert(value, mode)
+            except Mismatch as mismatch:
+                failures.append((option, fit, mismatch))
+            else:
+                if converted is not MISSING:
+                    return converted
+        if failures:
+            raise min((mismatch for *_, mismatch in failures), key=lambda found: len(found.args))
         return MISSING
 
     expected = " or ".join(dict.fromkeys(option.expected for option in options))
@@ -345,6 +360,10 @@ def _array(item: Shape, container: type) -> Shape:
 def _mapping(key: Shape, item: Shape) -> Shape:
     if key.schema.get("type") == "integer":
         key = _formatted("(0|-?[1-9][0-9]*)", "an integer", int)
+    elif all(type(choice) is int for choice in key.schema.get("enum", [None])):
+        choices = {str(choice): key.read(choice, INPUT) for choice in key.schema["enum"]}
+        names = {"type": "string", "enum": list(choices)}
+        key = _scalar(names, key.expected, choices.__contains__, choices.get)
     if key.schema.get("type") != "string":
         raise TypeError(f"a dict's key cannot be {key.expected}; use str, int, a date or an enum")
 
@@ -353,7 +372,7 @@ def _mapping(key: Shape, item: Shape) -> Shape:
             return MISSING
         found = {}
         for name, member in value.items():
-            step = f"[{_quoted(name)}]"
+            step = f"[{quoted(name)}]"
             found[key.read(name, mode, step)] = item.read(member, mode, step)
         return found
 
@@ -381,10 +400,10 @@ def _choice(choices: list[Any]) -> Shape:
     values = to_json(choices)
     keys = [(value, isinstance(value, bool)) for value in values]  # in JSON, true is not 1
     schema = {"type": "string"} if all(isinstance(value, str) for value in values) else {}
-    listed = ", ".join(map(_quoted, values[:_PROBLEMS_MAX]))
+    listed = ", ".join(map(quoted, values[:PROBLEMS_MAX]))
     return _scalar(
         schema | {"enum": values},
-        f"one of {listed}{', …' if len(values) > _PROBLEMS_MAX else ''}",
+        f"one of {listed}{', …' if len(values) > PROBLEMS_MAX else ''}",
         lambda _: True,
         lambda value: choices[keys.index((value, isinstance(value, bool)))],
     )
@@ -404,38 +423,53 @@ def _is_number(value: Any) -> bool:
     return type(value) is int or (type(value) is float and math.isfinite(value))
 
 
-def _quoted(value: Any) -> str:
-    if isinstance(value, dict | list):
-        return "an object" if isinstance(value, dict) else "an array"
-    text = json.dumps(value, ensure_ascii=False)
-    return text if len(text) <= _QUOTED_CHARS_MAX else f"{text[:_QUOTED_CHARS_MAX]}…"
+def _integer(value: Any, mode: Mode) -> Any:
+    # The official A2A SDK sends every number as a float.
+    if not _is_number(value) or value % 1:
+        return MISSING
+    if type(value) is int or not mode.builds:
+        return value
+    if id(value) in mode.literals:
+        exact = _decimal(value, mode)
+        return int(exact) if exact is not MISSING and exact == int(exact) else MISSING
+    if abs(value) > _EXACT_FLOAT_MAX:
+        raise Mismatch(("", f"the float {value} may have lost digits; send the JSON as text"))
+    return int(value)
+
+
+def _decimal(value: Any, mode: Mode) -> Any:
+    _, written = mode.literals.get(id(value), (None, value))
+    if not (_is_number(written) or _matches(_DECIMAL, written)):
+        return MISSING
+    if not mode.builds:
+        return value
+    if type(written) is float and float(f"{value:.{FLOAT_DIGITS}g}") != value:
+        raise Mismatch(("", f"the float {value} may have lost digits; send it as a string"))
+    shortest = Decimal(str(value))
+    return shortest if written is value or shortest == Decimal(written) else Decimal(written)
 
 
 _SCALARS: dict[Any, Shape] = {
-    Any: Shape({}, "any value", lambda value, _: value),
+    Any: Shape({}, "any value", lambda value, _: dict(value) if type(value) is Row else value),
     types.NoneType: _scalar({"type": "null"}, "null", lambda value: value is None, lambda _: None),
     str: _scalar({"type": "string"}, "a string", lambda value: isinstance(value, str), str),
     bool: _scalar({"type": "boolean"}, "true or false", lambda value: type(value) is bool, bool),
-    # The official A2A SDK sends every number as a float.
-    int: _scalar(
-        {"type": "integer"}, "an integer", lambda value: _is_number(value) and value % 1 == 0, int
-    ),
+    int: Shape({"type": "integer"}, "an integer", _integer),
     float: _scalar(
         {"type": "number"},
         "a number",
         _is_number,
         lambda value: float(value) if abs(value) < 1e308 else value,  # an integer could overflow
     ),
-    Decimal: _scalar(
+    Decimal: Shape(
         {"type": ["string", "number"], "pattern": f"^{_DECIMAL}$"},
         'a decimal number such as "1234.50"',
-        lambda value: _is_number(value) or _matches(_DECIMAL, value),
-        lambda value: Decimal(str(value)),
+        _decimal,
     ),
     date: _formatted(_DATE, 'a date such as "2026-12-31"', date.fromisoformat, "date"),
     # The formats "date-time" and "time" would require a UTC offset.
     datetime: _formatted(
-        f"{_DATE}[T ]{_TIME}", 'a time such as "2026-12-31T23:59:00Z"', datetime.fromisoformat
+        _DATETIME, 'a time such as "2026-12-31T23:59:00Z"', datetime.fromisoformat
     ),
     time: _formatted(_TIME, 'a time such as "23:59:00"', time.fromisoformat),
     UUID: _formatted(_UUID, "a UUID", UUID, "uuid"),

@@ -1,15 +1,29 @@
 """Validate the input and the result of a function that is decorated with `akshi.typed`."""
 
 import inspect
+import sys
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, get_type_hints
 
-from akshi_schema.cells import row_to_json
-from akshi_schema.convert import INPUT, OUTPUT, RESULT, Mismatch, data_in, shape_of, to_json
+# The unused names could be imported from here in release 0.9.
+from akshi_schema.cells import read_row, row_to_json  # noqa: F401
+from akshi_schema.convert import INPUT, OUTPUT, RESULT, shape_of, unreachable_in  # noqa: F401
+from akshi_schema.plain import Mismatch, data_in, to_json
 from akshi_values import BadInput, GiveUp, Parts, Task
 
 COMPONENT_MARK = "akshi:typed-agent:1"  # the node asks a component that contains this for schemas
+_ADD_TAG = 'give each class its own tag, such as kind: Literal["a"] = "a"'
+_WARNINGS_MAX = 4
+
+
+def _warning_about(*kinds: Any) -> str:
+    found: list[str] = []
+    for kind in kinds:
+        with suppress(TypeError):  # a result with an InitVar, which no caller can build
+            found += [text for text in unreachable_in(kind) if text not in found]
+    return f"ambiguous union: {', '.join(found[:_WARNINGS_MAX])}" if found else ""
 
 
 class TypedSignature:
@@ -29,6 +43,10 @@ class TypedSignature:
         self._input = shape_of(kinds[0])
         self._output = shape_of(hints.get("return", Any), is_output=True)
         self.schemas = {"input_schema": self._input.schema, "output_schema": self._output.schema}
+        if warning := _warning_about(kinds[0], hints.get("return", Any)):
+            self.schemas["input_schema"] = self._input.schema | {"$comment": warning}
+            if sys.platform != "wasi":  # in the jail, the node's commands show the comment
+                warnings.warn(f"{warning}; {_ADD_TAG}", stacklevel=3)
 
     def arguments(self, task: Task) -> tuple[object, ...]:
         """Return the function's arguments for `task`, or raise `BadInput`."""
@@ -44,7 +62,14 @@ class TypedSignature:
         for part in task.parts:
             match part:
                 case {"data": dict(row), "metadata": {"akshi": {"csv": str(delimiter)}}}:
-                    return self._input.read(row_to_json(row, self._input.schema, delimiter), RESULT)
+                    return read_row(row, self._input, delimiter)
+                case {"data": value} if value == {} and task.text.strip():
+                    # Some models fill in every argument of a tool, and put the input in the text.
+                    with suppress(Mismatch):
+                        return self._read_json(task)
+                    with suppress(Mismatch):
+                        return self._input.read(value, INPUT)
+                    break
                 case {"data": value}:
                     return self._input.read(value, INPUT)
                 # `Any` has an empty schema. It does not ask for a string, so it still reads JSON.
@@ -52,21 +77,23 @@ class TypedSignature:
                     with suppress(Mismatch):
                         return self._input.read(text, INPUT)
         try:
-            return self._input.read(self._parse(task), INPUT)
+            return self._read_json(task)
         except Mismatch:
             with suppress(Mismatch):  # a string, a date or a choice needs no quotes
                 return self._input.read(task.text, INPUT)
             raise
 
-    def _parse(self, task: Task) -> Any:
+    def _read_json(self, task: Task) -> Any:
+        mode = INPUT.fresh()
         try:
-            return data_in(task.parts)
+            value = data_in([part for part in task.parts if "text" in part], mode.literals)
         except Mismatch as mismatch:
             raise Mismatch(("", f"expected {self._input.expected}, but {mismatch}")) from None
+        return self._input.read(value, mode)
 
     def parts(self, result: object) -> Parts:
         """Return the function's result as a data part, with only the declared fields."""
         try:
-            return [{"data": self._output.read(to_json(result), OUTPUT)}]
+            return [{"data": self._output.read(to_json(result, self._output.classes), OUTPUT)}]
         except (Mismatch, TypeError) as error:
             raise GiveUp(f"the agent's result does not match its return type: {error}") from error

@@ -1,0 +1,152 @@
+"""Turn Python values and message parts into plain JSON values."""
+
+import json
+import math
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+Json = dict[str, Any]
+# How each float of a JSON text was written, by its `id`. The entry keeps that ID in use.
+Literals = dict[int, tuple[float, str]]
+
+PROBLEMS_MAX = 8  # per message
+FLOAT_DIGITS = 15  # every decimal number with this many digits survives as a float
+_QUOTED_CHARS_MAX = 60
+
+
+class Mismatch(ValueError):
+    """A value does not have the expected type. Each argument is a path and the problem there."""
+
+    def under(self, step: str) -> "Mismatch":
+        """Return the same problems as seen from the value's container."""
+        return Mismatch(*((step + path, why) for path, why in self.args))
+
+    def __str__(self) -> str:
+        lines = [f"{path.removeprefix('.')}: {why}" if path else why for path, why in self.args]
+        if len(lines) > PROBLEMS_MAX:
+            lines[PROBLEMS_MAX:] = [f"and {len(lines) - PROBLEMS_MAX} more"]
+        return "; ".join(lines)
+
+
+class Instance(Json):
+    """The fields of a dataclass instance, with its class and then its base classes."""
+
+    classes: tuple[type, ...]
+
+
+class Row(Json):
+    """The cells of a CSV row, with a function that converts them for one record's schema."""
+
+    converted_for: Callable[[Json], Json]
+
+
+def to_json(value: Any, declared: Collection[type] = ()) -> Any:
+    """Convert `value` to plain JSON values, or raise TypeError. Dates and decimals become text.
+
+    An instance of a dataclass in `declared` becomes an `Instance`, for a shape to select from.
+    """
+    if isinstance(value, Enum):
+        return to_json(value.value)
+    if value is None or isinstance(value, str | int):
+        return value
+    if isinstance(value, float) and math.isfinite(value):
+        return float(value)
+    if isinstance(value, Mapping):
+        members = {_key(key): to_json(item, declared) for key, item in value.items()}
+        if len(members) < len(value):
+            raise TypeError('two keys, such as 1 and "1", would be the same key in JSON')
+        return members
+    if isinstance(value, list | tuple | set | frozenset):
+        items = [to_json(item, declared) for item in value]
+        return sorted(items, key=str) if isinstance(value, set | frozenset) else items
+    return _fields_to_json(value, declared) if is_dataclass(type(value)) else _object_to_json(value)
+
+
+def _fields_to_json(value: Any, declared: Collection[type]) -> Json:
+    bases = [base for base in type(value).__mro__ if base in declared]
+    members = Instance()
+    members.classes = type(value).__mro__
+    for field in fields(value):
+        try:
+            members[field.name] = to_json(getattr(value, field.name), declared)
+        except TypeError:  # harmless in a field that a subclass added, which is not sent
+            if not bases or any(own.name == field.name for base in bases for own in fields(base)):
+                raise
+    return members if bases else dict(members)
+
+
+def _object_to_json(value: Any) -> Any:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID) or (isinstance(value, Decimal) and value.is_finite()):
+        return str(value)
+    if hasattr(type(value), "model_dump"):
+        return to_json(value.model_dump(mode="json", by_alias=True))
+    numpy = sys.modules.get("numpy")
+    if numpy and isinstance(value, numpy.generic | numpy.ndarray):
+        return to_json(_from_numpy(value))
+    name = value if isinstance(value, float | Decimal) else f"a {type(value).__name__} object"
+    raise TypeError(f"{name} cannot be converted to JSON")
+
+
+def _from_numpy(value: Any) -> Any:
+    """Return a NumPy scalar or array as Python values, or raise TypeError if it would change."""
+    dtype = value.dtype
+    if value.ndim and (dtype.names or dtype.kind == "M"):
+        return list(value)
+    if dtype.names:
+        return {name: value[name] for name in dtype.names}
+    plain = value.tolist()
+    if dtype.kind == "M" and isinstance(plain, int):  # `tolist` makes nanoseconds a bare number
+        rounded = value.astype("datetime64[us]")
+        if rounded == value and isinstance(rounded.tolist(), date):
+            return rounded.tolist()
+    elif dtype.char not in "mgG":  # a duration would lose its unit, and a long double its digits
+        return plain
+    raise TypeError(f"this {dtype} value cannot be converted to JSON exactly; use astype() first")
+
+
+def _key(key: Any) -> str:
+    plain = to_json(key)
+    if not isinstance(plain, str | int):
+        raise TypeError(f"a {type(key).__name__} object cannot be a key in JSON")
+    return str(plain)
+
+
+def data_in(parts: Sequence[Json], literals: Literals | None = None) -> Any:
+    """Return the first data part's value, or else the text as JSON. Raises `Mismatch`.
+
+    The text's numbers that a float may have rounded are added to `literals`.
+    """
+
+    def remember(digits: str) -> float:
+        number = float(digits)
+        if literals is not None and (len(digits) > FLOAT_DIGITS or "e" in digits.lower()):
+            literals[id(number)] = number, digits
+        return number
+
+    for part in parts:
+        if "data" in part:
+            return part["data"]
+    text = "\n".join(part["text"] for part in parts if "text" in part)
+    try:
+        parse_float = None if literals is None else remember
+        value = json.loads(text.removeprefix("\ufeff"), parse_float=parse_float)
+        # Python's parser also accepts NaN, infinite numbers and unpaired surrogates.
+        json.dumps(value, allow_nan=False, ensure_ascii=False).encode()
+    except (ValueError, RecursionError) as error:
+        raise Mismatch(("", f"the text {quoted(text)} is not JSON ({error})")) from None
+    return value
+
+
+def quoted(value: Any) -> str:
+    if isinstance(value, dict | list):
+        return "an object" if isinstance(value, dict) else "an array"
+    text = json.dumps(value, ensure_ascii=False)
+    return text if len(text) <= _QUOTED_CHARS_MAX else f"{text[:_QUOTED_CHARS_MAX]}…"
