@@ -15,6 +15,7 @@ per request. Only links, requests and searches are not persisted, and all are bo
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from identity.envelope import Author
@@ -89,7 +90,8 @@ class JournalEngine(JournalWriter):
         self._sharing = Sharing(store, policy, members or NoFleets(), me=me, network=network)
         quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
         admission = self._sharing.admission
-        self.erasures = JournalErasures(store, quotas, me, admission.may_erase)
+        may_release = partial(admission.may_erase, if_approved=True)
+        self.erasures = JournalErasures(store, quotas, me, admission.may_erase, may_release)
         self.confirmations = ErasureConfirmations(store, me)
         receiver = EntryReceiver(store, admission, quotas, self.erasures, network=network)
         self.retention = JournalRetention(store, quotas)
@@ -315,6 +317,7 @@ class JournalEngine(JournalWriter):
             case messages.Digest():
                 effects = self._reconciler.on_digest(link, message, now)
                 self.retention.unsynced.confirm(link.shared, link.progress.size_of)
+                self.confirmations.note_sharing(link)
                 effects += self._transfer.follow_up_erasures(link)
                 return effects + self._transfer.ask_for_holes(link)
             case messages.Have():

@@ -31,6 +31,7 @@ class JournalErasures:
 
     Attributes:
         may_erase: Returns whether the node of an author may delete its entries in a journal.
+        may_release: The same, if the owner approves.
         on_erased: Called before the commit, with a journal and the (log row ID, index) of erased
             entries that are or once were stored here.
     """
@@ -39,6 +40,7 @@ class JournalErasures:
     quotas: NodeQuotas
     me: bytes
     may_erase: Callable[[str, bytes], bool]
+    may_release: Callable[[str, bytes], bool]
     on_erased: Hook[[str, Sequence[tuple[int, int]]], None] = field(
         default_factory=lambda: Hook(lambda _journal, _entries: None)
     )
@@ -130,11 +132,11 @@ class JournalErasures:
         rows = self.store.database.rows(
             f"SELECT journal, eraser, count(*) {_WAITING} GROUP BY 1, 2"
         )
-        return {(name, node): count for name, node, count in rows if self.may_erase(name, node)}
+        return {(name, node): count for name, node, count in rows if self.may_release(name, node)}
 
     def release(self, journal: str, node: bytes) -> int:
         """Apply up to ERASED_MAX of the erasures that are `waiting`, and return their number."""
-        if not self.may_erase(journal, node):
+        if not self.may_release(journal, node):
             return 0
         sql = f"SELECT log, seq {_WAITING} AND journal = ? AND eraser = ? LIMIT ?"
         rows = self.store.database.rows(sql, (journal, node, ERASED_MAX))

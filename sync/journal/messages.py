@@ -459,7 +459,8 @@ class Policy(Protocol):
     def may_erase(self, journal: str, node: bytes, *, is_member: bool) -> bool:
         """Return False if `node` is blocked, revoked or removed, so that it deletes nothing.
 
-        `is_member` is set if its entries came with a fleet membership that has not been revoked.
+        `is_member` is set if its entries came with a fleet membership that has not been revoked,
+        or if the owner approves its erasures. The node then needs no trust entry.
         """
 
     def sponsor_of(self, peer: bytes) -> bytes:

@@ -1,10 +1,11 @@
 """Report which journals each peer syncs, and how far it has got. Nothing here sends a message."""
 
+from collections import Counter
 from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from sync.journal.entry import ERASURES, is_erasures
+from sync.journal.entry import ERASURES, base_journal, is_erasures
 from sync.journal.messages import Policy
 from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import JournalLink, Sharing
@@ -172,6 +173,29 @@ class JournalPeers:
         link = self._sharing.links.get(peer)
         is_older = link is not None and not link.reads_erasures
         return is_older and bool(self._sharing.own_sources([journal + ERASURES]))
+
+    def omitted(self, peer: bytes) -> Counter[str]:
+        """Count by journal the entries that an older `peer` was not sent because of tombstones."""
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        counts = Counter[str]()
+        for (name, _), count in link.omitted.items() if link else ():
+            counts[name.journal] += count
+        return counts
+
+    def over_quota(self, peer: bytes) -> Counter[tuple[str, bytes]]:
+        """Count by journal and quota the entries that `peer` has, and that did not fit here."""
+        counts = Counter[tuple[str, bytes]]()
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        if link is None:
+            return counts
+        shared = link.shared
+        for log_id, full in self._sharing.over_quota.items():
+            theirs = link.progress.size_of(log_id)
+            if theirs and full.journal in shared:
+                log = self._store.log(log_id)
+                if (lacking := theirs - (log.size if log else 0)) > 0:
+                    counts[base_journal(full.journal), full.sponsor] += lacking
+        return counts
 
     def stalled(self, journal: str) -> list[bytes]:
         """Return the older peers that cannot get past an erased entry of `journal`."""

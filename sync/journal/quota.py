@@ -32,6 +32,8 @@ class Full:
     """The entries are not stored, because a quota is used up."""
 
     why: str
+    journal: str
+    sponsor: bytes  # names the quota; see `describe_quota`
 
 
 class Quota:
@@ -124,7 +126,9 @@ class NodeQuotas:
         if self._store.received_bytes(sponsor) + moved + size > limit:
             return Full(
                 f"{describe_quota(sponsor, Did)} reached their quota of "
-                f"{self._quota_mb} MiB on this node; {RAISE_QUOTA}"
+                f"{self._quota_mb} MiB on this node; {RAISE_QUOTA}",
+                log.journal,
+                sponsor,
             )
         if moved:
             self.release(log, moved)

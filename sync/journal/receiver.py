@@ -122,8 +122,11 @@ class Admission:
         is_former = is_erasures(journal) and self._store.has_log_from(base, node)
         return is_former and self.may_erase(base, node)
 
-    def may_erase(self, journal: str, author: bytes) -> bool:
-        """Return whether the node of `author` may delete that author's entries here."""
+    def may_erase(self, journal: str, author: bytes, *, if_approved: bool = False) -> bool:
+        """Return whether the node of `author` may delete that author's entries here.
+
+        The owner's approval stands in for missing trust, but does not override a block.
+        """
         node = self._store.authors.node_of(author)
         if node == self._me:
             return True
@@ -132,7 +135,18 @@ class Admission:
             return False
         if author != node and self._policy.is_barred(journal, author):
             return False  # see `_may_relay`
-        return self._policy.may_erase(journal, node, is_member=membership is not None)
+        is_vouched = if_approved or membership is not None
+        return self._policy.may_erase(journal, node, is_member=is_vouched)
+
+    def holds_for_owner(self, journal: str, node: bytes) -> bool:
+        """Return whether `journal` has erasures, and those of `node` need the owner's approval."""
+        base = base_journal(journal)
+        return (
+            is_erasures(journal)
+            and not self.may_erase(base, node)
+            and self.may_erase(base, node, if_approved=True)
+            and self._store.has_log_from(base, node)
+        )
 
     def passes_on(self, journal: str, author: bytes) -> bool:
         """Return whether `author`'s logs in `journal` may be forwarded to peers.
@@ -148,8 +162,10 @@ class Admission:
         `source` is the sending peer, and the fleet membership certificate sent with the entries.
         """
         node = self._store.authors.node_of(author)
-        return self._takes_node(journal, node, source) or self._may_relay(
-            journal, author, node, source
+        return (
+            self._takes_node(journal, node, source)
+            or self._may_relay(journal, author, node, source)
+            or (author == node and self.holds_for_owner(journal, node))
         )
 
     def relay_of(self, log: LogName, source: EntrySource) -> bytes | None:

@@ -28,6 +28,7 @@ from sync.journal.messages import (
 )
 from sync.journal.progress import PeerProgress
 from sync.journal.push_tree import PushTree, Writer
+from sync.journal.quota import Full
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG, LogSource, LogTable, Summary, tag
@@ -61,6 +62,7 @@ class Sharing:
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
         self.logs = LogTable(store)
+        self.over_quota: dict[bytes, Full] = {}  # by log, until more of that log is stored
 
     @property
     def log_count(self) -> int:
@@ -121,6 +123,9 @@ class Sharing:
 
     def _relays(self, link: "JournalLink", journal: str, node: bytes) -> bool:
         """Return whether `link` carries `node`'s logs because one side takes all writers."""
+        is_held = self.admission.holds_for_owner(journal, node)
+        if is_held and self._store.has_relayed_log(journal, node):
+            return False  # the peer would obey a node that this one has removed
         journal = base_journal(journal)
         if journal in link.sends_all:
             return True
@@ -465,6 +470,9 @@ class JournalLink:
     asked_withheld: tuple[int, int] = (0, 0)  # the log's row ID and index of the last request
     # For older peers, by log: the last index at which tombstones were skipped, and how often.
     skips: dict[LogName, tuple[int, int]] = field(default_factory=dict)
+    # The unerased entries that were skipped with them, by log and by the end of the skip.
+    omitted: dict[tuple[LogName, int], int] = field(default_factory=dict)
+    recorded: set[str] = field(default_factory=set)  # see `ErasureConfirmations.note_sharing`
 
     answered: dict[bytes, int] = field(default_factory=dict)  # log -> end of our last response
 

@@ -117,6 +117,14 @@ class JournalStore:
         )
         return bool(self._db.value(sql, (journal, node)))
 
+    def has_relayed_log(self, journal: str, author: bytes) -> bool:
+        """Return whether a log of `author` last grew here while that author could not write."""
+        sql = (
+            "SELECT 1 FROM journal_logs CROSS JOIN journal_relayed USING (key)"
+            f" WHERE journal = {JOURNAL_ID} AND author = ? LIMIT 1"
+        )
+        return bool(self._db.value(sql, (journal, author)))
+
     def last_head(self, journal: str, author: bytes) -> Previous | None:
         """Return the epoch, size and Merkle root of the author's latest nonempty log, or None."""
         row = self._db.row(

@@ -13,6 +13,7 @@ from sync.journal.entry import (
     base_journal,
     has_tombstones,
     is_erasures,
+    is_tombstone,
 )
 from sync.journal.fork_search import ForkSearch
 from sync.journal.messages import Effect, EntriesAppended, EntryNotKept, Misbehaved
@@ -29,11 +30,12 @@ from sync.journal.receiver import (
 )
 from sync.journal.sharing import JournalLink, Sharing, remember
 from sync.journal.store import JournalStore
-from sync.journal.tables.rows import Log
+from sync.journal.tables.rows import Log, Stretch
 from sync.journal.wants import Wants
 
 HOLES_ASKED_MAX: Final = 32  # gaps requested per reconciliation
 WITHHELD_ASKED_MAX: Final = 8  # the same for withheld entries, which may all be in one batch
+NOTED_MAX: Final = 256  # logs over quota, and skips per older peer, that are counted for `peers`
 
 
 @dataclass(eq=False, repr=False)
@@ -72,7 +74,7 @@ class EntryTransfer:
             link.skips.pop(log.name, None)
             skips = 0
         if stretch is not None and not link.reads_erasures and has_tombstones(stretch.entries):
-            stretch = self.store.after_tombstones(log, start, stretch)  # it would drop the link
+            stretch = self._skip_tombstones(link, log, start, stretch)  # it would drop the link
             if want.until is None and start >= skipped_at:
                 link.skips[log.name] = (start, skips + 1)
         if stretch is None or (stretch.base is not None and not link.reads_holes):
@@ -85,6 +87,17 @@ class EntryTransfer:
         if stretch.base is not None:
             entries = replace(entries, start=stretch.base.size, peaks=bytes(stretch.base))
         return [link.answer_effect(entries, has_more=entries.end < log.size)]
+
+    def _skip_tombstones(
+        self, link: JournalLink, log: Log, start: int, stretch: Stretch
+    ) -> Stretch | None:
+        """Return what an older peer can take of `stretch`, and count the entries that it loses."""
+        rest = self.store.after_tombstones(log, start, stretch)
+        if rest is not None and rest.base is not None and len(link.omitted) < NOTED_MAX:
+            skipped = stretch.entries[: len(stretch.entries) - len(rest.entries)]
+            if count := sum(not is_tombstone(data) for data in skipped):
+                link.omitted[log.name, rest.base.size] = count
+        return rest
 
     def on_entries(self, link: JournalLink, message: messages.Entries, now: Moment) -> list[Effect]:
         known = self.store.shared_log(message.log, link.shared)
@@ -101,6 +114,7 @@ class EntryTransfer:
             case Stored(log, times, _):
                 # Any later message may confirm these entries, and their writer may then trim them.
                 self.store.database.require_flush()
+                self.sharing.over_quota.pop(log.id, None)
                 self.clock.saw(*times, wall_ms=now.wall_ms)
                 more = self._ask_ahead(link, log, len(times), now)
                 self.wants.arrived(log.id, _held(log))
@@ -120,6 +134,10 @@ class EntryTransfer:
                 self.wants.note(message.log, link.peer, size)
             case Full(why):
                 self.wants.skip(message.log)
+                over_quota = self.sharing.over_quota
+                over_quota[message.log] = outcome
+                if len(over_quota) > NOTED_MAX:
+                    del over_quota[next(iter(over_quota))]
                 return [EntryNotKept(link.peer, why), *self.ask(now)]
             case NotAdmitted(name):
                 return self._not_admitted(link, message, name) + self.ask(now)

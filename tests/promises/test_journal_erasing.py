@@ -198,3 +198,31 @@ def test_removed_device_erases_nothing_through_a_peer_that_still_trusts_it(paren
         wait_texts(desk, "notes", ["history", "later"])
         assert desk.type("journal", "erase", "notes", "--from", stolen.did, "--yes").code != 0
         assert texts(desk, "notes") == ["history", "later"]
+
+
+def test_erasure_waits_for_the_owner_after_all_writers_ends_and_former_peers_are_listed(parent):
+    ada, relay, far = (world.node(parent, name) for name in ("ada", "relay", "far"))
+    secret = new_secret()
+    with world.running(ada, relay, far):
+        link(ada, relay)
+        link(far, relay, "writers:notes")
+        entry_id, other_id = write(ada, "notes", secret, "kept")
+        wait_texts(far, "notes", [secret, "kept"])
+        far.must("trust", "remove", "relay", "--right", "writers:notes")
+        report = ada.process.client.erase("notes", entry_id)
+        command = f"journal erase notes --from {ada.did}"
+        world.wait_until(lambda: command in far.must("peers").out, "the waiting erasure")
+        assert "up to date" not in far.must("peers").out
+        assert command in far.must("status").out
+        assert texts(far, "notes") == [secret, "kept"]
+        far.must(*command.split(), "--yes")
+        wait_purged(far, secret, entry_id)
+        assert far.must("peers", "--json").objects[0]["gaps"] == []
+
+        assert not report.former_peers
+        ada.trust(far, address=False)  # a peer that never had the journal
+        ada.must("journal", "unshare", "notes", "--with", "relay")
+        ada.start()
+        erased = ada.must("journal", "erase", "notes", other_id, "--yes", "--json")
+        assert (erased.objects[0]["peers"], erased.objects[0]["former_peers"]) == ([], ["relay"])
+        assert "relay" in erased.err

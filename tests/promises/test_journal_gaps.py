@@ -129,3 +129,19 @@ def test_remove_erases_the_text_from_the_index_and_from_recordings() -> None:
             ann.must("journal", "remove", "log", "--yes")
             world.wait_until(lambda: not files_with(ann, "xjkvwpassword"), "the erasure")
             assert ann.type("task", "replay", task["id"]).code
+
+
+def test_full_quota_is_named_until_the_entries_arrive() -> None:
+    with world.directory() as path:
+        ann = world.node(path, "ann")
+        bob = world.node(path, "bob", "[quota]\njournal_mb = 1\n")
+        with world.running(ann, bob):
+            for _ in range(15):
+                ann.process.client.call(journal.append_batch, "log", ["x" * 8_000] * 10)
+            link(bob, ann, "journal:log")
+            assert_reports(bob, "the journal entries of ann reached their quota")
+            (stored,) = bob.must("journal", "list", "--json").objects
+            assert f" {150 - stored['entries']} entries of 'log'" in shown(bob, "peers")
+            assert bob.must("peers", "--json").objects[0]["condition"] == "up_to_date"
+            bob.must("journal", "remove", "log", "--yes")
+            world.wait_until(lambda: "quota" not in shown(bob, "peers"), "the other entries")

@@ -33,6 +33,8 @@ def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
             append(ada, "notes", "later")
             wait_for(lambda: old.texts("notes") == [secret, "next", "later"])
             old.command("journal", "verify")
+            assert "could not be sent 1 entry of 'notes'" in ada.command("peers")
+            assert "up to date" not in ada.command("peers")
 
         old.python = sys.executable
         with old.running(*record.dialling(ada)):
@@ -40,5 +42,6 @@ def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):
             (copy,) = old.home.glob("node.db.format-*")
             wait_for(lambda: files_with(old, secret) == {copy.name})
             wait_for(lambda: "old: confirmed" in erase(entry["id"]))
+            wait_for(lambda: "up to date" in ada.command("peers"))
             assert str(copy) in old.run("journal", "erase", "notes", entry["place"]).stderr
             old.command("journal", "verify")

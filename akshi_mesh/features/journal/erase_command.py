@@ -14,6 +14,7 @@ from akshi_mesh.features.journal.operations import ErasedEntry, ErasureReport
 from sandbox.formats.plain_text import truncate
 
 TEXT_CHARS_SHOWN = 200
+FORMER_PEERS_SHOWN = 20  # a fleet can have thousands
 
 
 def erase(
@@ -72,6 +73,11 @@ def _show(session: Session, report: ErasureReport) -> None:
     lines = [f"{report.journal}: {output.plural(len(report.entries), 'entry')} erased here"]
     lines += [f"{peer.name}: {peer.state} ({peer.detail})" for peer in report.peers]
     session.answer(report, text=lines)
+    if report.former_peers:
+        names = ", ".join(report.former_peers[:FORMER_PEERS_SHOWN])
+        if len(report.former_peers) > FORMER_PEERS_SHOWN:
+            names += " and more (see --json)"
+        output.note(f"former peers of this journal may keep their copies: {names}")
     if report.peers:
         output.note("nodes that sync only through a peer get the erasure later, and are not listed")
     if count := sum(not target.everywhere for target in report.entries):
@@ -79,5 +85,5 @@ def _show(session: Session, report: ErasureReport) -> None:
         output.note(f"peers keep {kept} unless this command is also run on the author's node")
     for path in report.copies:
         output.note(f"an old copy of the database may still have the text; delete it: {path}")
-    output.note("backups, task results and agents' databases keep their copies")
+    output.note("backups, the audit log, task results and agents' databases keep their copies")
     output.hint("if the text had a password or a key, change it")

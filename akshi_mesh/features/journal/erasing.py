@@ -5,7 +5,6 @@
 
 import hashlib
 import re
-import shlex
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +14,6 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.cli.output import plural
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.notes import SHOWN_MAX
 from akshi_mesh.features.journal.operations import (
@@ -28,7 +26,8 @@ from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.process.machine_clock import now
 from sync.engine import SyncEngine
 from sync.journal.entry import EntryPlace, check_name
-from sync.journal.erasures import DAILY_MAX, ERASED_MAX
+from sync.journal.erasures import ERASED_MAX
+from sync.journal.view import JournalView
 from sync.support import Feature
 
 log = structlog.get_logger()
@@ -77,7 +76,8 @@ class JournalEraser:
         copies = sorted(str(copy) for pattern in patterns for copy in path.parent.glob(pattern))
         is_erased = all(entry.is_erased for entry in entries)
         peers = self._peers(journal, own) if is_erased else []
-        return ErasureReport(journal, entries, peers, copies)
+        former = await self._former_peers(journal, peers) if own and is_erased else ()
+        return ErasureReport(journal, entries, peers, copies, former)
 
     async def erase(self, journal: str, names: Sequence[str]) -> ErasureReport:
         """Erase all of the entries or none, and wait briefly for the connected peers."""
@@ -148,6 +148,17 @@ class JournalEraser:
             found.append(ErasurePeer(self.trust.name_of(peer), state, _DETAILS[state]))
         return found
 
+    async def _former_peers(self, journal: str, current: Sequence[ErasurePeer]) -> tuple[str, ...]:
+        """Name the nodes that once synced `journal` with this one, except the `current` peers."""
+        nodes = self._engine.confirmations.ever_shared(journal)
+        # Release 0.9 kept no such record, so add the writers that have ever connected.
+        for author in await self.ask(lambda reader: JournalView(reader.database).authors(journal)):
+            node = self._engine.store.authors.node_of(author)
+            if node != self.mesh.me and self.mesh.support.release_of(node):
+                nodes.add(node)
+            await trio.lowlevel.checkpoint()
+        return tuple(sorted(set(map(self.trust.name_of, nodes)) - {peer.name for peer in current}))
+
     def waiting(self, journal: str, who: str) -> int:
         """Return how many erasures of the node `who` wait for the owner. Raises NotFound."""
         count = self._engine.erasures.waiting().get((journal, self._find(who)))
@@ -177,14 +188,7 @@ class JournalEraser:
         return self.mesh.me if who == "self" else self.trust.find(who)
 
     def warnings(self) -> Iterator[str]:
-        """Yield the lines of `status` on waiting erasures, and on the peers that have stalled."""
-        for (journal, node), count in sorted(self._engine.erasures.waiting().items())[:SHOWN_MAX]:
-            name = "self" if node == self.mesh.me else self.trust.name_of(node)
-            yield (
-                f"{name} wants to erase {plural(count, 'more entry')} of {journal!r}, beyond the "
-                f"limit of {DAILY_MAX} a day; unless that node was stolen, run: "
-                f"akshi-node journal erase {journal} --from {shlex.quote(name)}"
-            )
+        """Yield the lines of `status` on the peers that have stalled."""
         peers = self._engine.peers
         for journal in sorted(set[str]().union(*map(peers.shared_with, peers.announced()))):
             for name in map(self.trust.name_of, peers.stalled(journal)[:SHOWN_MAX]):

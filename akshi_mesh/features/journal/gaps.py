@@ -3,7 +3,8 @@
 `status`, `peers`, `doctor` and the dashboard all take their words from here.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+import shlex
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
@@ -16,6 +17,8 @@ from akshi_mesh.features.journal.retention import JournalTrimmer
 from identity.keys import Did
 from sync.clock import DAY_MS
 from sync.journal.engine import JournalEngine
+from sync.journal.erasures import DAILY_MAX
+from sync.journal.quota import RAISE_QUOTA, describe_quota
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 
@@ -38,8 +41,10 @@ class JournalGaps:
 
     def with_peer(self, peer: bytes) -> list[JournalGap]:
         """Return what is missing, although this node and `peer` may have nothing to exchange."""
-        gaps: list[JournalGap] = []
-        for journal in sorted(self.engine.peers.shared_with(peer)):
+        shared = self.engine.peers.shared_with(peer)
+        gaps = [*self._over_quota(peer), *self._waiting_erasures(shared)]
+        for journal in sorted(shared):
+            gaps += self._of_older_peer(peer, journal)
             gaps += self._lost(journal)
             gaps += self.removed(journal)
             if lacking := self._absent_from(journal)[1]:
@@ -84,9 +89,46 @@ class JournalGaps:
             yield {"text": text, "hint": _SPARE}
 
     def status_lines(self) -> Iterator[str]:
+        for gap in self._waiting_erasures(self.engine.store.journals()):
+            yield f"{gap['text']}; {gap['hint']}"
         for config in self.journals():
             for warning in self.warnings(config):
                 yield "; ".join(filter(None, (warning["text"], warning["hint"])))
+
+    def _over_quota(self, peer: bytes) -> Iterator[JournalGap]:
+        for (journal, sponsor), count in self.engine.peers.over_quota(peer).most_common(SHOWN_MAX):
+            text = (
+                f"this node lacks at least {plural(count, 'entry')} of {journal!r}, because "
+                f"{describe_quota(sponsor, self.trust.name_of)} reached their quota"
+            )
+            yield {"text": text, "hint": f"on this node, {RAISE_QUOTA}"}
+
+    def _of_older_peer(self, peer: bytes, journal: str) -> Iterator[JournalGap]:
+        texts = []
+        if count := self.engine.peers.omitted(peer)[journal]:
+            texts.append(
+                f"could not be sent {plural(count, 'entry')} of {journal!r}, because its release "
+                "cannot verify entries just before an erased one"
+            )
+        if self.engine.peers.misses_own_erasures(peer, journal):
+            texts.append(f"keeps any copies of the entries that this node erased from {journal!r}")
+        for text in texts:
+            yield {"text": text, "hint": f"upgrade {self.trust.name_of(peer)}"}
+
+    def _waiting_erasures(self, journals: Collection[str]) -> Iterator[JournalGap]:
+        erasures = self.engine.erasures
+        counts = erasures.waiting() if journals else {}
+        for journal, node in sorted(key for key in counts if key[0] in journals)[:SHOWN_MAX]:
+            name = "self" if node == erasures.me else self.trust.name_of(node)
+            why = "but this node no longer trusts that author"
+            if erasures.may_erase(journal, node):
+                why = f"beyond the limit of {DAILY_MAX} a day or from before it was trusted"
+            entries = plural(counts[journal, node], "entry")
+            command = f"akshi-node journal erase {journal} --from {shlex.quote(name)}"
+            yield {
+                "text": f"{name} wants to erase {entries} of {journal!r}, {why}",
+                "hint": f"unless the author's node was stolen, run: {command}",
+            }
 
     def _lost(self, journal: str) -> Iterator[JournalGap]:
         removals = self.trimmer.removals(journal)

@@ -199,12 +199,14 @@ class ErasureReport:
     Attributes:
         peers: their states for the entries that this node wrote, once all are erased here.
         copies: the paths of old copies of this node's database, which an erasure does not change.
+        former_peers: the nodes that once synced the journal with this one, and may keep a copy.
     """
 
     journal: str
     entries: list[ErasedEntry]
     peers: list[ErasurePeer]
     copies: list[str]
+    former_peers: tuple[str, ...] = ()
 
 
 # Each entry can be 96 KB of JSON, and a page is serialized without yielding to the event loop.

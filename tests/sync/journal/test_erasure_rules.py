@@ -123,6 +123,54 @@ def test_relayed_writer_erases_within_the_quota_of_its_relay(mesh):
     assert cy.store.received_bytes(ann.id) == 0
 
 
+def remove(mesh, node, author):
+    node.policy.strangers.add(author.id)
+    node.policy.may_erase = lambda _journal, key, *, is_member: is_member or key != author.id
+    mesh.perform(node, node.handle(PolicyChanged(), mesh.now))
+
+
+def test_each_erasure_of_a_removed_node_waits_for_the_owner(mesh):
+    ann, bob, cy = mesh.nodes
+    mesh.link(bob, cy)
+    places = mesh.append(ann)
+    remove(mesh, cy, ann)
+    for erased, place in enumerate(places):
+        mesh.erase(ann, place)
+        mesh.assert_idle()
+        mesh.assert_has(cy, TEXTS[erased:], erased=erased)
+        assert cy.engine.erasures.waiting() == {("notes", ann.id): 1}
+        assert release(cy, ann) == 1
+    mesh.assert_has(cy, [], erased=3)
+
+
+def test_relay_does_not_forward_the_erasure_of_a_node_that_it_has_removed():
+    mesh = ErasingMesh(4)
+    ann, friend, relay, far = mesh.nodes
+    far.policy.strangers.add(ann.id)
+    far.policy.takes_all_writers = lambda _peer, _journal: True
+    for pair in ((ann, friend), (friend, relay), (relay, far)):
+        mesh.link(*pair)
+    first, secret, _ = mesh.append(ann)
+    mesh.erase(ann, first)
+    remove(mesh, relay, ann)
+    mesh.erase(ann, secret)
+    mesh.settle(30)
+    mesh.assert_idle()
+    assert relay.engine.erasures.waiting()
+    mesh.assert_has(far, TEXTS[1:], erased=1)
+
+
+def test_entries_that_an_older_peer_lacks_are_counted_again_after_a_restart(mesh):
+    ann, _, old = mesh.nodes
+    mesh.erase(ann, mesh.append(ann, numbered(50))[20])
+    for _ in range(2):
+        mesh.link(ann, old, erasures=False)
+        assert len(old.texts(mesh.now)) == 29
+        assert ann.engine.peers.omitted(old.id) == {"notes": 20}
+        mesh.cut_all()
+        ann.start(mesh.now)
+
+
 @pytest.mark.parametrize("is_admitted", [False, True])
 def test_blocked_node_deletes_nothing(mesh, is_admitted):
     ann, bob, _ = mesh.nodes
