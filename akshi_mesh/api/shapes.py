@@ -293,7 +293,7 @@ class NodeStatus(TypedDict):
     `approvals_waiting` and `tasks_held` count the approval requests and interrupted tasks that need
     the owner's attention. `unread_posts` counts messages such as reminders that the owner has not
     read, and `schedules` includes pending reminders. `member` is null unless the node belongs to a
-    fleet.
+    fleet. `kept_database` is the path of `node.db.format-14`, which no upgrade deletes.
     """
 
     did: str
@@ -323,6 +323,7 @@ class NodeStatus(TypedDict):
     last_crash: NotRequired[CrashInfo | None]
     last_copy: NotRequired[LastCopy | None]
     pools: NotRequired[list[PoolInfo]]
+    kept_database: NotRequired[str | None]
     warnings: list[str]
 
 

@@ -189,7 +189,7 @@ class Database:
                 self.execute(schema)
             migrations.remember_tables(self)
         if self.migrated is not None:
-            migrations.forget_older_copies(self.migrated)
+            migrations.forget_older_copies(Path(self._path), self.migrated)
 
     @classmethod
     def read_only(cls, path: str, *, as_found: bool = False) -> Self:

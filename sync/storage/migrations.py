@@ -1,8 +1,8 @@
 """Migrate node.db from the formats of earlier releases.
 
 `PRAGMA user_version` holds the format. Opening an older database first copies it to
-`node.db.format-N` (only the newest copy is kept), then runs all steps in one transaction. A newer
-database is rejected before anything is written.
+`node.db.format-N`, then runs all steps in one transaction. Earlier copies are deleted, except
+`protected_copy`. A newer database is rejected before anything is written.
 
 To change a table, update its schema for new databases and append a step for existing ones. A step
 must tolerate a missing table, because offline commands only create the tables that they need. A new
@@ -409,6 +409,8 @@ def migrate(
     if database.value("SELECT 1 FROM sqlite_schema LIMIT 1") is not None:
         if back_up and not database.in_memory:
             kept = Path(f"{database.path}.format-{found}")
+            if kept == protected_copy(Path(database.path)):
+                kept = Path(f"{kept}.new")
             back_up(kept)
         for step in STEPS[found:]:
             step(database)
@@ -424,11 +426,21 @@ def copy_into(source: apsw.Connection, path: Path, target: apsw.Connection) -> N
     assert path.stat().st_size, "a copy has pages"
 
 
-def forget_older_copies(kept: Path) -> None:
-    """Delete all pre-migration backups except `kept`."""
+def protected_copy(path: Path) -> Path | None:
+    """Return the copy in format 14 of the database at `path`, if there is one.
+
+    Release 0.8 deleted conversations when it migrated that format, so only the owner may delete it.
+    """
+    copy = Path(f"{path}.format-14")
+    return copy if copy.exists() else None
+
+
+def forget_older_copies(path: Path, kept: Path) -> None:
+    """Delete the pre-migration backups of `path`, except `kept` and the protected one."""
+    spared = (kept, protected_copy(path))
     stem = kept.name.rpartition("-")[0]
     for other in kept.parent.glob(f"{stem}-*"):
-        if other != kept and other.name.removeprefix(f"{stem}-").isdigit():
+        if other not in spared and other.name.removeprefix(f"{stem}-").isdigit():
             other.unlink()
 
 

@@ -95,8 +95,11 @@ def status(
     try:
         now = session.call(operations.status)
     except Unreachable:
+        from sync.storage.migrations import protected_copy
+
         for warning in crash_warnings(last_crash(session.home)):
             output.note(warning)
+        _note_kept_database(protected_copy(session.home.database_path))
         raise
     if session.as_json:
         output.print_json(now)
@@ -122,9 +125,18 @@ def status(
         output.print_table([(journal["name"], scope_of(journal), has)], indent="journal  ")
     for warning in now["warnings"]:
         output.note(warning)
+    _note_kept_database(now.get("kept_database"))
     if now["agents"]:
         _note_unready_agents(now["agents"])
         command_hooks().agents.note_changed(session, thorough=False)
+
+
+def _note_kept_database(path: Path | str | None) -> None:
+    if path:
+        output.note(
+            f"{path} may have the only copy of conversations that release 0.8 deleted, and also "
+            "keeps what you have erased since; move it elsewhere, or delete it"
+        )
 
 
 def _pool_row(pool: "PoolInfo") -> tuple[str, str, str]:

@@ -60,6 +60,7 @@ from sandbox.agents.supervisor import Supervisor
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, upgrade_hint
 from sync.peer_clocks import CLOCK_HINT, clocks_differ
+from sync.storage.migrations import protected_copy
 from sync.support import RELEASE
 
 _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
@@ -350,6 +351,7 @@ class NodeService:
     def status(self) -> NodeStatus:
         moment = now()
         up_s = moment.mono_s - self._node.started.mono_s
+        kept = protected_copy(self._home.database_path)
         return {
             "did": str(self.did),
             "member": self.peers.own_membership(),
@@ -380,6 +382,7 @@ class NodeService:
             "last_crash": self._last_crash,
             "last_copy": self._node.backups.last_copy(),
             "pools": list(self._node.pool.infos()),
+            "kept_database": str(kept) if kept else None,
             "warnings": list(self._warnings()),
         }
 

@@ -237,3 +237,15 @@ def test_format_15_deletes_only_the_copies_of_text_that_may_have_been_erased(tmp
             assert new.value(f"SELECT count(*) FROM {table}") == 3
         assert new.rows("SELECT * FROM recall_purges") == [("a", 5)]
         assert new.rows("SELECT * FROM task_traces") == []
+
+
+@pytest.mark.parametrize("found", [14, 15])
+def test_migration_keeps_the_copy_that_release_0_8_made(tmp_path: Path, found: int) -> None:
+    made(tmp_path / "node.db").close()
+    change(tmp_path / "node.db", f"PRAGMA user_version = {found}")
+    copy = tmp_path / "node.db.format-14"
+    copy.write_bytes(b"conversations")
+    database = made(tmp_path / "node.db")
+    database.close()
+    assert copy.read_bytes() == b"conversations"
+    assert database.migrated.read_bytes().startswith(b"SQLite")
