@@ -577,8 +577,17 @@ class Database:
         self._connection.deserialize("main", image)
         _call_all(self.after_rollback)
 
-    def close(self) -> None:
+    def close(self, *, wait_s: float = 0.0) -> None:
+        """Close the connection. A writer first empties the WAL, waiting `wait_s` for readers.
+
+        SQLite only does that for the last connection. Pages get their checksums as they leave the
+        WAL, so any other program that inherited this job would write them without checksums.
+        """
         if self._log is not None:
+            with contextlib.suppress(apsw.Error):  # the commits are safe in the WAL
+                self._connection.set_busy_timeout(round(wait_s * 1_000))
+                for mode in (apsw.SQLITE_CHECKPOINT_PASSIVE, apsw.SQLITE_CHECKPOINT_TRUNCATE):
+                    self._connection.wal_checkpoint("main", mode)
             os.close(self._log)
             self._log = None
         self._connection.close()

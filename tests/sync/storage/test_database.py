@@ -535,3 +535,11 @@ def test_backup_that_fails_verification_is_deleted(
     with pytest.raises(errors.DatabaseDamaged, match=r"node\.db: the backup copy failed"):
         long_log.back_up(tmp_path / "copy.db")
     assert not list(tmp_path.glob("copy*"))
+
+
+def test_close_empties_the_log_although_another_connection_is_open(tmp_path: Path) -> None:
+    database = Database.open(str(tmp_path / "node.db"), schemas=["CREATE TABLE kept (a)"])
+    with contextlib.closing(database.reader()) as reader:
+        database.close()
+        assert reader.has_table("kept")
+    assert database.log_bytes == 0
