@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from identity.errors import NewerFormat
-from sync.errors import DatabaseDamaged, MalformedQuery
+from sync.errors import DatabaseDamaged, MalformedQuery, StoreStopped
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
 from sync.journal.view import JournalView, ViewedEntry
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
@@ -118,6 +118,10 @@ class _Log:
     vectors: int = 0
 
 
+class _IndexDiscarded(StoreStopped):
+    hint = "try again; the node is rebuilding it"
+
+
 class SearchIndex:
     """The search index of one node. Every method blocks: call it in a thread."""
 
@@ -186,7 +190,7 @@ class SearchIndex:
         removed = {journal: totals for journal, *totals in rows}
         if removed == self._erased:
             return True
-        with self._feeding:
+        with contextlib.suppress(_IndexDiscarded), self._discarded_if_damaged(), self._feeding:
             database = self._opened()
             self._follow_holes(database, source, math.inf)
             for journal, totals in removed.items():
@@ -485,13 +489,24 @@ class SearchIndex:
     @contextlib.contextmanager
     def _reading(self, source: Database) -> Iterator[Database]:
         """Open a connection to the index that is interrupted whenever the database `source` is."""
-        with self._feeding if self._path == MEMORY else contextlib.nullcontext():
-            index = self._opened().reader()
-        index.stop_when(source.stops)
+        with self._discarded_if_damaged():
+            with self._feeding if self._path == MEMORY else contextlib.nullcontext():
+                index = self._opened().reader()
+            index.stop_when(source.stops)
+            with contextlib.closing(index):
+                yield index
+
+    @contextlib.contextmanager
+    def _discarded_if_damaged(self) -> Iterator[None]:
+        """Delete the index if the block finds it corrupt, because that must not stop the node."""
         try:
-            yield index
-        finally:
-            index.close()
+            yield
+        except DatabaseDamaged as damage:
+            if Path(damage.path).name != Path(self._path).name:
+                raise
+            with self._feeding:
+                self._reset()
+            raise _IndexDiscarded(self._path, "the index was corrupt") from damage
 
     # --- the file -------------------------------------------------------------------------------
 

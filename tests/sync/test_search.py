@@ -227,3 +227,23 @@ def test_corrupt_store_does_not_trigger_an_index_rebuild(
 
 def damaged_rows(*_: object) -> list[object]:
     raise DatabaseDamaged(":memory:", "a page does not match its checksum")
+
+
+@pytest.mark.parametrize("is_erasing", [False, True])
+def test_index_is_rebuilt_if_a_search_or_an_erasure_finds_it_corrupt(tmp_path, is_erasing):
+    node, _ = filled()
+    index = SearchIndex.at(tmp_path, HashingEmbedder(), embeds=False)
+    feed(node, index)
+    index.close()
+    (file,) = tmp_path.glob("*.db")
+    file.write_bytes(b"no index" * 1_000)
+    if is_erasing:
+        node.database.execute("UPDATE journal_logs SET erased = 1")
+        assert index.erase(node.database)
+    else:
+        with pytest.raises(StoreStopped):
+            find(node, index, "cat")
+    assert not file.exists()
+    feed(node, index)
+    assert len(find(node, index, "cat")) == 2
+    index.close()

@@ -22,7 +22,7 @@ import trio
 from akshi_mesh.config.model import JournalConfig
 from sandbox.capabilities.journal import FindEntries
 from sandbox.pacing.signal import Signal
-from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError
+from sync.errors import DatabaseDamaged, MalformedQuery, NotIndexed, StoreError, StoreStopped
 from sync.journal.view import ViewedEntry, ViewedPage
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
@@ -172,6 +172,9 @@ class JournalSearch:
 
         try:
             return await trio.to_thread.run_sync(answer, abandon_on_cancel=True)
+        except StoreStopped:
+            self.wake()  # the index may have been discarded
+            raise
         finally:
             is_abandoned.set()
 
