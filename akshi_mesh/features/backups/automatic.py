@@ -15,7 +15,7 @@ from akshi_mesh.cli.recovery import read_recovery_key
 from akshi_mesh.cli.session import Session
 from akshi_mesh.context.home_hooks import home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.features.backups import folders, inventory, operations, store
+from akshi_mesh.features.backups import folders, inventory, layout, operations, store
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE, TURN_ON
 from akshi_mesh.features.backups.operations import CopyResult
 from akshi_mesh.features.backups.settings import VERSION, CopyPermit, CopySettings
@@ -33,10 +33,11 @@ CONTENTS_WARNING: Final = (
 )
 
 
-def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
+def turn_on(session: Session, to: Path | None, *, yes: bool, share_parts: bool | None) -> None:
     """Ask for the recovery code, store the settings, and make the first copy.
 
     `to` is a folder to keep copies in. If it is None, any folder that was set earlier stays.
+    `share_parts` changes the layout of the folder.
 
     Raises:
         UsageError: The folder is unsuitable, a host-only device has no folder, or there is neither
@@ -49,6 +50,10 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     folder = previous.folder if previous else ""
     if to:
         folder = str(_check_folder(session, to))
+    is_mounted = bool(folder) and os.access(Path(folder, layout.MARKER), os.R_OK)
+    if share_parts is not None and not (to or is_mounted):
+        why = "--share-parts and --no-share-parts need a folder"
+        raise UsageError(why, hint="mount its disk, or add --to FOLDER")
     me = did_of(home).public_key
     if group.id is not None and me not in group.full_devices and not folder:
         why = "your other devices hold no copies of a host-only device"
@@ -64,9 +69,8 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     else:  # neither the group nor earlier copies have a recovery code
         new_code = format_recovery_code(secrets.token_bytes(SECRET_BYTES))
         recovery = recovery_key(new_code)
-    if to:
-        Path(folder).mkdir(mode=0o700, exist_ok=True)
-        Path(folder, store.MARKER).write_text(store.MARKER_TEXT)
+    if to or is_mounted:
+        _set_up_folder(Path(folder), me, share_parts=share_parts)
     name = group.names.get(me) or _host_name()
     CopySettings(VERSION, CopyPermit.sign(recovery, me, name), folder).save(home)
     if new_code:
@@ -75,6 +79,27 @@ def turn_on(session: Session, to: Path | None, *, yes: bool) -> None:
     if is_key_sealed(home.path):
         output.note(f"{SEALED_KEY_NOTE}; keep it as safe as the recovery code")
     _make_first_copy(session, holders)
+
+
+def _set_up_folder(folder: Path, device: bytes, *, share_parts: bool | None) -> None:
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if layout.set_up(folder, share_parts=share_parts):
+        output.note(
+            f"each new copy in {folder} stands alone; if a sync client uploads this folder, save "
+            f"space with: {TURN_ON} --share-parts"
+        )
+    else:
+        output.note(
+            f"a copy in {folder} may need the last earlier one that has a file named full, so "
+            f"move the folder only as a whole, or run: {TURN_ON} --no-share-parts"
+        )
+    own_folder = store.folder_of(folder, device)
+    if share_parts is False:
+        store.link_shared_parts(own_folder)
+    for copy in store.copies_in(own_folder):
+        if other := copy.needs():
+            output.note(f"{copy.path} needs {other.name}; for the others: akshi-node backup --list")
+            break
 
 
 def _ask_consent(holders: list[str], *, yes: bool) -> None:

@@ -24,6 +24,13 @@ def backup(
     to: Annotated[
         Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
     ] = None,
+    share_parts: Annotated[
+        bool | None,
+        Option(
+            "--share-parts/--no-share-parts",
+            help="With --automatic: let the folder's copies depend on each other, to save space.",
+        ),
+    ] = None,
     now: Annotated[bool, Option(help="Make a copy, and wait until the holders have it.")] = False,
     off: Annotated[bool, Option(help="Stop making copies.")] = False,
     list_: Annotated[
@@ -51,6 +58,8 @@ def backup(
 
     if to is not None and not automatic:
         raise UsageError("--to only applies to --automatic; pass both, or neither")
+    if share_parts is not None and not automatic:
+        raise UsageError("--share-parts and --no-share-parts only apply to --automatic")
     modes = {
         "FILE": file is not None,
         "--automatic": automatic,
@@ -65,7 +74,7 @@ def backup(
     if file is not None:
         manual.back_up_node(session, file)
     elif automatic:
-        copies.turn_on(session, to, yes=yes)
+        copies.turn_on(session, to, yes=yes, share_parts=share_parts)
     elif now:
         copies.copy_now(session)
     elif off:

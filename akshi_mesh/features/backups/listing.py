@@ -42,6 +42,7 @@ class CopyInfo:
         size_bytes, path: The copy's size and folder, or None if it is on another device.
         is_frozen: Whether it never expires, because its device is no longer in the group.
         is_incomplete, is_damaged: Whether it is known to lack a folder or database, or be corrupt.
+        needs: The path of another copy that must stay beside this one, or None.
     """
 
     device: str
@@ -53,6 +54,7 @@ class CopyInfo:
     is_frozen: bool = False
     is_incomplete: bool = False
     is_damaged: bool = False
+    needs: str | None = None
 
 
 def list_copies(session: Session) -> None:
@@ -90,12 +92,16 @@ def _stored(
         size_bytes = sum(path.stat().st_size for path in copy.files())
         did = str(Did(device))
         info = CopyInfo(name, did, holder, copy.received_ms, size_bytes, str(copy.path), is_frozen)
+        if other := copy.needs():
+            info = replace(info, needs=str(other))
         label = copy.label
         yield replace(info, is_incomplete=not label.is_complete, is_damaged=label.is_damaged)
 
 
 def _row(copy: CopyInfo) -> Sequence[str]:
     marks = {"frozen": copy.is_frozen, "incomplete": copy.is_incomplete, "damaged": copy.is_damaged}
+    if copy.needs:
+        marks[f"needs {Path(copy.needs).name}"] = True
     return (
         output.when(copy.at_ms),
         "this node" if copy.device == SELF else copy.device,

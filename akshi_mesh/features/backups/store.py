@@ -7,8 +7,7 @@ Each device has a folder, with a subfolder for each copy that is named after its
     DEVICE/20261230T221500.123Z/label
     DEVICE/incoming/PART-ID                 becomes a copy once it has arrived and is verified
 
-In the owner's folder, only the first of the copies that share a full part has that file. A stick
-has no hard links, and a sync client would upload each link as a new file.
+In the owner's folder, a copy may instead use the full part of an earlier one (`layout.py`).
 """
 
 import os
@@ -24,18 +23,13 @@ from akshi_mesh.cli.output import size
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
+from akshi_mesh.features.backups.layout import Layout, has_hard_links
 from akshi_mesh.features.backups.retention import plan_retention
 from akshi_mesh.process.home import Home
 from identity.errors import IdentityError
 from identity.files import flush_path, make_private_directory
 from identity.keys import Did
 
-MARKER: Final = "akshi-copies"  # in the owner's folder; it is missing if the disk is not mounted
-_SHARED_FORMAT: Final = "Format 2"
-MARKER_TEXT: Final = (
-    "Sealed copies of Akshi nodes. To restore one: akshi-node restore FOLDER\n"
-    f"{_SHARED_FORMAT}: the copies share files, so move this folder only as a whole.\n"
-)
 _PREFIX: Final = "did:key:"  # left out of folder names, because exFAT forbids colons
 _INCOMING: Final = "incoming"
 _OVERHEAD_BLOCKS: Final = 8  # for the folders and the label of a copy, and partly used blocks
@@ -61,6 +55,10 @@ class StoredCopy:
 
     def files(self) -> list[Path]:
         return sealed.files_of(self.path)
+
+    def needs(self) -> Path | None:
+        """Return the folder of the other copy whose full part this one uses, if any."""
+        return next((path.parent for path in self.files() if path.parent != self.path), None)
 
 
 def held_folder(home: Home) -> Path:
@@ -107,6 +105,15 @@ def prune(folder: Path, now_ms: int) -> None:
     copy_set = _CopySet(folder)
     protected, recent = plan_retention(copy_set.labels, now_ms)
     copy_set.delete_except({*protected, *recent})
+
+
+def link_shared_parts(folder: Path) -> None:
+    """Make the copies in a device's folder stand alone, as far as hard links can."""
+    full = sealed.PART_NAMES[0]
+    for copy in copies_in(folder):
+        with suppress(OSError):
+            if other := copy.needs():
+                os.link(other / full, copy.path / full)
 
 
 class CopyChecker:
@@ -200,6 +207,7 @@ class IncomingCopy:
         self._label = replace(label, parts=tuple(offer.id for offer in offers))
         self._reserve_bytes = reserve_bytes
         self._is_owners_folder = is_owners_folder
+        self._layout = Layout.of(root) if is_owners_folder else Layout.SEPARATE
         self._over_quota: set[int] = set()  # the copies that go once this one is stored
         self._held: dict[PartOffer, sealed.CopyPart] = {}  # the intact parts of the newest copy
 
@@ -222,6 +230,9 @@ class IncomingCopy:
             if quota_bytes is not None:
                 self._fit_quota(copy_set, now_ms, quota_bytes)
             needed_bytes = sum(offer.size_bytes for offer in self._offers) - sum(offsets)
+            is_separate = self._is_owners_folder and self._layout is Layout.SEPARATE
+            if is_separate and not has_hard_links(self._folder.parent):
+                needed_bytes += sum(offsets)  # the held part is written again
             self._fit_disk(copy_set, now_ms, needed_bytes)
         make_private_directory(self._incoming)
         return offsets
@@ -255,9 +266,9 @@ class IncomingCopy:
                     raise sealed.InvalidCopy(part.path, "it is not what this device has signed")
                 is_held = offer in self._held
                 is_base = part is not parts[-1]
-                if not (self._is_owners_folder and is_held and is_base):
+                if self._layout is Layout.SEPARATE or not (is_held and is_base):
                     self._place(part.path, complete / name, is_held=is_held)
-                elif _is_of_release_0_8(self._folder.parent):
+                elif self._layout is Layout.LINKED:
                     with suppress(OSError):  # without hard links, the part is shared after all
                         os.link(part.path, complete / name)
             self._label.save(complete)
@@ -383,12 +394,6 @@ class IncomingCopy:
         except Exception:
             shutil.rmtree(self._incoming, ignore_errors=True)
             raise
-
-
-def _is_of_release_0_8(root: Path) -> bool:
-    """Return whether scripts may rely on each copy in the owner's folder being self-contained."""
-    marker = root / MARKER
-    return marker.is_file() and _SHARED_FORMAT.encode() not in marker.read_bytes()
 
 
 def _delete(path: Path) -> None:

@@ -19,6 +19,7 @@ from akshi_mesh.errors import Refused
 from akshi_mesh.features.backups import sealed, store
 from akshi_mesh.features.backups.config import BackupsConfig
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
+from akshi_mesh.features.backups.layout import MARKER
 from akshi_mesh.features.backups.operations import HeldCopy
 from akshi_mesh.features.backups.store import IncomingCopy, PartOffer
 from akshi_mesh.process.home import LockHolder
@@ -99,8 +100,8 @@ class OutgoingCopy:
 
     def store_in(self, folder: Path, device: bytes) -> None:
         """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
-        if not (folder / store.MARKER).is_file():
-            raise Refused(f"its file {store.MARKER} is missing; is the disk mounted?")
+        if not (folder / MARKER).is_file():
+            raise Refused(f"its file {MARKER} is missing; is the disk mounted?")
         incoming = IncomingCopy(
             folder, device, self._offers, label=self._label, is_owners_folder=True
         )

@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 
 from akshi_mesh.features.backups import operations, store
+from akshi_mesh.features.backups.layout import MARKER
 from akshi_mesh.features.backups.settings import CopyPermit, CopySettings
 from akshi_mesh.process.home import did_of
 from bench.local_node import local_node
@@ -15,7 +16,7 @@ async def copying(tmp_path):
     """Yield a node that copies itself to a folder, and a function that lists those copies."""
     process = NodeProcess.create("server", tmp_path / "home", "")
     (tmp_path / "usb").mkdir()
-    (tmp_path / "usb" / store.MARKER).touch()
+    (tmp_path / "usb" / MARKER).touch()
     device = did_of(process.home).public_key
     permit = CopyPermit.sign(RECOVERY, device, "server")
     CopySettings(1, permit, str(tmp_path / "usb")).save(process.home)

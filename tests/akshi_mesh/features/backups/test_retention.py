@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.backups import sealed, store, survey, transfer
+from akshi_mesh.features.backups import layout, sealed, store, survey, transfer
 from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.retention import DAY_MS, HOUR_MS, WEEK_MS, plan_retention
 from akshi_mesh.process.home import Home
@@ -145,7 +145,7 @@ def test_folder_gets_each_part_once_and_in_one_pass(root, part, monkeypatch):
     monkeypatch.setattr(Path, "open", open_without_append)
     monkeypatch.setattr(os.path, "samestat", lambda *_: False)  # rclone's inodes change
     root.mkdir()
-    (root / store.MARKER).write_text(store.MARKER_TEXT)
+    layout.Layout.SHARED.save(root)
     copies = [[part()]]
     full = part(2 * transfer.CHUNK_BYTES)
     copies += ([full, part(base=full.id)] for _ in range(10))
@@ -179,11 +179,31 @@ async def test_damage_is_labeled_and_the_next_offer_repairs_all_copies(tmp_path,
 
 def test_copy_in_a_folder_of_0_8_can_be_moved_alone(root, part, tmp_path):
     root.mkdir()
-    (root / store.MARKER).write_text(store.MARKER_TEXT.splitlines()[0])
+    (root / layout.MARKER).write_text("Sealed copies of Akshi nodes.")
+    assert layout.set_up(root, share_parts=None)
     full = part()
     for number in range(2):
         deliver(root, [full, part(base=full.id)], START_MS + number, is_owners_folder=True)
     assert len(sealed.verify_copy(stored(root)[0].path.rename(tmp_path / "moved"))) == 2
+
+
+@pytest.mark.parametrize(("share_parts", "stands_alone"), [(None, False), (False, True)])
+def test_folder_without_hard_links_shares_parts_by_default(
+    root, part, monkeypatch, share_parts, stands_alone
+):
+    def refuse(*_):
+        raise OSError(errno.EPERM, "not permitted")
+
+    monkeypatch.setattr(os, "link", refuse)
+    root.mkdir()
+    layout.set_up(root, share_parts=share_parts)
+    assert layout.set_up(root, share_parts=None) is stands_alone
+    full = part()
+    for number in range(2):
+        deliver(root, [full, part(base=full.id)], START_MS + number, is_owners_folder=True)
+    newest, first = stored(root)
+    assert newest.needs() == (None if stands_alone else first.path)
+    assert len(sealed.verify_copy(newest.path)) == 2
 
 
 def test_repeated_offer_labels_only_a_copy_without_a_label(root, part):
