@@ -12,16 +12,29 @@ an `AkshiError` from a lower-level package. Internal errors exit with code 1.
 """
 
 
-class OperatorError(Exception):
-    """An error with a one-line message for the user, and an optional `hint` on what to do next."""
+class Error(Exception):
+    """The base class of the client's errors.
 
-    exit_code = 2
+    Attributes:
+        hint: What to do next, or empty.
+    """
+
     hint = ""
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message)
         if hint:
             self.hint = hint
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, unpickling passes the message to `__init__`, which subclasses redefine.
+        return type(self).__new__, (type(self),), {**vars(self), "args": self.args}
+
+
+class OperatorError(Error):
+    """An error with a one-line message for the user, and the `exit_code` of a command."""
+
+    exit_code = 2
 
 
 class UsageError(OperatorError):

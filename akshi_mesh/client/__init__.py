@@ -39,6 +39,7 @@ from akshi_mesh.client.journals import EntryStream
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.tasks import RequestOptions
+from akshi_mesh.errors import Error
 
 # isort: split
 # Programs could also import these names from earlier releases.
@@ -69,6 +70,7 @@ __all__ = (
     "Client",
     "ControlError",
     "EntryStream",
+    "Error",
     "EventStream",
     "InputRequired",
     "InvalidInput",

@@ -136,7 +136,7 @@ def sdk_blocks() -> Iterator[str]:
 def client_blocks() -> Iterator[str]:
     modules = sorted(path.stem for path in ROOT.glob("akshi_mesh/client/*.py"))
     names = [f"client/{name}" for name in (*modules, "batch/api")]
-    names += ["api/connection", "api/errors"]
+    names += ["api/connection", "api/errors", "errors"]
     paths = [f"akshi_mesh/{name}.py" for name in names]
     return module_blocks("", paths)
 

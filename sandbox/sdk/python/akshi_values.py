@@ -39,6 +39,9 @@ class Fault(Exception):
         self.code = code
         self.why = why
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.code, self.why), vars(self)
+
 
 class GiveUp(Exception):
     """Raise this to fail the task. The sender receives the exception's message."""
