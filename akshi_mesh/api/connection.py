@@ -53,12 +53,26 @@ class NodeConnection:
         connected.setblocking(False)
         self.timeout_s = CONNECT_S  # applies to each blocking call
         self._socket = connected
+        self._pid = os.getpid()
         self._waits = waits
         self._receive = partial(connected.recv, READ_BYTES)
         self._reader = MessageReader(requests=False)
         self._head: Head | None = None  # headers of the response being read
         self.is_free = False  # whether the connection can be reused for another request
         self.close = weakref.finalize(self, connected.close)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether a parent process opened the connection before it forked.
+
+        The child must neither read nor write. It may close its copy, which the node does not see.
+        """
+        return self._pid != os.getpid()
+
+    def _require_own(self) -> None:
+        if self.is_inherited:
+            why = "could not continue a call that the parent process began before it forked"
+            raise NoNode(why, hint="make the call after the fork")
 
     @property
     def is_readable(self) -> bool:
@@ -106,6 +120,7 @@ class NodeConnection:
     async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
         """Call the non-blocking socket operation `act`. If it would block, wait and retry."""
         while True:
+            self._require_own()
             try:
                 return act()
             except BlockingIOError:
@@ -119,6 +134,7 @@ class TlsConnection(NodeConnection):
         import ssl
 
         while True:
+            self._require_own()
             try:
                 return act()
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wanted:

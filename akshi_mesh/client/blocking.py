@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Client(JournalMixin):
-    """A blocking client. It is thread-safe and reuses its connections."""
+    """A blocking client. It reuses its connections, and is safe across threads and forks."""
 
     def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
         """Create a client for the node at `place`, such as the path of its socket."""

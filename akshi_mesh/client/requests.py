@@ -6,7 +6,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -44,10 +44,22 @@ class RequestSender:
             (b"authorization", f"Bearer {token}".encode()),
             (b"content-type", b"application/json"),
         ]
-        self.waits = waits
+        self._waits = waits
+        self._pid = os.getpid()
         self._timeout_s = timeout_s
         self._idle: list[NodeConnection] = []
         self._answered_s = -math.inf
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_idle": []}  # a pickled client opens its own connections
+
+    @property
+    def waits(self) -> Waits:
+        if self._pid != os.getpid():
+            # After a fork, the tasks that hold the parent's locks will never release them.
+            self._waits = type(self._waits)()
+            self._pid = os.getpid()
+        return self._waits
 
     async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
         async with self.waits.place():
@@ -241,11 +253,13 @@ class RequestSender:
 
     def _reusable(self) -> "NodeConnection | None":
         """Return a pooled connection that is still open, or None."""
-        while self._idle:
-            kept = self._idle.pop()
-            if not kept.is_readable:
-                return kept
-            kept.close()  # The node closed it or sent unsolicited data.
+        with suppress(IndexError):  # another thread took the last one
+            while self._idle:
+                kept = self._idle.pop()
+                # An idle connection is readable if the node closed it or sent unsolicited data.
+                if not kept.is_inherited and not kept.is_readable:
+                    return kept
+                kept.close()
         return None
 
     def _keep(self, connection: "NodeConnection") -> None:

@@ -319,6 +319,14 @@ def test_synchronous_client_can_ask_and_watch(served: Served) -> None:
             assert last.event["final"]
 
 
+@pytest.mark.parametrize("scenario", ["calls", "streams", "locks"])
+def test_forked_child_shares_nothing_with_its_parent(served: Served, scenario: str) -> None:
+    program = Path(__file__).with_name("forking_program.py")
+    argv = (sys.executable, program, scenario, served.url, served.all, served.node.home)
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_data_that_nests_too_deep_is_refused_before_it_is_sent(tmp_path: Path) -> None:
     data: list[object] = []
     for _ in range(100_000):
