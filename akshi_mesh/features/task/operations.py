@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired, TypedDic
 
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.options import Option
+from identity.blobs import kind_of
 from sync.tasks.states import TaskState as TaskState  # noqa: PLC0414 - gateways take it from here
 
 if TYPE_CHECKING:
@@ -425,7 +426,9 @@ async def send(
     Returns when the task ends or asks a question, or after `wait_s`.
 
     `target` is ``did:key:…/agent``, ``petname/agent``, ``self/agent``, or ``@tag/agent`` for any
-    node with that tag and spare capacity. The message consists of `text`, or of the A2A `parts`.
+    node with that tag and spare capacity. The message consists of the A2A `parts` and then `text`,
+    which is left out if the parts have a text.
+
     `message_id` makes the call idempotent: repeating a message returns the same task, and reusing
     the id for a different message is an error. By default the id is random.
 
@@ -451,7 +454,7 @@ async def send(
     return await tasks.send(
         caller,
         target,
-        parts or [{"text": text}],
+        _message_parts(text, parts),
         context_id=context_id,
         message_id=message_id,
         expires_s=expires_s,
@@ -538,14 +541,14 @@ async def reply(
 ) -> TaskInfo:
     """Reply to a task's question. Returns when the task ends or asks again, or after `wait_s`.
 
-    The reply consists of `text`, or of the A2A `parts`. It is stored and delivered once; repeating
+    The reply has `parts` and `text`, as in `send`. It is stored and delivered once; repeating
     it with the same `message_id` has no effect. With `question_id`, the reply is rejected if the
     task has moved on to another question.
     """
     return await tasks.reply(
         caller,
         task_id,
-        parts or [{"text": text}],
+        _message_parts(text, parts),
         message_id=message_id,
         question_id=question_id,
         metadata=metadata,
@@ -861,6 +864,12 @@ async def why(
     Example: akshi-node why 9b1c02de
     """
     return await tasks.why(any_id)
+
+
+def _message_parts(text: str, parts: list[dict[str, Any]] | None) -> list[dict[str, Any]]:
+    if parts and (not text or "text" in map(kind_of, parts)):
+        return parts
+    return [*(parts or ()), {"text": text}]  # last, so that the other parts keep their indexes
 
 
 def rest_of(answer: str, *, shown: str) -> str:

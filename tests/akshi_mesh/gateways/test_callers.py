@@ -21,6 +21,7 @@ from mcp.client.streamable_http import streamable_http_client
 
 from akshi_mesh import client
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.task import operations as tasks
 from sync.storage.database import Database
 from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.a2a import sdk_client
@@ -120,6 +121,22 @@ def test_request_answers_questions_and_reads_text_as_json(mesh):
         assert request(on_question=lambda _: "[1]") == [1]
         with pytest.raises(client.InvalidResult):
             request(on_question=lambda _: "words")
+
+
+@pytest.mark.parametrize(
+    ("text", "parts", "arrived"),
+    [
+        ("words", [{"data": 1}], [{"data": 1}, {"text": "words"}]),
+        ("words", [{"text": "own"}], [{"text": "own"}]),
+        ("", [{"data": 1}], [{"data": 1}]),
+    ],
+)
+def test_text_follows_parts_that_have_no_text(mesh, text, parts, arrived):
+    with mesh.connect() as node:
+        call = partial(node.call, wait_s=world.WAIT_S)
+        assert client.parts_of(call(tasks.send, "acme/plain", text, parts=parts)) == arrived
+        asking = call(tasks.send, "acme/plain", "echo")
+        assert client.parts_of(call(tasks.reply, asking["id"], text, parts=parts)) == arrived
 
 
 def test_request_with_same_id_returns_same_task(mesh):
