@@ -148,6 +148,7 @@ class AsyncClient(AsyncJournalMixin):
         inputs: Iterable[object],
         *,
         state: Path | str,
+        returns: object = None,
         **options: Unpack[MapOptions],
     ) -> AsyncGenerator[MapResult, None]:
         """Send a task for each input, and yield the results in order, including failures.
@@ -158,8 +159,10 @@ class AsyncClient(AsyncJournalMixin):
 
         Args:
             agent: The target, such as ``@gpu/clerk``.
-            inputs: A string is sent as text, and other values as in `request`.
-            state: The file that records the batch. All inputs are copied to it first.
+            inputs: A string is sent as text, a `Path` as an attached file, and other values as in
+                `request`. A pandas or polars frame gives its rows, with None for missing values.
+            state: The file that records the batch. All inputs but files are copied to it first.
+            returns: The type of each result's `value`. A mismatch fails only that input.
 
         Raises:
             BatchStopped: Twenty inputs failed in a row.
@@ -168,7 +171,7 @@ class AsyncClient(AsyncJournalMixin):
         """
         from akshi_mesh.client.batch.runner import BatchRunner
 
-        return BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+        return BatchRunner(self._requests, agent, inputs, Path(state), returns, **options).run()
 
     async def upload(self, content: bytes | str) -> dict[str, Any]:
         """Upload up to 32 MiB of bytes or text, and return a part for `task.send(parts=...)`.

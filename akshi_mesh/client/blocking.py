@@ -118,12 +118,13 @@ class Client(JournalMixin):
         inputs: Iterable[object],
         *,
         state: Path | str,
+        returns: object = None,
         **options: Unpack[MapOptions],
     ) -> Generator[MapResult, None, None]:
         """Send a task for each input, and yield the results in order. See `AsyncClient.map`."""
         from akshi_mesh.client.batch.runner import BatchRunner
 
-        results = BatchRunner(self._requests, agent, inputs, Path(state), **options).run()
+        results = BatchRunner(self._requests, agent, inputs, Path(state), returns, **options).run()
         try:
             with suppress(StopAsyncIteration):
                 while True:

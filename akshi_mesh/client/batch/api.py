@@ -22,6 +22,8 @@ class MapResult(TypedDict):
         files: Each has a `name`, a `media_type`, and the `path` of a saved copy or else a `url`.
         error: Why the task did not complete.
         code: The error's code, such as ``invalid-input``. With ``unknown``, the task may have run.
+        value: With `returns`, the answer as that type. A mismatch has the code ``invalid-result``.
+        input_file: The name of the attached file, if the input is one.
         line: The line on which a failed input starts in the file of `task map`.
     """
 
@@ -33,6 +35,8 @@ class MapResult(TypedDict):
     files: NotRequired[list[dict[str, str]]]
     error: NotRequired[str]
     code: NotRequired[str]
+    value: NotRequired[Any]
+    input_file: NotRequired[str]
     line: NotRequired[int]
 
 
@@ -92,12 +96,14 @@ class BatchStopped(CommandFailed):
 
 
 def describe_failure(result: MapResult) -> str:
-    return f"{describe_input(result['index'], result.get('line'))}: {result['error']}"
+    name = describe_input(result["index"], result.get("line"), result.get("input_file"))
+    return f"{name}: {result['error']}"
 
 
-def describe_input(index: int, line: int | None) -> str:
-    origin = f"line {line}, " if line else ""
-    return f"{origin}input {index} (counting from 0)"
+def describe_input(index: int, line: int | None, file: str | None) -> str:
+    position = f"input {index} (counting from 0)"
+    origin = f"line {line}" if line else file
+    return f"{origin}, {position}" if origin else position
 
 
 def forgotten_ms(expires_ms: int) -> int:

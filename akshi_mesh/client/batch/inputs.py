@@ -217,8 +217,14 @@ def _unmatched(columns: list[str], schema: Mapping[str, Any]) -> str:
         if isinstance(record.get("properties"), dict)
         and isinstance(record.get("required", []), list)
     ]
+    given = set(map(folded, columns))
+    matches = [len(given.intersection(map(folded, record["properties"]))) for record in records]
+    # Of a union, consider only the alternatives that use the most columns.
+    records = [
+        record for record, count in zip(records, matches, strict=True) if count == max(matches)
+    ]
     fields = {name: field for record in records for name, field in record["properties"].items()}
-    known, given = set(map(folded, fields)), set(map(folded, columns))
+    known = set(map(folded, fields))
     ignored = [name for name in columns if name and folded(name) not in known]
     unset = []
     for name, field in fields.items():

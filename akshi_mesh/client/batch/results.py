@@ -2,28 +2,18 @@
 
 import os
 import re
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
-from akshi_mesh.api.connection import Waits
-from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.batch.api import MapResult
+from akshi_mesh.client.errors import InvalidResult
+from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.client.values import ResultReader
 from identity import strict_json
 from identity.blobs import kind_of
 from sync.tasks.states import TaskState
-
-
-class NodeRequests(Protocol):
-    """The part of a client that a batch uses."""
-
-    async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any: ...
-    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, Any]]) -> Any: ...
-    async def store(self, kind: str, data: bytes) -> dict[str, Any]: ...
-    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes: ...
-    @property
-    def waits(self) -> Waits: ...
 
 
 def failure(
@@ -33,7 +23,7 @@ def failure(
 
 
 async def answer(
-    requests: NodeRequests, index: int, task: Mapping[str, Any], folder: Path
+    requests: RequestSender, index: int, task: Mapping[str, Any], folder: Path
 ) -> MapResult:
     """Download a completed task's answer, and save its files in `folder`."""
     result: MapResult = {"index": index, "id": task["id"], "state": task["state"]}
@@ -62,6 +52,15 @@ async def answer(
     if texts or not (values or "files" in result):
         result["text"] = "\n".join(texts)
     return result
+
+
+def with_value(result: MapResult, reader: ResultReader) -> MapResult:
+    """Return a completed `result` with its `value`, or as a failure that keeps the answer."""
+    part = {"data": result["data"]} if "data" in result else {"text": result.get("text", "")}
+    try:
+        return {**result, "value": reader.read(result, [part])}
+    except InvalidResult as mismatch:
+        return result | failure(result["index"], result["id"], "invalid-result", str(mismatch))
 
 
 def _save(path: Path, content: bytes) -> None:

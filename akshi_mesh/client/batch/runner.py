@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import apsw
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.batch import results
 from akshi_mesh.client.batch.api import (
@@ -29,6 +29,8 @@ from akshi_mesh.client.batch.api import (
 )
 from akshi_mesh.client.batch.sources import InputSource, is_same_input
 from akshi_mesh.client.batch.state import BatchBinding, BatchState, InputAttempt
+from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.client.values import ResultReader
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
 from identity.blobs import COUNTED_BYTES_MIN, kind_of
@@ -57,10 +59,11 @@ _FORGOTTEN: Final = "the node has deleted the task or was restored; the task may
 class BatchRunner:
     """One run of a batch. The keyword arguments are described in `MapOptions`."""
 
-    requests: results.NodeRequests
+    requests: RequestSender
     target: str
     inputs: Iterable[object]
     path: Path
+    returns: object
     _: KW_ONLY
     jobs: int = JOBS
     retries: int = 0
@@ -84,7 +87,9 @@ class BatchRunner:
         if self.retry_failed:
             self._repeated |= {"failed", "unknown"} if self.at_least_once else {"failed"}
         self._waits = self.requests.waits
-        self._source = InputSource(self.inputs)
+        self._source = InputSource(self.inputs, self._waits)
+        self._reader = None if self.returns is None else ResultReader(self.returns)
+        self._mismatches = 0  # completed inputs whose answers do not match `returns`
         self._flushing = threading.Lock()  # a cancelled caller abandons the thread that commits
         self._open: dict[int, InputAttempt] = {}
         self._failures = 0
@@ -105,11 +110,13 @@ class BatchRunner:
             while is_running:
                 is_running = await self._advance()
                 while result := state.result(index, is_final=is_running):
-                    yield self._source.with_origin(result)
+                    yield self._for_caller(result)
                     index += 1
                     await self._checkpoint(index)
                 if is_running:
                     await self._collect(list(self._open.values()), POLL_S)
+            if self._mismatches:  # the last ones were found after the last report
+                self._report(self._failed())
             if self._stop and state.counts["pending"]:
                 raise self._stop
         except apsw.BusyError:
@@ -124,6 +131,16 @@ class BatchRunner:
             if state is not None:
                 with self._flushing:
                     state.close()
+
+    def _for_caller(self, result: MapResult) -> MapResult:
+        """Add what the state file does not store with a result: its origin and its typed value."""
+        if self.cancel and (name := json.loads(self._state.input(result["index"])).get("filename")):
+            result["input_file"] = name  # this run has not read the inputs
+        if self._reader and "error" not in result:
+            result = results.with_value(result, self._reader)
+            if "error" in result:
+                self._mismatches += 1
+        return self._source.with_origin(result)
 
     async def _prepare(self) -> None:
         """Begin a batch, or check that the stored one matches and catch up with its tasks."""
@@ -159,7 +176,7 @@ class BatchRunner:
         self._binding = binding
         self._state.begin(binding)
         for index, value in enumerate(self._source):
-            self._state.put_input(index, self._source.encode(index, value))
+            self._state.put_input(index, await self._source.encode(index, value))
             await self._checkpoint(index)
         await self._cancel(self._open.values())
         self._open.clear()
@@ -176,10 +193,15 @@ class BatchRunner:
             unread = [attempt for attempt in page if attempt.task_id and attempt.status in reread]
             while unread and len(rest := await self._collect(unread, 0.0)) < len(unread):
                 unread = rest
-            for attempt in page:
-                if attempt.status in self._repeated:
-                    attempt.retries = 0
-                    self._state.save(attempt, "pending")
+            repeated = [attempt for attempt in page if attempt.status in self._repeated]
+            if self.retry_failed and self._reader:
+                for attempt in self._state.attempts(start, PAGE, completed=True):
+                    result = self._state.result(attempt.index, is_final=True)
+                    if result and "error" in results.with_value(result, self._reader):
+                        repeated.append(attempt)
+            for attempt in repeated:
+                attempt.retries = 0
+                self._state.save(attempt, "pending")
             await self._checkpoint(start)
 
     async def _compare_inputs(self) -> None:
@@ -187,7 +209,7 @@ class BatchRunner:
         count = 0
         for index, value in enumerate(self._source):
             count += 1
-            part = self._source.encode(index, value)
+            part = await self._source.encode(index, value)
             if index < total and part != (stored := self._state.input(index)):
                 statuses = [attempt.status for attempt in self._state.attempts(index, 1)]
                 is_pending = statuses == ["pending"]
@@ -217,16 +239,27 @@ class BatchRunner:
         is_running = not is_stopped and bool(counts["pending"] or counts["open"])
         await self._waits.run(self._commit)
         # Count before sending, so that the first report has only the results of earlier runs.
-        failed = counts["failed"] + counts["unsent"] + counts["unknown"]
+        failed = self._failed()
+        if attempts and self._source.files:  # the uploads may take minutes
+            self._report(failed)
         await self._send(attempts, is_lookup=False)
+        self._report(failed)
+        return is_running
+
+    def _failed(self) -> int:
+        counts = self._state.counts
+        return counts["failed"] + counts["unsent"] + counts["unknown"] + self._mismatches
+
+    def _report(self, failed: int) -> None:
         if self.on_progress:
+            counts = self._state.counts
+            completed = counts["completed"] - self._mismatches
             waiting = (self._waiting[0], self._pause, "") if self._pause else self._waiting
             self.on_progress(
-                MapProgress(counts.total(), counts["completed"], failed, counts["open"], *waiting)
+                MapProgress(counts.total(), completed, failed, counts["open"], *waiting)
             )
         elif self._pause:
             warnings.warn(self._pause, RuntimeWarning, stacklevel=1)
-        return is_running
 
     def _commit(self) -> None:
         with self._flushing:
@@ -246,10 +279,10 @@ class BatchRunner:
                 f"a receiver remembers {unexpired:,} unexpired tasks of this node, near its limit"
             )
         room = min(self.jobs, UNEXPIRED_MAX - unexpired) - len(self._open)
-        size_bytes = sum(map(_counted_bytes, self._open.values()))
+        size_bytes = sum(map(self._counted_bytes, self._open.values()))
         claimed = []
         for attempt in self._state.due(time.time(), room):
-            size_bytes += _counted_bytes(attempt)
+            size_bytes += self._counted_bytes(attempt)
             if size_bytes > OPEN_BYTES_MAX:
                 break
             attempt.serial += 1
@@ -261,6 +294,13 @@ class BatchRunner:
             claimed.append(attempt)
         return claimed
 
+    def _counted_bytes(self, attempt: InputAttempt) -> int:
+        """Return an input's size, rounded up as in the blob quota if it must be uploaded."""
+        if file := self._source.files.get(attempt.index):
+            return max(file.blob.size, COUNTED_BYTES_MIN)
+        size_bytes = attempt.size_bytes
+        return max(size_bytes, COUNTED_BYTES_MIN) if size_bytes > INLINE_BYTES_MAX else size_bytes
+
     async def _send(self, attempts: list[InputAttempt], *, is_lookup: bool) -> None:
         """Submit `attempts` in as few requests as possible. A lookup only finds their tasks."""
         group: dict[int, dict[str, Any]] = {}  # messages by index
@@ -268,7 +308,8 @@ class BatchRunner:
         for attempt in attempts:
             try:
                 parts = [] if is_lookup else [await self._part(attempt.index)]
-            except (BadRequest, Denied) as refusal:  # the input has a secret, or exceeds the quota
+            except (Denied, UsageError) as refusal:
+                # The input has a secret, exceeds the quota, or is a file that has changed.
                 self._fail(attempt, "refused", str(refusal))
                 continue
             message = {
@@ -283,11 +324,19 @@ class BatchRunner:
                 group_bytes = 0
             group[attempt.index] = message
             group_bytes += size_bytes
+            # Until a task refers to it, an upload can expire on a slow link, and would hold its
+            # share of the quota for ten minutes if this process died.
+            if parts and "url" in parts[0]:
+                await self.requests.with_retries(partial(self._submit, group, is_lookup=False))
+                group = {}
+                group_bytes = 0
         if group:
             await self.requests.with_retries(partial(self._submit, group, is_lookup=is_lookup))
 
     async def _part(self, index: int) -> dict[str, Any]:
         """Return an input's message part, after uploading its content if that is large."""
+        if file := self._source.files.get(index):
+            return await file.upload(self.requests)
         encoded = self._state.input(index)
         part: dict[str, Any] = json.loads(encoded)
         if len(encoded) > INLINE_BYTES_MAX:
@@ -399,9 +448,3 @@ class BatchRunner:
     async def _checkpoint(self, index: int) -> None:
         if index % PAGE == 0:
             await self._waits.sleep(0)
-
-
-def _counted_bytes(attempt: InputAttempt) -> int:
-    """Return an input's size, rounded up as in the blob quota if it must be uploaded."""
-    size_bytes = attempt.size_bytes
-    return max(size_bytes, COUNTED_BYTES_MIN) if size_bytes > INLINE_BYTES_MAX else size_bytes

@@ -137,10 +137,11 @@ class BatchState:
         """Return an input's message part, as JSON."""
         return bytes(self._run("SELECT part FROM inputs WHERE number = ?", index)[0][0])
 
-    def attempts(self, start: int, count: int) -> list[InputAttempt]:
-        """Return the attempts that have not completed, among `count` inputs from `start`."""
-        where = "WHERE number >= ? AND number < ? AND status != 'completed'"
-        return [InputAttempt(*row) for row in self._run(_ATTEMPTS + where, start, start + count)]
+    def attempts(self, start: int, count: int, *, completed: bool = False) -> list[InputAttempt]:
+        """Return the attempts that have `completed` or not, among `count` inputs from `start`."""
+        where = "WHERE number >= ? AND number < ? AND (status = 'completed') = ?"
+        rows = self._run(_ATTEMPTS + where, start, start + count, completed)
+        return [InputAttempt(*row) for row in rows]
 
     def due(self, now_s: float, count: int) -> list[InputAttempt]:
         """Return the next inputs to send. Retries come first, since the output waits for them."""

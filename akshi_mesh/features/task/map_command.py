@@ -1,6 +1,7 @@
 """The `task map` command: its options, output file and progress bar."""
 
 import json
+import os
 import sys
 import time
 from collections import deque
@@ -34,13 +35,14 @@ FORMATS: Final = {
     **dict.fromkeys((".jsonl", ".ndjson"), "jsonl"),
     **dict.fromkeys((".csv", ".tsv"), "csv"),
 }
+OWN_SUFFIXES: Final = ("", ".state", ".state-journal", ".files")  # after the name of the output
 STALLED_S: Final = 5.0  # after this long without a result, say why the batch waits
 RATE_SAMPLES: Final = 60  # the time left is based on this many samples, a second or more apart
 BAR_COLUMNS: Final = 20
 
 Target = Annotated[str, Argument("TARGET", help="name/agent, self/agent, or a pool: @tag/agent.")]
 File = Annotated[
-    Path, Argument("FILE", help="A .txt, .jsonl or .csv file, or - for standard input.")
+    Path, Argument("FILE", help="A .txt, .jsonl or .csv file, a folder, or - for standard input.")
 ]
 Output = Annotated[
     Path, Option("-o", "--output", metavar="PATH", help="Write the results here, as JSON Lines.")
@@ -79,10 +81,10 @@ def map_inputs(
     restart: Annotated[bool, Option(help="Discard the results, and run all inputs again.")] = False,
     cancel: Annotated[bool, Option(help="Cancel the open tasks, and send nothing.")] = False,
 ) -> None:
-    """Run an agent on each line or CSV row of a file.
+    """Run an agent on each line or CSV row of a file, or on each file in a folder.
 
     The agent gets a line of text in `task.text`, and a CSV row or a JSON line in `task.data`, or as
-    its argument if it has `@akshi.typed`.
+    its argument if it has `@akshi.typed`. It gets a folder's file in `task.files`.
 
     The output has one line per input, in order and numbered from 0. Repeat the command to resume
     it: PATH.state records each task, so no input runs twice.
@@ -103,10 +105,17 @@ def map_inputs(
     try:
         with ExitStack() as stack:
             report = stack.enter_context(closing(_Report(path)))
-            inputs = (
-                None if cancel else _open_inputs(stack, file, file_format, encoding, path.parent)
-            )
-            if inputs:
+            inputs: InputFile | list[Path]
+            if cancel:
+                inputs = []
+            elif str(file) != "-" and file.is_dir():
+                if file_format or encoding or keep_quotes:
+                    why = "--format, --encoding and --keep-quotes do not apply to a folder"
+                    hint = same_command(file_format=None, encoding=None, keep_quotes=None)
+                    raise UsageError(why, hint=hint)
+                inputs = _files_in(file, path)
+            else:
+                inputs = _open_inputs(stack, file, file_format, encoding, path.parent)
                 if keep_quotes and inputs.format == "jsonl":
                     why = "--keep-quotes does not apply to JSON Lines"
                     raise UsageError(why, hint=same_command(keep_quotes=None))
@@ -114,7 +123,7 @@ def map_inputs(
                 inputs.input_schema = partial(_input_schema, session, target)
             results = stack.enter_context(connect(home=session.home.path)).map(
                 target,
-                inputs or (),
+                inputs,
                 state=state,
                 jobs=jobs,
                 retries=retries,
@@ -150,6 +159,33 @@ def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
     if path.exists() and not restart and not (state.exists() and state.stat().st_size):
         raise UsageError(f"{path} exists without its state file, {state}", hint=RESTART_HINT)
     return state
+
+
+def _files_in(folder: Path, results: Path) -> list[Path]:
+    """Return the inputs in `folder`, sorted by name. `results` is the batch's output file."""
+    own = {os.path.realpath(f"{results}{suffix}") for suffix in OWN_SUFFIXES}
+    if os.path.realpath(folder) in own:
+        raise UsageError(f"{folder} holds this batch's results", hint="choose another output")
+    files = []
+    skipped = []
+    try:
+        for path in sorted(folder.iterdir()):
+            if os.path.realpath(path) in own:
+                continue
+            if path.name.startswith(".") or path.is_symlink() or not path.is_file():
+                skipped.append(path.name)
+            else:
+                files.append(path)
+    except OSError as failure:
+        raise UsageError(f"could not read {folder}: {failure.strerror}") from failure
+    if skipped:
+        output.note(
+            f"{folder}: hidden files, links and subfolders are not inputs; "
+            f"skipped {len(skipped):,}: {', '.join(skipped)[:200]}"
+        )
+    if not files:
+        raise UsageError(f"{folder} has no files to send", hint="name the folder that holds them")
+    return files
 
 
 def _input_schema(session: Session, target: str) -> dict[str, Any] | None:

@@ -1,5 +1,6 @@
 """A model of a node's bulk operations on virtual time, which can fail at any step."""
 
+import hashlib
 import json
 import time
 from collections import Counter
@@ -7,6 +8,8 @@ from dataclasses import dataclass
 
 from akshi_mesh.api.server import BODY_BYTES_MAX
 from akshi_mesh.client import Client, NoNode
+from identity.blobs import BlobRef
+from identity.cid import wasm_cid
 
 
 class Killed(BaseException):
@@ -110,6 +113,9 @@ class ModelNode:
         name = "submit" if passed.get("messages") else operation.name
         return self._step(name, lambda: getattr(self, operation.name)(**passed))
 
+    async def store(self, kind, data):
+        return {"url": str(BlobRef(wasm_cid(hashlib.sha256(data).digest()), len(data), kind))}
+
     async def download(self, task_id, part):
         return part["text"].encode()
 
@@ -133,7 +139,7 @@ class ModelNode:
             return "refused"
         if self.open >= self.outbox_max:
             return "full"
-        text = parts[0].get("text") or json.dumps(parts[0]["data"])
+        text = parts[0].get("text") or parts[0].get("filename") or json.dumps(parts[0]["data"])
         outcome, code, duration_s = self.agent(text)
         times = self.now_s + duration_s, self.now_s + (expires_s or 86_400)
         self.tasks[message_id] = ModelTask(text, outcome, code, *times)

@@ -144,6 +144,7 @@ def test_any_bytes_give_inputs_or_a_line_number(file_format, keep_quotes):
         ("id", {"properties": ["weight_kg"]}),
         ("id", {"properties": {"weight_kg": {}}, "required": 7}),
         ("id", {"properties": {"kind": {"enum": ["parcel"]}}}),
+        ("id,to", {"anyOf": [{"properties": {"to": {}}}, {"properties": {"place": {}}}]}),
         ("id", {"anyOf": [7, {"properties": {"to": 7}, "required": ["to"]}]}),
     ],
 )

@@ -4,7 +4,8 @@ import json
 import subprocess
 import sys
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
+from importlib import import_module
 from pathlib import Path
 
 import anyio
@@ -25,6 +26,8 @@ CLERK = """
 import akshi
 
 def answer(task):
+    for file in task.files:
+        return f"{file['filename']} {file['mediaType']} {len(akshi.files.read(file))}"
     if task.text == "fail":
         raise akshi.GiveUp("bad luck")
     if task.text == "ask":
@@ -176,6 +179,56 @@ def test_errors_give_the_line_of_the_file(node):
     assert [result.get("line") for result in written()] == [None, 5]
     changed = run(node, table.replace("many", "2"), "--format", "csv", target="self/triage")
     assert "line 5, input 1 (counting from 0) has changed" in changed.err
+
+
+def test_folder_gives_its_own_visible_files_in_order(node):
+    arguments = ("task", "map", "self/clerk", ".", "-o", str(Path("out").absolute()))
+    Path("out.files").mkdir()
+    Path("nested").mkdir()
+    Path("link.jpg").symlink_to("b.jpg")
+    assert "has no files" in node.type(*arguments).err
+    for name, size_bytes in {"b.jpg": 100_000, "a.txt": 0, ".env": 1, "nested/c": 1}.items():
+        Path(name).write_bytes(b"x" * size_bytes)
+    assert "skipped 3: .env, link.jpg, nested" in node.must(*arguments).err
+    assert [(result["input_file"], result["text"]) for result in written()] == [
+        ("a.txt", "a.txt text/plain 0"),
+        ("b.jpg", "b.jpg image/jpeg 100000"),
+    ]
+    assert "the batch is finished" in node.must(*arguments).err
+    assert node.type(*arguments, "--format", "csv").code == 2
+
+
+@pytest.mark.parametrize("library", ["pandas", "polars"])
+def test_frame_with_gaps_returns_typed_values(node, library):
+    @dataclass
+    class Reading:
+        place: str | None
+        count: int | None
+        at: datetime | None
+
+    readings = [
+        Reading("a", None, datetime.fromisoformat("2026-01-02T03:04")),
+        Reading(None, 2, None),
+    ]
+    frame = import_module(library).DataFrame([vars(reading) for reading in readings])
+    with connect(home=node.home) as client:
+        results = client.map("self/clerk", frame, returns=dict[str, Reading], state="state")
+        assert [result["value"]["got"] for result in results] == readings
+
+
+@pytest.mark.parametrize("backend", ["trio", "asyncio"])
+def test_async_client_takes_files_and_a_result_type(node, backend):
+    Path("a.png").write_bytes(b"abc")
+
+    async def main():
+        async with connect(home=node.home) as client:
+            inputs = [Path("a.png"), date(2026, 1, 2)]
+            results = client.map("self/clerk", inputs, returns=dict[str, date], state="state")
+            return [result async for result in results]
+
+    file, day = anyio.run(main, backend=backend)
+    assert (file["text"], file["code"]) == ("a.png image/png 3", "invalid-result")
+    assert day["value"] == {"got": date(2026, 1, 2)}
 
 
 def test_input_whose_upload_is_refused_fails_alone(node):

@@ -1,5 +1,6 @@
 """The rules of a batch, with a real state file and a model of the node."""
 
+import os
 import random
 import tracemalloc
 from collections import Counter
@@ -373,3 +374,86 @@ def test_uploads_count_against_the_window_as_they_do_against_the_quota(node, mon
 def test_first_progress_counts_only_the_results_of_earlier_runs(node):
     node.map(["malformed"])
     assert (node.progress[0].failed, node.progress[-1].failed) == (0, 1)
+
+
+def test_result_of_another_type_fails_alone_and_runs_again_only_on_request(node):
+    inputs = ["1", "broken", "2.5"]
+    results = node.map(inputs, returns=int, retries=1)
+    outcomes = [result.get("value") or result["code"] for result in results]
+    assert outcomes == [1, "guest-error", "invalid-result"]
+    assert (results[2]["text"], results[2]["state"]) == ("2.5", "TASK_STATE_FAILED")
+    assert (node.progress[-1].completed, node.progress[-1].failed) == (1, 2)
+    assert node.map(inputs, returns=int) == results
+    assert node.map(inputs, returns=float)[2]["value"] == 2.5
+    assert "value" not in node.map(inputs)[0]
+    assert node.runs["2.5"] == 1
+    node.map(inputs, returns=int, retry_failed=True)
+    assert (node.runs["1"], node.runs["2.5"]) == (1, 2)
+
+
+def test_unsupported_result_type_sends_nothing(node):
+    with pytest.raises(TypeError, match="not supported"):
+        node.map(["a"], returns=complex)
+    assert not node.state.exists()
+
+
+@pytest.fixture
+def photos(tmp_path):
+    paths = [tmp_path / f"{number}.jpg" for number in range(5)]
+    for path in paths:
+        path.write_text(path.name)
+    return paths
+
+
+@pytest.mark.parametrize(("size_bytes", "most_open"), [(1, 4), (400_000, 2)])
+def test_files_narrow_the_window_after_a_resume(node, photos, monkeypatch, size_bytes, most_open):
+    monkeypatch.setattr(runner, "OPEN_BYTES_MAX", 1 << 20)
+    for path in photos:
+        os.truncate(path, size_bytes)
+    interrupt(node, photos)
+    assert len(node.sent) == 1  # each upload is submitted at once
+    assert node.progress[0].total == 5
+    assert shown(node.map(photos)) == [path.name for path in photos]
+    assert (len(node.sent), node.most_open) == (5, most_open)
+
+
+def test_files_may_move_between_runs_but_not_change(node, photos, tmp_path):
+    interrupt(node, photos)
+    (tmp_path / "moved").mkdir()
+    moved = [path.rename(tmp_path / "moved" / path.name) for path in photos]
+    results = node.map(moved)
+    assert [result["input_file"] for result in results] == shown(results)
+    assert node.map([], cancel=True) == results
+    moved[1].write_text("other")
+    with pytest.raises(UsageError, match=r"1\.jpg, input 1 .* has changed"):
+        node.map(moved)
+
+
+def test_file_that_changes_or_vanishes_during_the_run_fails_alone(node, photos):
+    with closing(node.results(photos, jobs=1)) as results:
+        next(results)
+        photos[2].write_text("other")
+        photos[3].unlink()
+        assert [result.get("code") for result in results] == [None, "refused", "refused", None]
+    photos[3].write_text("back")
+    node.map(photos, retry_failed=True)
+    assert node.runs == Counter(path.name for path in photos)
+
+
+def test_path_that_cannot_be_attached_sends_nothing(node, photos, tmp_path):
+    os.truncate(photos[1], (32 << 20) + 1)
+    os.mkfifo(tmp_path / "pipe")
+    nested = [{"photo": photos[0]}, [photos[0]]]
+    for bad in (photos[1], tmp_path, tmp_path / "absent", tmp_path / "pipe", *nested):
+        with pytest.raises(UsageError, match=r"input 1: .* nothing was sent"):
+            node.map([photos[0], bad])
+    assert not node.sent
+
+
+def test_string_that_names_a_file_stays_text(node, photos):
+    assert shown(node.map([str(photos[0])])) == [str(photos[0])]
+
+
+def test_missing_time_that_release_0_9_sent_as_text_is_not_a_change(node):
+    interrupt(node, [{"at": "NaT"}] * 2, jobs=1)
+    assert shown(node.map([{"at": None}] * 2)) == ['{"at": "NaT"}', '{"at": null}']
