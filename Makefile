@@ -43,8 +43,7 @@ docs: $(DEV) ## build the manual in build/site, and fail on a broken link
 	rm -rf build/manual && mkdir -p build/manual
 	cp -R docs examples *.md build/manual
 	mkdir build/manual/sandbox && cp -R sandbox/wit build/manual/sandbox
-	mkdir -p build/manual/sandbox/sdk/python && cp sandbox/sdk/akshi.* build/manual/sandbox/sdk
-	cp sandbox/sdk/python/akshi.py build/manual/sandbox/sdk/python
+	mkdir -p build/manual/sandbox/sdk && cp sandbox/sdk/akshi.* build/manual/sandbox/sdk
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 ##@ Development

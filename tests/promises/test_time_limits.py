@@ -100,7 +100,8 @@ async def two_questions(task):
     return " ".join(one.text for one in replies)
 
 def wrong_timeout(task):
-    try: akshi._call(akshi._task.ask, '{"parts": [{"text": "?"}], "timeout_ms": -1}')
+    from wit_world.imports.task import ask
+    try: akshi._host.runtime.call(ask, '{"parts": [{"text": "?"}], "timeout_ms": -1}')
     except akshi.Fault as fault: return fault.code
 
 def large_file(task):

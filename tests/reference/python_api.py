@@ -126,7 +126,8 @@ def module_blocks(prefix: str, paths: list[str], names: tuple[str, ...] = ()) ->
 
 def sdk_blocks() -> Iterator[str]:
     assistant = [f"akshi_assistant/{name}" for name in ("__init__", "run", "tools/base")]
-    paths = [f"sandbox/sdk/python/{name}.py" for name in ("akshi", "akshi_values", *assistant)]
+    package = sorted(f"akshi/{path.stem}" for path in ROOT.glob("sandbox/sdk/python/akshi/*.py"))
+    paths = [f"sandbox/sdk/python/{name}.py" for name in (*package, "akshi_values", *assistant)]
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
     names = ("ask", "request", "host", "Failed", "Host", "Refusal")

@@ -29,8 +29,8 @@ def guest(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[ModuleType, ModuleT
 
     yield akshi, akshi_testing
     akshi_testing.use(akshi_testing.Host())
-    for task_state in (akshi._attached, akshi._stored_bodies, akshi._suspect_replies):
+    for task_state in (akshi._attached, akshi._http._stored_bodies, akshi._http._suspect_replies):
         task_state.clear()
-    akshi._threads.cache_clear()
+    akshi._host._threads.cache_clear()
     for name in [name for name in sys.modules if name.partition(".")[0] in OURS]:
         _imported[name] = sys.modules.pop(name)

@@ -27,6 +27,6 @@ def test_rows_of_varied_sizes_arrive_unchanged_and_in_order(guest, monkeypatch, 
         received.extend(part)
         return json.dumps({"changes": len(part)})
 
-    monkeypatch.setattr(akshi._database, "execute", execute)
+    monkeypatch.setattr(akshi._database._database, "execute", execute)
     assert akshi.database.execute_many("INSERT", iter(rows)) == len(rows)
     assert received == rows

@@ -360,9 +360,9 @@ def test_unlabeled_agent_counts_as_private_source_and_needs_no_approval(mesh):
 def test_label_metadata_is_hidden_from_agents(mesh):
     code = "out = (task.metadata, task.ask('?').metadata)"
     parent = (
-        f"s = sub('bob/victim', {code!r}); raw = akshi._a2a.wait(f'[\"{{s.id}}\"]', 0)\n"
+        f"s = sub('bob/victim', {code!r}); raw = akshi._a2a._a2a.wait(f'[\"{{s.id}}\"]', 0)\n"
         "a2a.reply(s.id, 'yes'); text = a2a.wait([s.id], 600_000).text\n"
-        "out = (text, 'akshi' in raw + akshi._a2a.wait(f'[\"{s.id}\"]', 0))"
+        "out = (text, 'akshi' in raw + akshi._a2a._a2a.wait(f'[\"{s.id}\"]', 0))"
     )
     assert outcome(mesh, send(mesh.ann, "twin", parent)) == "('({}, {})', False)"
 

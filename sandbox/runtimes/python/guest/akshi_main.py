@@ -28,7 +28,7 @@ from wit_world.imports import task as _task
 
 _LINE_CHARS_MAX = 2_048  # the node cuts longer lines of the log
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
-_OURS = frozenset({"akshi.py", "akshi_main.py", "akshi_loop.py", "akshi_calls.py"})
+_OURS = frozenset({"akshi_main.py", "akshi_loop.py", "akshi_calls.py"})
 _ANY_TASK = '{"id": "", "from": "", "message": {"role": "", "parts": [{"text": ""}]}}'
 _kept_frames = []
 
@@ -129,10 +129,12 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 def _answer(main: str, finder) -> str:
     import akshi
     import akshi_loop  # once, in the template
+    from akshi._host import runtime
 
-    akshi._call = functools.partial(_checked, akshi._call)
-    akshi._is_in_node = True
-    akshi._awaited, akshi._together = akshi_calls.awaited, akshi_jobs.together
+    runtime.call = functools.partial(_checked, runtime.call)
+    runtime.is_node = True
+    runtime.awaited = akshi_calls.awaited
+    akshi._together = akshi_jobs.together
     try:
         agent = _imported(main, finder)
         world = getattr(agent, "WitWorld", None) or _world_of(getattr(agent, "answer", None))
@@ -219,4 +221,4 @@ def _whole(text: str) -> str:
 
 
 def _is_ours(file: str) -> bool:
-    return file in _OURS or file.startswith("<frozen") or "bootstrap" in file
+    return file in _OURS or file.startswith(("akshi/", "<frozen")) or "bootstrap" in file

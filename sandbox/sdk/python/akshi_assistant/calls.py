@@ -82,7 +82,7 @@ class ToolRunner:
             self._tools[ask_user.name] = ask_user
         self._listed = [name for name, tool in self._tools.items() if tool.is_listed]
         self.definitions = [self._tools[name].definition | {"name": name} for name in self._listed]
-        if profile.orders_parameters and akshi._is_in_node:
+        if profile.orders_parameters and akshi._host.runtime.is_node:
             for definition in self.definitions:  # a host call sorts the keys of every object
                 if isinstance(properties := definition["inputSchema"].get("properties"), dict):
                     definition["order"] = list(properties)

@@ -65,7 +65,7 @@ async def test_refused_message_keeps_its_blob_only_until_space_is_needed(node, m
 
 def test_sdk_stores_no_blob_for_a_message_with_too_many_parts(guest, monkeypatch):  # noqa: F811
     akshi, _ = guest
-    monkeypatch.setattr(akshi, "_stored", pytest.fail)
+    monkeypatch.setattr(akshi._files, "_stored", pytest.fail)
     written = akshi._written([{"text": "a" * 100}] * 5_000)
     with pytest.raises(MalformedInput, match="1 to 64 parts"):
         guest_json.check_parts(json.loads(written))

@@ -1,0 +1,168 @@
+"""The Python SDK for writing agents.
+
+An agent is a module with an `answer` function, which takes a `Task` and returns the result:
+
+    import akshi
+
+    def answer(task: akshi.Task) -> str:
+        akshi.journal.append("seen", task.text)
+        return "hello"
+
+To build a standalone component with componentize-py, also add `WitWorld = akshi.agent(answer)`.
+
+This module wraps every host function in docs/spec/agent-abi.md with Python types. If the node
+refuses a call or the call fails, the function raises `Fault`; catch it, or let it fail the task.
+Most functions that need a capability also have a `NAME_async` variant, for use with
+`asyncio.gather`.
+"""
+
+import sys
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+# Agents may also import the unused names from here.
+from akshi_values import (
+    BAD_INPUT_PREFIX,  # noqa: F401
+    BadInput,
+    Charge,
+    Document,
+    Ended,
+    Entry,
+    Fault,
+    File,
+    GiveUp,
+    Json,
+    Message,
+    Note,
+    Parts,
+    Piece,
+    Reply,
+    Response,
+    Rows,
+    Section,
+    Task,
+    ToolAnswer,
+    ToolCall,
+    Value,
+    is_file,  # noqa: F401
+    joined,  # noqa: F401
+)
+
+try:
+    from componentize_py_types import Err
+except ModuleNotFoundError:  # ordinary Python, where only a test can provide the host
+    __import__("akshi_testing")._install_modules()
+    from componentize_py_types import Err  # noqa: F401
+
+# Each namespace has a module of its name. `_host` has what they share.
+from akshi import _files, _http, _task
+from akshi._a2a import a2a
+from akshi._agent import agent, typed
+from akshi._database import database
+from akshi._files import files
+from akshi._filesystem import filesystem
+from akshi._host import _ResultT
+from akshi._http import http
+from akshi._inference import inference
+from akshi._journal import Journal, journal
+from akshi._mcp import mcp
+from akshi._spend import spend
+from akshi._task import task
+
+if TYPE_CHECKING:
+    from akshi_assistant import Assistant, Tool, ToolSource, Unfinished
+
+if sys.platform == "wasi" and "akshi_main" not in sys.modules:
+    # A standalone component can only use the modules that were imported while it was built.
+    import akshi_schema.convert  # noqa: F401
+
+__all__ = [
+    "Assistant",
+    "BadInput",
+    "Charge",
+    "Document",
+    "Ended",
+    "Entry",
+    "Fault",
+    "File",
+    "GiveUp",
+    "Journal",
+    "Json",
+    "Message",
+    "Note",
+    "Parts",
+    "Piece",
+    "Reply",
+    "Response",
+    "Rows",
+    "Section",
+    "Task",
+    "Tool",
+    "ToolAnswer",
+    "ToolCall",
+    "Unfinished",
+    "Value",
+    "a2a",
+    "agent",
+    "agents",
+    "database",
+    "files",
+    "filesystem",
+    "granted_tools",
+    "http",
+    "inference",
+    "journal",
+    "mcp",
+    "spend",
+    "task",
+    "typed",
+]
+# For `akshi_assistant` and `akshi_testing`. They use these names because a project's copy of the
+# SDK may be from a release in which `akshi` was one file.
+_READER = _files._READER
+_ask_reader = _files._ask_reader
+_document = _files._document
+_loaded = _files._loaded
+_stored_file = _files._stored_file
+_written = _files._written
+_fetch = _http._fetch
+_attached = _task._attached
+
+
+def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
+    """Run `jobs` in order. The node's Python runtime replaces this with a concurrent version."""
+    return [job() for job in jobs]
+
+
+def agents(target: str, about: str = "") -> "Tool":
+    """Wrap the agent at `target` as an `Assistant` tool. `about` describes it to the model."""
+    import akshi_assistant
+
+    return akshi_assistant.agent_tool(target, about)
+
+
+def granted_tools(*, edition: str | None = None) -> "ToolSource":
+    """Return `Assistant` tools for the folders, web hosts, agents and skills that were granted.
+
+    Each run gets only the tools that the task's sender may use too. With `edition="0.7"`, these
+    are the tools of a new built-in assistant. The default is the tools of release 0.6.
+    """
+    import akshi_assistant
+    from akshi_assistant.tools.grants import Grants
+
+    akshi_assistant.check_edition(edition)
+    return akshi_assistant.ToolSource(lambda: Grants.of_task(edition).tools())
+
+
+if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
+
+    def __getattr__(name: str) -> Any:
+        """Import `Assistant`, `Tool` and `Unfinished` on first use.
+
+        Importing them eagerly would take about a seventh of a short task's running time.
+        """
+        if name not in {"Assistant", "Tool", "Unfinished"}:
+            raise AttributeError(f"module 'akshi' has no attribute {name!r}")
+        import akshi_assistant
+
+        return getattr(akshi_assistant, name)

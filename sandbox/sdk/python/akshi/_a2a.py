@@ -1,0 +1,129 @@
+"""Tasks for other agents."""
+
+import json
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, overload
+
+from akshi_values import Ended, Fault, Message, Parts, joined
+from wit_world.imports import a2a as _a2a
+
+from akshi._files import _loaded, _parts, _written
+from akshi._host import _TIMEOUT_MS_MAX, _async, _ResultT, _timeout_ms, runtime
+
+
+class a2a:
+    """Delegate tasks to agents on this node or others. This needs the `a2a` capability."""
+
+    if TYPE_CHECKING:
+
+        @overload
+        @staticmethod
+        def request(
+            target: str, data: object, *, returns: type[_ResultT], timeout: float | None = None
+        ) -> _ResultT: ...
+
+        @overload
+        @staticmethod
+        def request(
+            target: str, data: object, *, returns: object = None, timeout: float | None = None
+        ) -> Any: ...
+
+    @staticmethod
+    def request(
+        target: str, data: object, *, returns: object = None, timeout: float | None = None
+    ) -> Any:
+        """Send `data` to another agent as JSON, wait, and return the JSON of its result.
+
+        `data` may contain dataclasses, dates, decimals and enums. With `returns`, the result is
+        converted to that type, and unknown keys are ignored.
+
+        Raises:
+            Fault: The task did not complete. The code is the task's, such as "invalid-input", or
+                "input-required" if it asked a question, or "invalid-result" if its result does not
+                match `returns`.
+            TimeoutError: There was no result within `timeout` seconds. The task is cancelled.
+        """
+        from akshi_schema import convert
+
+        shape = convert.shape_of(Any if returns is None else returns)
+        task_id = a2a.send(target, [{"data": convert.to_json(data)}])
+        ended = a2a.wait([task_id], _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout))
+        if ended is None:
+            a2a.cancel(task_id)
+            raise TimeoutError(f"{target} did not answer in time")
+        if ended.question is not None:
+            a2a.cancel(task_id)
+            raise Fault("input-required", f"{target} asked a question; use a2a.send and a2a.reply")
+        if not ended.completed:
+            raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
+        try:
+            return shape.read_parts(ended.parts, convert.RESULT)
+        except convert.Mismatch as mismatch:
+            raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
+
+    @staticmethod
+    def send(
+        target: str, message: str | Parts, *, continues: bool = False, is_new_job: bool = False
+    ) -> str:
+        """Send a task to another agent, and return the task's ID without waiting for it.
+
+        `target` is `self/agent`, `petname/agent`, `did:key:…/agent`, or `@tag/agent` for a pool.
+
+        With `continues`, all such tasks from this conversation to `target` form one conversation,
+        and the task's sender sees their progress. If the other node is offline, `wait` soon returns
+        None, and the node posts the result into the owner's conversation when it arrives. If it
+        posts a question instead, the next such message is the reply, unless `is_new_job` is set.
+        """
+        parts = _written(_parts(message))
+        key = "new_job" if is_new_job else "continue"
+        return runtime.call(_a2a.send, target, f'{{"{key}":{parts}}}' if continues else parts)
+
+    @staticmethod
+    def is_at_work(task_id: str) -> bool:
+        """Return whether the other agent has started the task, and its node is reachable."""
+        return runtime.call(_a2a.wait, json.dumps({"at_work": [task_id]}), 0) == "true"
+
+    @staticmethod
+    def wait(ids: Sequence[str], timeout_ms: int) -> Ended | None:
+        """Wait until one of the tasks finishes or asks a question. Return None on timeout."""
+        task = json.loads(runtime.call(_a2a.wait, json.dumps(list(ids)), timeout_ms))
+        if task is None:
+            return None
+        status = task["status"]
+        parts = [
+            part for artifact in task.get("artifacts") or () for part in artifact.get("parts", ())
+        ]
+        status_parts = (status.get("message") or {}).get("parts", [])
+        parts = status_parts if status["state"] == "TASK_STATE_INPUT_REQUIRED" else parts
+        code = str((task.get("metadata") or {}).get("code", ""))
+        return Ended(task["id"], status["state"], _loaded(parts), joined(status_parts), code)
+
+    @staticmethod
+    def reply(task_id: str, message: str | Parts) -> None:
+        """Reply to a task's question (`Ended.question`). Call `wait` again for its result."""
+        runtime.call(_a2a.send, task_id, _written(_parts(message)))
+
+    @staticmethod
+    def relay(task_id: str) -> Message | None:
+        """Have the user who sent this task answer a subtask's question, and return the reply.
+
+        The node passes both on unchanged, so this needs no approval. Return None if the subtask
+        stops waiting for a reply.
+        """
+        found = json.loads(runtime.call(_a2a.wait, json.dumps({"relay": task_id}), 0))
+        if found is None:
+            return None
+        reply = Message.read(found)
+        _loaded(reply.parts)
+        return reply
+
+    @staticmethod
+    def cancel(task_id: str) -> None:
+        """Request cancellation of a task created by `send`. `wait` returns its final state."""
+        runtime.call(_a2a.cancel, task_id)
+
+    request_async: Callable[..., Coroutine[Any, Any, Any]] = staticmethod(_async(request))
+    send_async = staticmethod(_async(send))
+    wait_async = staticmethod(_async(wait))
+    reply_async = staticmethod(_async(reply))
+    cancel_async = staticmethod(_async(cancel))

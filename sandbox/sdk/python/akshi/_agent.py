@@ -1,0 +1,89 @@
+"""Call an `answer` function with a task, and encode its result."""
+
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from types import CoroutineType
+
+from akshi_values import BAD_INPUT_PREFIX, BadInput, Fault, GiveUp, Message, Parts, Reply, Task
+from componentize_py_types import Err
+
+from akshi._files import _compact, _loaded, _written, files
+from akshi._host import _fault, _named, _Parameters, _ResultT
+from akshi._http import _suspect_replies
+from akshi._task import _attached
+
+_SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
+
+
+def typed(answer: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
+    """Decorate an `answer` function that takes and returns annotated values instead of a task.
+
+    The first parameter receives the task's validated JSON, and an optional second one receives the
+    `Task`. Input of the wrong type fails as `invalid-input`. The node publishes the schemas of the
+    input and the result. Tests can still call the function directly.
+
+    Raises:
+        TypeError: A type is not supported. See docs/reference/typed-agents.md.
+    """
+    from akshi_schema.typed_agent import TypedSignature
+
+    vars(answer)["_akshi_signature"] = TypedSignature(answer)
+    return answer
+
+
+def agent(answer: Callable[..., object]) -> type:
+    """Wrap an `answer` function in the `WitWorld` class that componentize-py requires.
+
+    `answer` may return a string, bytes, a dict, a dataclass, a list of dataclasses, a list of parts
+    or a `Message`. An uncaught `Fault` or `GiveUp` fails the task with its message. Any other
+    exception is treated as a bug, and traps.
+    """
+    signature = getattr(answer, "__dict__", {}).get("_akshi_signature")
+
+    class WitWorld:
+        def run(self, task: str) -> str:
+            if task == _SCHEMA_QUERY:
+                return _compact(signature and signature.schemas).decode()
+            try:
+                given = Task.parse(task)
+                _loaded(given.parts)
+                _attached.clear()
+                _suspect_replies.clear()
+                value = answer(*signature.arguments(given)) if signature else answer(given)
+                if isinstance(value, CoroutineType):
+                    import asyncio
+
+                    value = asyncio.run(value)
+                if signature:
+                    value = signature.parts(value)
+                if isinstance(value, Message):
+                    return f'{{"parts":{_written([*value.parts, *_attached])}}}'
+                return _written(_answered(value) + _attached)
+            except BadInput as failure:
+                raise Err(f"{BAD_INPUT_PREFIX}{failure}") from failure
+            except (GiveUp, Fault) as failure:
+                raise Err(str(failure)) from failure
+            except Err as refusal:
+                raise Err(str(_fault(refusal))) from refusal
+
+    return WitWorld
+
+
+def _answered(value: object) -> Parts:
+    """Convert the return value of `answer` to a list of A2A parts."""
+    match value:
+        case str():
+            return [{"text": value}]
+        case bytes():
+            return [files.part(value)]
+        case dict():
+            return [{"data": value}]
+        case [dict(), *_]:
+            return list(value)
+    items = value if isinstance(value, list) else [value]
+    # A `Reply` is a mistake for its `text`, and would disclose the model's reasoning.
+    if all(is_dataclass(type(item)) and not isinstance(item, Reply) for item in items):
+        from akshi_schema.convert import to_json
+
+        return [{"data": to_json(value)}]
+    raise TypeError(f"answer() returned {_named(value)}, expected str")

@@ -1,0 +1,93 @@
+"""Make host calls, blocking or async, and encode their arguments."""
+
+import base64
+import functools
+import sys
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, ParamSpec, TypeVar
+
+from akshi_values import Fault, Json
+from componentize_py_types import Err
+
+_PIECE_BYTES = 240 << 10
+_TIMEOUT_MS_MAX = (1 << 32) - 1
+_THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
+_Parameters = ParamSpec("_Parameters")
+_ResultT = TypeVar("_ResultT")
+
+
+class runtime:
+    """What depends on where the agent runs. The node's Python runtime replaces each member."""
+
+    # A compiled component may run on an older node, so it cannot rely on newer options of host
+    # calls, such as transferring a large HTTP body in chunks.
+    is_node = False
+
+    @staticmethod
+    def call(function: Callable[..., str], *arguments: object) -> str:
+        try:
+            return function(*arguments)
+        except Err as refusal:
+            raise _fault(refusal) from refusal
+
+    @staticmethod
+    async def awaited(call: Callable[[], _ResultT]) -> _ResultT:
+        """Run `call` in a thread, for tests."""
+        if sys.platform == "wasi":  # a standalone component has no threads
+            return call()
+        import asyncio
+
+        return await asyncio.get_running_loop().run_in_executor(_threads(), call)
+
+
+def _async(
+    function: Callable[_Parameters, _ResultT],
+) -> Callable[_Parameters, Coroutine[Any, Any, _ResultT]]:
+    """Return an async variant of `function` that does not block the event loop."""
+
+    @functools.wraps(function)
+    async def sibling(*arguments: _Parameters.args, **named: _Parameters.kwargs) -> _ResultT:
+        return await runtime.awaited(functools.partial(function, *arguments, **named))
+
+    sibling.__name__ += "_async"
+    return sibling
+
+
+@functools.cache
+def _threads() -> Any:
+    from concurrent.futures import ThreadPoolExecutor
+
+    return ThreadPoolExecutor(_THREADS_MAX)
+
+
+def _fault(refusal: Err) -> Fault:
+    fault = refusal.value
+    return Fault(fault.code.name.lower().replace("_", "-"), fault.why)
+
+
+def _timeout_ms(timeout_s: float) -> int:
+    return round(min(max(timeout_s, 0) * 1_000, _TIMEOUT_MS_MAX))
+
+
+def _base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def _bytes(answer: Json, text: str, encoded: str) -> bytes:
+    if encoded in answer:
+        return base64.b64decode(answer[encoded])
+    return str(answer.get(text, "")).encode()
+
+
+def _joined(pieces: Iterable[str]) -> str:
+    """Join `pieces`, raising `Fault` if there is not enough memory to pass it to the host."""
+    try:
+        text = "".join(pieces)
+        bytes(len(text))  # test the allocation here, because failing inside the call would trap
+    except MemoryError:
+        raise Fault("invalid", "the prompt does not fit into memory: use smaller images") from None
+    return text
+
+
+def _named(value: object) -> str:
+    return "None" if value is None else f"{type(value).__name__} {value!r:.80}"
