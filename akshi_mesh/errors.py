@@ -17,9 +17,12 @@ class Error(Exception):
 
     Attributes:
         hint: What to do next, or empty.
+        may_have_run: For an error about a task, false only if the agent is known not to have
+            received it.
     """
 
     hint = ""
+    may_have_run = True
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message)

@@ -221,11 +221,14 @@ class NotIndexed(JournalError):
 class UnknownPosition(JournalError):
     """A position is not part of a journal's feed on this node."""
 
-    def __init__(self, journal: str, position: str, why: str) -> None:
+    def __init__(
+        self, journal: str, position: str, why: str, *, is_malformed: bool = False
+    ) -> None:
         super().__init__(
             f"could not follow {journal!r} after {position[:80]!r}: {why}",
             hint=f"start again, and skip known IDs: akshi-node journal follow {journal}",
         )
+        self.is_malformed = is_malformed
 
 
 class MalformedQuery(JournalError):

@@ -1,10 +1,52 @@
 """The SDK and client reference pages match the docstrings. `make reference` regenerates them."""
 
+import builtins
+import inspect
+import re
+import typing
+
 import pytest
 
+from akshi_mesh import client
 from tests.reference.python_api import PAGES, REFERENCE, regenerated
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_the_reference_matches_the_docstrings(name):
     assert (REFERENCE / name).read_text() == regenerated(name), "make reference"
+
+
+def public_methods(kind):
+    return {name for name, _ in inspect.getmembers(kind, inspect.isroutine) if name[0] != "_"}
+
+
+@pytest.mark.parametrize("name", ["Client", "TaskHandle"])
+def test_blocking_and_async_classes_have_the_same_methods(name):
+    blocking, twin = getattr(client, name), getattr(client, f"Async{name}")
+    shared = public_methods(blocking) - {"at"}
+    assert shared == public_methods(twin) - {"events"}
+    for method in shared:
+        first, second = (inspect.signature(getattr(kind, method)) for kind in (blocking, twin))
+        assert first.parameters == second.parameters, method
+
+
+def test_client_reference_describes_every_public_class_and_method():
+    page = (REFERENCE / "python-client.md").read_text()
+    prose = re.sub(r"(?s)```.*?```|Subclass of \S+", "", page)
+    described = set(re.findall(r"(?m)^###? (\S+)\n+[^#\n]", prose))
+    expected = {name for name in client.__all__ if inspect.isclass(getattr(client, name))}
+    for name in ("AsyncClient", "AsyncTaskHandle", "Client", "EntryStream", "EventStream"):
+        methods = public_methods(getattr(client, name))
+        linked = {method for method in methods if f"(#async{name.lower()}{method})" in page}
+        expected |= {f"{name}.{method}" for method in methods - linked}
+    assert expected - described == set()
+
+
+def test_client_exports_and_defines_every_type_that_its_reference_names():
+    page = (REFERENCE / "python-client.md").read_text()
+    mentions = re.findall(r"(?s)```python.*?```|Subclass of `\w+`|\n- `\w+`:", page)
+    named = set(re.findall(r"\b[A-Z][a-z]\w+", " ".join(mentions)))
+    standard = {*dir(builtins), *dir(typing), "Path", "ResultT", "EventT", "Subclass"}
+    ours = named - standard - {"Severity"}  # only the dashboard reads a state's severity
+    assert {name for name in ours if f"\n## {name}\n" not in page} == set()
+    assert all(hasattr(client, name) for name in ours)

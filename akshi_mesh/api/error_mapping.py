@@ -7,6 +7,7 @@ from akshi_mesh.api.errors import (
     Denied,
     DeniedForNow,
     NotFound,
+    PositionLost,
     Unavailable,
 )
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable
@@ -19,7 +20,14 @@ from sandbox.errors import (
     ModuleRefused,
     UnknownAgent,
 )
-from sync.errors import DatabaseDamaged, OutboxFull, StoreError, SubmitRefused, UnknownTask
+from sync.errors import (
+    DatabaseDamaged,
+    OutboxFull,
+    StoreError,
+    SubmitRefused,
+    UnknownPosition,
+    UnknownTask,
+)
 
 
 def as_control_error(error: AkshiError | OperatorError) -> ControlError:
@@ -40,6 +48,8 @@ def as_control_error(error: AkshiError | OperatorError) -> ControlError:
             kind = NotFound
         case ApprovalRefused() | AgentUnavailable() | JailMissing() | ModuleRefused():
             kind = Denied
+        case UnknownPosition(is_malformed=False):
+            kind = PositionLost
         case _:
             kind = BadRequest
     return kind(str(error), hint=error.hint or "")

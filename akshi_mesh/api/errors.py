@@ -38,6 +38,13 @@ class WouldInherit(BadRequest):
     """
 
 
+class PositionLost(BadRequest):
+    """The journal's feed does not have this position, for example after a restore.
+
+    Follow the journal from its start, and skip the entries whose `id` you know.
+    """
+
+
 class NotFound(ControlError, UsageError):
     """No such task, agent, journal or peer."""
 
@@ -91,6 +98,7 @@ ALL: tuple[type[ControlError], ...] = (
     Damaged,
 )
 BY_STATUS: dict[int, type[ControlError]] = {kind.http_status: kind for kind in ALL}
+POSITION_LOST: Final = "position-lost"  # the `code` in the response for a `PositionLost`
 
 
 NotKnown = NotFound  # Programs written for 0.4 and earlier catch it by this name.

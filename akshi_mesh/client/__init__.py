@@ -19,38 +19,52 @@ Operations are the typed functions in each feature's `operations.py`:
 """
 
 # To read the source, start with `asynchronous.py`. `blocking.py` has the same methods, and runs the
-# same coroutines by blocking the thread. The logic is in `tasks.py`, `journals.py`, `streams.py`
-# and `batch/`, which all reach the node through `requests.py`.
+# same coroutines by blocking the thread. The logic is in `tasks.py`, `handles.py`, `fan_out.py`,
+# `journals.py` and `batch/`, which all reach the node through `requests.py`.
 
-from akshi_mesh.api.connection import NoNode
-from akshi_mesh.api.errors import ControlError
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.connection import NoNode, Place
+from akshi_mesh.api.errors import (
+    BadRequest,
+    BadToken,
+    ControlError,
+    Damaged,
+    Denied,
+    NotFound,
+    PeerSilent,
+    PositionLost,
+    Unavailable,
+)
+from akshi_mesh.api.operation import Event, Operation
 from akshi_mesh.client.asynchronous import AsyncClient
 from akshi_mesh.client.batch.api import BatchStopped, MapOptions, MapProgress, MapResult
 from akshi_mesh.client.blocking import Client
-from akshi_mesh.client.connection import connect
+from akshi_mesh.client.connection import Connecting, connect
 from akshi_mesh.client.errors import (
     InputRequired,
     InvalidInput,
     InvalidResult,
     NodeBug,
     NotCompleted,
+    TaskTimeout,
 )
-from akshi_mesh.client.journals import EntryStream
+from akshi_mesh.client.files import Files, ResultFile
+from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle
+from akshi_mesh.client.journals import EntryStream, OnRemoved
 from akshi_mesh.client.parts import parts_of
 from akshi_mesh.client.streams import EventStream
-from akshi_mesh.client.tasks import RequestOptions
-from akshi_mesh.errors import Error
+from akshi_mesh.client.tasks import MessageOptions, OnQuestion, RequestOptions
+from akshi_mesh.errors import CommandFailed, Error, OperatorError, Refused, Unreachable, UsageError
+from sync.tasks.states import TaskState
 
 # isort: split
 # Programs could also import these names from earlier releases.
 from akshi_mesh.api.connection import LocalNode as LocalNode
-from akshi_mesh.api.connection import Place as Place
 from akshi_mesh.api.connection import RemoteNode as RemoteNode
-from akshi_mesh.api.operation import Event as Event
-from akshi_mesh.api.operation import Operation as Operation
 from akshi_mesh.client.connection import PATIENCE_S as PATIENCE_S
 from akshi_mesh.client.connection import TOKEN_VARIABLE as TOKEN_VARIABLE
-from akshi_mesh.client.connection import Connecting as Connecting
 from akshi_mesh.client.parts import is_invalid_input as is_invalid_input
 from akshi_mesh.client.requests import AGAIN_S as AGAIN_S
 from akshi_mesh.client.requests import DATA_INLINE_BYTES_MAX as DATA_INLINE_BYTES_MAX
@@ -58,30 +72,82 @@ from akshi_mesh.client.requests import P as P
 from akshi_mesh.client.requests import ResultT as ResultT
 from akshi_mesh.client.streams import EventT as EventT
 from akshi_mesh.client.tasks import WAIT_S as WAIT_S
-from akshi_mesh.client.tasks import OnQuestion as OnQuestion
 from akshi_mesh.client.tasks import Task as Task
-from akshi_mesh.errors import CommandFailed as CommandFailed
-from akshi_mesh.errors import UsageError as UsageError
-from sync.tasks.states import TaskState as TaskState
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.operations import (
+        EntryInfo,
+        ErasedEntry,
+        ErasurePeer,
+        ErasureReport,
+        ErasureState,
+        FeedEntry,
+    )
+    from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
+    from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import these types on first use, because every command loads this package."""
+        if name in __all__ or name == "Home":
+            for path in ("features.task.operations", "features.journal.operations", "process.home"):
+                if found := getattr(import_module(f"akshi_mesh.{path}"), name, None):
+                    return found
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
 
 __all__ = (
     "AsyncClient",
+    "AsyncTaskHandle",
+    "BadRequest",
+    "BadToken",
     "BatchStopped",
     "Client",
+    "CommandFailed",
+    "Connecting",
     "ControlError",
+    "Damaged",
+    "Denied",
+    "EntryInfo",
     "EntryStream",
+    "ErasedEntry",
+    "ErasurePeer",
+    "ErasureReport",
+    "ErasureState",
     "Error",
+    "Event",
     "EventStream",
+    "FeedEntry",
+    "Files",
     "InputRequired",
     "InvalidInput",
     "InvalidResult",
     "MapOptions",
     "MapProgress",
     "MapResult",
+    "MessageOptions",
     "NoNode",
     "NodeBug",
     "NotCompleted",
+    "NotFound",
+    "OnQuestion",
+    "OnRemoved",
+    "Operation",
+    "OperatorError",
+    "PeerSilent",
+    "Place",
+    "PositionLost",
+    "Refused",
     "RequestOptions",
+    "ResultFile",
+    "TaskHandle",
+    "TaskInfo",
+    "TaskQuestion",
+    "TaskState",
+    "TaskTimeout",
+    "Unavailable",
+    "Unreachable",
+    "UsageError",
     "connect",
     "parts_of",
 )

@@ -8,10 +8,20 @@ from typing import Any, Unpack, overload
 from akshi_mesh.api.connection import Place, Suspending
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.batch.api import MapOptions, MapResult
+from akshi_mesh.client.fan_out import request_each
+from akshi_mesh.client.files import Files
+from akshi_mesh.client.handles import AsyncTaskHandle, send_task
 from akshi_mesh.client.journals import AsyncJournalMixin
 from akshi_mesh.client.requests import P, RequestSender, ResultT
 from akshi_mesh.client.streams import EventStream, EventT
-from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, request_value
+from akshi_mesh.client.tasks import (
+    MessageOptions,
+    OnQuestion,
+    RequestOptions,
+    TaskSession,
+    request_value,
+)
+from akshi_mesh.errors import Error
 
 
 class AsyncClient(AsyncJournalMixin):
@@ -50,6 +60,8 @@ class AsyncClient(AsyncJournalMixin):
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
         at_least_once: bool = False,
+        files: Files = (),
+        expires_s: float | None = None,
     ) -> str:
         """Send a task to an agent and return the result as text.
 
@@ -66,17 +78,21 @@ class AsyncClient(AsyncJournalMixin):
             metadata: Extra data that the agent receives with the text.
             at_least_once: Reassign a pool task if its member is lost. The task may then run twice.
             on_question: A function such as `input` that replies to the agent's questions.
+            files: The paths of up to 63 files to attach, each up to 32 MiB, and 128 MiB in total.
+            expires_s: The task's lifetime: by default a day, or a week if it goes by a mailbox.
 
         Raises:
             InputRequired: The agent asked a question, and `on_question` was not given.
             NotCompleted: The task failed, or was rejected or cancelled.
-            TimeoutError: The task did not finish within `wait_s`.
+            TaskTimeout: The task did not finish within `wait_s`.
+            UsageError: A file cannot be read, or is too large. Nothing was sent.
             NoNode: The node could not be reached.
             ControlError: The node did not accept the task.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        more = {**about, "at_least_once": at_least_once}
-        return await TaskSession(self._requests, wait_s, on_question).ask(agent, text, more)
+        more = {**about, "at_least_once": at_least_once, "expires_s": expires_s}
+        session = TaskSession(self._requests, wait_s, on_question)
+        return await session.ask(agent, text, files, **more)
 
     async def reply(
         self,
@@ -92,7 +108,7 @@ class AsyncClient(AsyncJournalMixin):
         With `question_id`, from `InputRequired`, the reply is refused unless that question is open.
         """
         session = TaskSession(self._requests, wait_s, on_question)
-        return await session.reply(task_id, text, question_id)
+        return await session.reply_and_wait(task_id, text, question_id)
 
     @overload
     async def request(
@@ -125,6 +141,72 @@ class AsyncClient(AsyncJournalMixin):
         """
         return await request_value(self._requests, agent, data, returns, options)
 
+    @overload
+    async def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: type[ResultT],
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, ResultT | Error]: ...
+
+    @overload
+    async def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object = None,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any]: ...
+
+    async def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object = None,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any]:
+        """Send a `request` to every node with a tag, and map each name to a value or an `Error`.
+
+        An error's `may_have_run` says whether that node may have run the task. A token reaches
+        only the nodes that it may address singly. A `RuntimeWarning` says if it left some out, or
+        if the fleet's registrar did not answer.
+
+        Args:
+            agent: The target, such as ``@clinics/stats``. Up to 1,000 nodes may have the tag.
+            data: As for `request`. It is uploaded once, like `files`, before `wait_s` begins.
+            wait_s: Tasks that are unfinished by then, or ask a question, are canceled. If this call
+                is interrupted or your process dies, they expire five minutes after that deadline.
+            returns: The type of each value.
+
+        Raises:
+            NotFound: No node matches.
+        """
+        return await request_each(
+            self._requests, agent, data, returns=returns, wait_s=wait_s, options=options
+        )
+
+    async def send(
+        self, agent: str, message: object = "", **options: Unpack[RequestOptions]
+    ) -> AsyncTaskHandle:
+        """Store a task on the node, and return its handle without waiting for the result.
+
+        A string is sent as text, and any other value as data, as in `request`. The node delivers
+        the task even if your process exits. The options are those of `ask`; `wait_s` and
+        `on_question` apply when you wait for the handle's result.
+        """
+        return await send_task(self._requests, agent, message, options)
+
+    def task(self, task_id: str) -> AsyncTaskHandle:
+        """Return the handle of an earlier task. If there is none, its methods raise `NotFound`."""
+        return AsyncTaskHandle(self._requests, task_id)
+
     def stream(
         self,
         agent: str,
@@ -134,13 +216,16 @@ class AsyncClient(AsyncJournalMixin):
         context_id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
+        files: Files = (),
+        expires_s: float | None = None,
     ) -> AsyncIterator[str]:
         """Send a task as `ask` does, and yield the agent's output as it arrives.
 
         Any intermediate output comes first, followed by the result.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        return TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
+        session = TaskSession(self._requests, math.inf, on_question)
+        return session.stream(agent, text, files, **about, expires_s=expires_s)
 
     def map(
         self,
@@ -188,6 +273,18 @@ class AsyncClient(AsyncJournalMixin):
             ControlError: The node does not have the content.
         """
         return await self._requests.download(task_id, part)
+
+    async def text_of(self, task: Mapping[str, Any]) -> str:
+        """Return the full text of a task's result, even if it is too long for `task["text"]`."""
+        return await self._requests.text_of(task)
+
+    async def data_part(self, value: object) -> dict[str, Any]:
+        """Return a message part for a plain JSON value, and upload the value if it is large."""
+        return await self._requests.data_part(value)
+
+    async def json_of(self, task: Mapping[str, Any]) -> str:
+        """Return the data parts of a task's result, each as one line of JSON."""
+        return await self._requests.json_of(task)
 
     def close(self) -> None:
         """Close the pooled connections."""

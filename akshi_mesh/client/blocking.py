@@ -1,7 +1,7 @@
 """The blocking client, which runs the async client's coroutines without an event loop."""
 
 import math
-from collections.abc import AsyncIterator, Coroutine, Generator, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
@@ -9,10 +9,20 @@ from typing import TYPE_CHECKING, Any, Self, Unpack, cast, overload
 from akshi_mesh.api.connection import Blocking, LocalNode, NoNode, Place
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.batch.api import MapOptions, MapResult
+from akshi_mesh.client.fan_out import request_each
+from akshi_mesh.client.files import Files
+from akshi_mesh.client.handles import AsyncTaskHandle, TaskHandle, send_task
 from akshi_mesh.client.journals import JournalMixin
-from akshi_mesh.client.requests import P, RequestSender, ResultT
+from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
 from akshi_mesh.client.streams import EventStream, EventT
-from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, request_value
+from akshi_mesh.client.tasks import (
+    MessageOptions,
+    OnQuestion,
+    RequestOptions,
+    TaskSession,
+    request_value,
+)
+from akshi_mesh.errors import Error
 
 if TYPE_CHECKING:
     from akshi_mesh.process.home import Home  # it cannot be imported on Windows
@@ -60,11 +70,14 @@ class Client(JournalMixin):
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
         at_least_once: bool = False,
+        files: Files = (),
+        expires_s: float | None = None,
     ) -> str:
         """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        more = {**about, "at_least_once": at_least_once}
-        return run_blocking(TaskSession(self._requests, wait_s, on_question).ask(agent, text, more))
+        more = {**about, "at_least_once": at_least_once, "expires_s": expires_s}
+        session = TaskSession(self._requests, wait_s, on_question)
+        return run_blocking(session.ask(agent, text, files, **more))
 
     def reply(
         self,
@@ -77,7 +90,7 @@ class Client(JournalMixin):
     ) -> str:
         """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
         session = TaskSession(self._requests, wait_s, on_question)
-        return run_blocking(session.reply(task_id, text, question_id))
+        return run_blocking(session.reply_and_wait(task_id, text, question_id))
 
     @overload
     def request(
@@ -95,6 +108,54 @@ class Client(JournalMixin):
         """Send JSON to an agent and return its JSON result. See `AsyncClient.request`."""
         return run_blocking(request_value(self._requests, agent, data, returns, options))
 
+    @overload
+    def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: type[ResultT],
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, ResultT | Error]: ...
+
+    @overload
+    def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object = None,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any]: ...
+
+    def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object = None,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any]:
+        """Send a `request` to every node with a tag. See `AsyncClient.request_all`."""
+        return run_blocking(
+            request_each(
+                self._requests, agent, data, returns=returns, wait_s=wait_s, options=options
+            )
+        )
+
+    def send(
+        self, agent: str, message: object = "", **options: Unpack[RequestOptions]
+    ) -> TaskHandle:
+        """Store a task on the node, and return its handle. See `AsyncClient.send`."""
+        return TaskHandle(run_blocking(send_task(self._requests, agent, message, options)))
+
+    def task(self, task_id: str) -> TaskHandle:
+        """Return the handle of an earlier task. See `AsyncClient.task`."""
+        return TaskHandle(AsyncTaskHandle(self._requests, task_id))
+
     def stream(
         self,
         agent: str,
@@ -104,10 +165,13 @@ class Client(JournalMixin):
         context_id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
+        files: Files = (),
+        expires_s: float | None = None,
     ) -> Iterator[str]:
         """Send a task to an agent and yield its output as it arrives. See `AsyncClient.stream`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        pieces = TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
+        session = TaskSession(self._requests, math.inf, on_question)
+        pieces = session.stream(agent, text, files, **about, expires_s=expires_s)
         with suppress(StopAsyncIteration):
             while True:
                 yield run_blocking(next_of(pieces))
@@ -141,29 +205,20 @@ class Client(JournalMixin):
         return run_blocking(self._requests.download(task_id, part))
 
     def text_of(self, task: Mapping[str, Any]) -> str:
-        """Return the full text of a task's result, even if it is too long for `task["text"]`."""
+        """Return the full text of a task's result. See `AsyncClient.text_of`."""
         return run_blocking(self._requests.text_of(task))
 
     def data_part(self, value: object) -> dict[str, Any]:
-        """Return a message part for a plain JSON value, and upload the value if it is large."""
+        """Return a message part for a plain JSON value. See `AsyncClient.data_part`."""
         return run_blocking(self._requests.data_part(value))
 
     def json_of(self, task: Mapping[str, Any]) -> str:
-        """Return the data parts of a task's result, each as one line of JSON."""
+        """Return the data parts of a task's result as JSON. See `AsyncClient.json_of`."""
         return run_blocking(self._requests.json_of(task))
 
     def close(self) -> None:
         """Close the pooled connections."""
         self._requests.close()
-
-
-def run_blocking(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
-    """Run a coroutine that never suspends, without an event loop, and return its result."""
-    try:
-        coroutine.send(None)
-    except StopIteration as ended:
-        return cast(ResultT, ended.value)
-    raise AssertionError("a coroutine of the blocking client tried to suspend")
 
 
 async def next_of(items: AsyncIterator[ResultT]) -> ResultT:

@@ -4,7 +4,7 @@ import os
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.connection import LocalNode, Place, RemoteNode
 from akshi_mesh.client.asynchronous import AsyncClient
@@ -65,6 +65,16 @@ class Connecting:
         self._client = partial(Client, place, token=token, patience_s=patience_s)
         self._async_client = partial(AsyncClient, place, token=token, patience_s=patience_s)
         self._entered: list[Client | AsyncClient] = []
+
+    if not TYPE_CHECKING:  # type checkers should still report the mistake
+
+        def __getattr__(self, name: str) -> object:
+            if not name.startswith("_") and hasattr(AsyncClient, name):
+                raise AttributeError(
+                    "connect() returns a context manager: write `with connect() as node:` or "
+                    f"`async with connect() as node:`, and then call node.{name}(...)"
+                )
+            return object.__getattribute__(self, name)
 
     def __enter__(self) -> Client:
         client = self._client()

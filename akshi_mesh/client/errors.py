@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from akshi_mesh.api.errors import ControlError
-from akshi_mesh.errors import CommandFailed
+from akshi_mesh.errors import CommandFailed, Error
 
 
 class NodeBug(ControlError):
@@ -24,6 +24,7 @@ class NotCompleted(CommandFailed):
         why = task["why"] or task["text"] or "no reason given"
         super().__init__(f"task {task['id']} {state}: {why}", hint=task["hint"])
         self.task = task
+        self.may_have_run = not task.get("never_ran")
 
 
 class InputRequired(NotCompleted):
@@ -47,3 +48,25 @@ class InvalidResult(CommandFailed):
         hint = f"akshi-node task get {task['id']}"
         super().__init__(f"task {task['id']} returned an unexpected result: {why}", hint=hint)
         self.task = task
+
+
+class TaskTimeout(Error, TimeoutError):
+    """The task did not end within `wait_s`. It continues, unless `request_all` sent it.
+
+    Attributes:
+        task_id: Pass it to the client's `task` method to wait again, or to cancel the task.
+        task: Its `TaskInfo`.
+    """
+
+    def __init__(
+        self, task: Mapping[str, Any], wait_s: float, *, is_canceled: bool = False
+    ) -> None:
+        self.task = task
+        self.task_id: str = task["id"]
+        self.may_have_run = not task.get("never_ran")
+        state = "is still running"
+        if is_canceled:
+            state = "was canceled, and " + ("may have run" if self.may_have_run else "did not run")
+        why = f": {task['why']}" if task.get("why") else ""
+        message = f"no answer within {wait_s:g} s; task {self.task_id} {state}{why}"
+        super().__init__(message, hint=task.get("hint", ""))

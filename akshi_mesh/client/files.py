@@ -1,18 +1,51 @@
-"""Upload local files as a task's attachments."""
+"""Upload local files as a task's attachments, and download the files of its result."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from typing import Any
 
+from akshi_mesh.client.parts import parts_of
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.errors import UsageError
-from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX
+from identity.blobs import BLOB_BYTES_MAX, NAMED_BYTES_MAX, NAMED_MAX, kind_of
+
+Files = Iterable[Path | str]
 
 
-async def upload_files(
-    requests: RequestSender, files: Iterable[Path | str]
-) -> list[dict[str, Any]]:
+@dataclass(frozen=True, slots=True)
+class ResultFile:
+    """A file in a task's result.
+
+    Attributes:
+        name: The name that the agent chose, without any folder, or else ``file``.
+        media_type: For example ``image/png``, or empty.
+        content: Empty if the agent only gave a `url`, which the client does not fetch.
+    """
+
+    name: str
+    media_type: str
+    content: bytes = field(repr=False)
+    url: str = ""
+
+
+async def download_files(requests: RequestSender, task: Mapping[str, Any]) -> list[ResultFile]:
+    files = []
+    for part in parts_of(task):
+        # Callers will save the file under this name, so it must not lead out of their folder.
+        name = PureWindowsPath(part.get("filename", "")).name.replace(":", "_")
+        name = name if name.strip(". ") else "file"
+        media_type = part.get("mediaType", "")
+        kind = kind_of(part)
+        if kind == "url":
+            files.append(ResultFile(name, media_type, b"", part["url"]))
+        elif kind == "raw" or "filename" in part:
+            files.append(ResultFile(name, media_type, await requests.download(task["id"], part)))
+    return files
+
+
+async def upload_files(requests: RequestSender, files: Files) -> list[dict[str, Any]]:
     """Upload the files of one message, after checking that the message can carry them all."""
     paths = [Path(files)] if isinstance(files, str | Path) else [Path(file) for file in files]
     if not paths:

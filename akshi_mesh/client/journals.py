@@ -5,7 +5,7 @@ Every command loads this module, so each method imports the operations only when
 
 import warnings
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
@@ -64,10 +64,11 @@ class JournalMixin:
         """Yield a journal's entries as they arrive. See `AsyncClient.follow`."""
         from akshi_mesh.features.journal import operations
 
+        if after == "now":  # this means the time of the call, not of the first iteration
+            with closing(self.call(operations.follow, journal, after=after, wait=False)) as present:
+                after = next(present).cursor
         batches = self.call(operations.follow, journal, after=after, tag=tag, wait=wait)
-        with closing(batches):
-            for batch in batches:
-                yield from _entries_of(batch, journal, on_removed)
+        return _all_entries(batches, journal, on_removed)
 
 
 class AsyncJournalMixin:
@@ -136,20 +137,22 @@ class AsyncJournalMixin:
 
         Args:
             journal: The journal's name.
-            after: The `position` of the last entry that you have handled.
+            after: The `position` of the last entry that you have handled, or ``now`` for new
+                entries only. For `Client`, now is the time of this call. Here, it is when you enter
+                the stream with ``async with``, or else when you first iterate.
             tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
             wait: If false, end after the entries that the node has now.
             on_removed: Called with the number of entries that the node removed before you read
                 them. The default is to issue a `RuntimeWarning`.
 
         Raises:
-            ControlError: The node does not know the position, for example after a restore.
+            PositionLost: The node does not know the position, for example after a restore.
             NoNode: The node was unreachable for longer than `patience_s`.
         """
         from akshi_mesh.features.journal import operations
 
         batches = self.events(operations.follow, journal, after=after, tag=tag, wait=wait)
-        return EntryStream(batches, journal, on_removed)
+        return EntryStream(batches, journal, on_removed, is_from_now=after == "now")
 
 
 class _Batches(Protocol):
@@ -159,13 +162,37 @@ class _Batches(Protocol):
 
 
 class EntryStream:
-    """The async iterator that `AsyncClient.follow` returns. Cancelling a wait loses no entry."""
+    """The async iterator that `AsyncClient.follow` returns. Cancelling a wait loses no entry.
 
-    def __init__(self, batches: _Batches, journal: str, on_removed: OnRemoved | None) -> None:
+    Use it in ``async with`` to close it at the end.
+    """
+
+    def __init__(
+        self,
+        batches: _Batches,
+        journal: str,
+        on_removed: OnRemoved | None,
+        *,
+        is_from_now: bool = False,
+    ) -> None:
+        self._awaits_position = is_from_now
         self._batches = batches
         self._journal = journal
         self._on_removed = on_removed
         self._entries: deque[FeedEntry] = deque()
+
+    async def __aenter__(self) -> Self:
+        try:
+            if self._awaits_position:
+                await anext(self._batches)  # it has only the position
+                self._awaits_position = False
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -173,12 +200,21 @@ class EntryStream:
     async def __anext__(self) -> "FeedEntry":
         while not self._entries:
             batch = await anext(self._batches)
+            self._awaits_position = False
             self._entries += _entries_of(batch, self._journal, self._on_removed)
         return self._entries.popleft()
 
     def close(self) -> None:
         """Close the connection of the stream."""
         self._batches.close()
+
+
+def _all_entries(
+    batches: "Generator[FeedBatch, None, None]", journal: str, on_removed: OnRemoved | None
+) -> "Iterator[FeedEntry]":
+    with closing(batches):
+        for batch in batches:
+            yield from _entries_of(batch, journal, on_removed)
 
 
 def _entries_of(

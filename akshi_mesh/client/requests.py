@@ -5,16 +5,25 @@ import math
 import os
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNode, Place, Waits
 from akshi_mesh.api.encoding import decode, plain
-from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
+from akshi_mesh.api.errors import (
+    BY_STATUS,
+    OLDER_NODE,
+    POSITION_LOST,
+    RESTART,
+    BadRequest,
+    BadToken,
+    ControlError,
+    PositionLost,
+)
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.errors import InvalidResult, NodeBug
 from akshi_mesh.client.parts import parts_of
@@ -118,12 +127,13 @@ class RequestSender:
             raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
         return bytes(data)
 
-    async def data_part(self, value: object) -> dict[str, Any]:
+    async def data_part(self, value: object, *, beside: Sequence[object] = ()) -> dict[str, Any]:
+        """Return a part for a JSON value that fits in a message `beside` the other parts."""
         data = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
         if len(data) > BLOB_BYTES_MAX:
             why = f"the data exceeds {BLOB_BYTES_MAX >> 20} MiB as JSON"
             raise UsageError(why, hint="split it into several tasks")
-        if len(data) <= DATA_INLINE_BYTES_MAX:
+        if len(data) <= DATA_INLINE_BYTES_MAX and (not beside or fits_inline([value, *beside])):
             return {"data": value}
         return await self.with_retries(partial(self.store, "data", data))
 
@@ -273,6 +283,15 @@ class RequestSender:
             self._idle.pop().close()
 
 
+def run_blocking(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+    """Run a coroutine that never suspends, without an event loop, and return its result."""
+    try:
+        coroutine.send(None)
+    except StopIteration as ended:
+        return cast(ResultT, ended.value)
+    raise AssertionError("a coroutine of the blocking client tried to suspend")
+
+
 @contextmanager
 def expecting_a_node() -> Iterator[None]:
     """Convert response parsing errors to NoNode, since the server may not be a node at all."""
@@ -300,6 +319,8 @@ def _refusal(status: int, body: bytes) -> ControlError:
             if status in _PROXY_ERRORS
             else NodeBug(status)
         )
+    if answer.get("code") == POSITION_LOST:
+        kind = PositionLost
     return NodeBug(status) if kind is None else kind(message, hint=hint)
 
 

@@ -4,55 +4,76 @@ import math
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from enum import Enum
 from functools import partial
-from typing import Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Operation
-from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted
+from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted, TaskTimeout
+from akshi_mesh.client.files import Files, upload_files
 from akshi_mesh.client.parts import is_invalid_input, parts_of
-from akshi_mesh.client.requests import RequestSender, expecting_a_node
+from akshi_mesh.client.requests import RequestSender, ResultT, expecting_a_node
+from akshi_mesh.errors import UsageError
 from identity.blobs import fits_inline, kind_of
 from sync.tasks.states import TaskState
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.task.operations import Recipients, TaskInfo
 
 # Receives an agent's question and returns the reply. With `AsyncClient`, it can be async.
 OnQuestion = Callable[[str], str | Awaitable[str]]
 Task = dict[str, Any]  # a `TaskInfo`
 WAIT_S: Final = 20.0  # duration of one long-poll request
+_OPTIONS_FOR_NODE: Final = ("message_id", "context_id", "metadata", "at_least_once", "expires_s")
 
 
-class RequestOptions(TypedDict, total=False):
-    """The keyword arguments that `request` shares with `ask`."""
+class MessageOptions(TypedDict, total=False):
+    """The keyword arguments that `request_all` shares with `ask`."""
+
+    context_id: str | None
+    metadata: Mapping[str, Any] | None
+    files: Files
+
+
+class RequestOptions(MessageOptions, total=False):
+    """The keyword arguments that `request` and `send` share with `ask`."""
 
     message_id: str | None
     wait_s: float
-    context_id: str | None
-    metadata: Mapping[str, Any] | None
     on_question: OnQuestion | None
     at_least_once: bool
+    expires_s: float | None
 
 
 class TaskSession:
-    """Follows one task from submission to result. Message ids make every request idempotent."""
+    """Sends tasks and follows them until a deadline. Message ids make every request idempotent.
+
+    A message's "content" is the `text` or `parts` argument of the operations `send` and `reply`.
+    """
 
     def __init__(
         self, requests: RequestSender, wait_s: float, on_question: OnQuestion | None
     ) -> None:
         from akshi_mesh.features.task import operations
 
+        self.wait_s = wait_s
+        self.on_question = on_question
         self._operations = operations
         self._requests = requests
-        self._wait_s = wait_s
         self._end_s = time.monotonic() + wait_s
-        self._on_question = on_question
 
-    async def ask(self, agent: str, text: str, about: Mapping[str, Any]) -> str:
-        return await self._answer(await self._send(agent, text, about, self._left_s(BRIEF_WAIT_S)))
+    async def ask(self, agent: str, text: str, files: Files, **options: Any) -> str:
+        content = await self._text_content(text, files)
+        return await self._answer(await self.send(agent, content, options))
 
-    async def reply(self, task_id: str, text: str, question_id: str | None) -> str:
-        return await self._answer(await self._reply(task_id, text, question_id))
+    async def reply_and_wait(self, task_id: str, text: str, question_id: str | None) -> str:
+        content = await self._text_content(text)
+        return await self._answer(await self.reply(task_id, content, question_id))
 
-    async def stream(self, agent: str, text: str, about: Mapping[str, Any]) -> AsyncIterator[str]:
-        task = await self._send(agent, text, about, 0.0)
+    async def stream(
+        self, agent: str, text: str, files: Files, **options: Any
+    ) -> AsyncIterator[str]:
+        task = await self.send(agent, await self._text_content(text, files), options, wait_s=0.0)
         shown = ""
         while not task["final"]:
             task = await self._wait(task, shown=len(shown))
@@ -63,28 +84,63 @@ class TaskSession:
         if rest := self._operations.rest_of(await self._answer(task), shown=shown):
             yield rest
 
-    async def send_data(self, agent: str, value: object, about: Mapping[str, Any]) -> Task:
-        part = await self._requests.data_part(value)
-        task = await self._send(agent, "", {**about, "parts": [part]}, self._left_s(BRIEF_WAIT_S))
-        return await self._completed(task)
+    async def content(self, message: object, files: Files) -> dict[str, Any]:
+        """Return the content for a string as text, or for any other value as data."""
+        if isinstance(message, str) and not isinstance(message, Enum):
+            return await self._text_content(message, files)
+        return await self.data_content(message, files)
 
-    async def _answer(self, task: Task) -> str:
-        task = await self._completed(task)
-        with expecting_a_node():
-            kinds = set(map(kind_of, parts_of(task)))
-            if "data" in kinds and "text" not in kinds:
-                return await self._requests.json_of(task)
-            return await self._requests.text_of(task)
+    async def data_content(self, data: object, files: Files) -> dict[str, Any]:
+        from akshi_mesh.client.values import to_json
 
-    async def _completed(self, task: Task) -> Task:
+        value = to_json(data)
+        attached = await upload_files(self._requests, files)
+        return {"parts": [await self._requests.data_part(value, beside=attached), *attached]}
+
+    async def _text_content(self, text: str, files: Files = ()) -> dict[str, Any]:
+        attached = await upload_files(self._requests, files)
+        if not fits_inline([text, *attached] if attached else text):
+            store = partial(self._requests.store, "text", text.encode())
+            return {"parts": [await self._requests.with_retries(store), *attached]}
+        return {"parts": [{"text": text}, *attached]} if attached else {"text": text}
+
+    async def send(
+        self,
+        agent: str,
+        content: dict[str, Any],
+        options: Mapping[str, Any],
+        *,
+        wait_s: float = BRIEF_WAIT_S,
+    ) -> "TaskInfo":
+        expires_s = options.get("expires_s")
+        if expires_s is not None and not 0 < expires_s < math.inf:
+            raise UsageError(f"expires_s must be a positive number of seconds, not {expires_s}")
+        passed = content | {key: options[key] for key in _OPTIONS_FOR_NODE if options.get(key)}
+        passed.setdefault("message_id", os.urandom(16).hex())
+        return await self._call(self._operations.send, agent, **passed, wait_s=self.left_s(wait_s))
+
+    async def reply(
+        self, task_id: str, content: dict[str, Any], question_id: str | None
+    ) -> "TaskInfo":
+        passed = content | {"message_id": os.urandom(16).hex(), "question_id": question_id}
+        return await self._call(self._operations.reply, task_id, **passed)
+
+    async def get(self, task_id: str) -> "TaskInfo":
+        return await self._call(self._operations.get, task_id)
+
+    async def cancel(self, task_id: str) -> "TaskInfo":
+        return await self._call(self._operations.cancel, task_id)
+
+    async def recipients(self, target: str) -> "Recipients":
+        return await self._call(self._operations.recipients, target)
+
+    async def completed(self, task: "TaskInfo") -> "TaskInfo":
+        """Return `task` once it has completed. Raises NotCompleted or TaskTimeout."""
         with expecting_a_node():
             is_final = task["final"]
         while not is_final:
-            if not task.get("question") and not self._left_s(WAIT_S):
-                why = f": {task['why']}" if task.get("why") else ""
-                raise TimeoutError(
-                    f"no answer within {self._wait_s:g} s; task {task['id']} is still running{why}"
-                )
+            if not task.get("question") and not self.left_s():
+                raise TaskTimeout(task, self.wait_s)
             task = await (self._replied(task) if task.get("question") else self._wait(task))
             is_final = task["final"]
         with expecting_a_node():
@@ -92,56 +148,56 @@ class TaskSession:
                 raise (InvalidInput if is_invalid_input(task) else NotCompleted)(task)
         return task
 
-    async def _replied(self, task: Task) -> Task:
+    def left_s(self, most_s: float = math.inf) -> float:
+        return min(most_s, max(0.0, self._end_s - time.monotonic()))
+
+    async def _answer(self, task: "TaskInfo") -> str:
+        task = await self.completed(task)
+        with expecting_a_node():
+            kinds = set(map(kind_of, parts_of(task)))
+            if "data" in kinds and "text" not in kinds:
+                return await self._requests.json_of(task)
+            return await self._requests.text_of(task)
+
+    async def _replied(self, task: "TaskInfo") -> "TaskInfo":
         """Reply to the task's pending question, if any, and return the updated task."""
-        if not task.get("question"):
+        pending = task.get("question")
+        if not pending:
             return task
         question = await self._requests.text_of(task)
-        if self._on_question is None:
+        if self.on_question is None:
             raise InputRequired(task, question)
-        given = self._on_question(question)
+        given = self.on_question(question)
         text = await given if isinstance(given, Awaitable) else given
-        return await self._reply(task["id"], text, task["question"]["id"])
+        return await self.reply(task["id"], await self._text_content(text), pending["id"])
 
-    async def _send(self, agent: str, text: str, about: Mapping[str, Any], wait_s: float) -> Task:
-        given = {key: value for key, value in about.items() if value}
-        passed = await self._content(text) | given
-        return await self._call(self._operations.send, agent, **passed, wait_s=wait_s)
-
-    async def _reply(self, task_id: str, text: str, question_id: str | None) -> Task:
-        passed = await self._content(text)
-        return await self._call(self._operations.reply, task_id, **passed, question_id=question_id)
-
-    async def _wait(self, task: Task, **shown: int) -> Task:
-        wait_s = self._left_s(BRIEF_WAIT_S if self._requests.is_crowded else WAIT_S)
+    async def _wait(self, task: "TaskInfo", **shown: int) -> "TaskInfo":
+        wait_s = self.left_s(BRIEF_WAIT_S if self._requests.is_crowded else WAIT_S)
         return await self._call(self._operations.wait, task["id"], wait_s=wait_s, **shown)
 
-    async def _content(self, text: str) -> dict[str, Any]:
-        content: dict[str, Any] = {"text": text}
-        if not fits_inline(text):
-            part = await self._requests.with_retries(partial(self._requests.upload, text))
-            content = {"parts": [part]}
-        return content | {"message_id": os.urandom(16).hex()}
-
-    async def _call(self, operation: Operation[..., Any], *args: Any, **kwargs: Any) -> Task:
+    async def _call(self, operation: Operation[..., ResultT], *args: Any, **kwargs: Any) -> ResultT:
         call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))
-        task: Task = await self._requests.with_retries(call)
-        return task
+        result: ResultT = await self._requests.with_retries(call)
+        return result
 
-    def _left_s(self, most_s: float) -> float:
-        return min(most_s, max(0.0, self._end_s - time.monotonic()))
+
+def check_options(method: str, options: Mapping[str, object], known: frozenset[str]) -> None:
+    if unknown := options.keys() - known:
+        raise TypeError(f"{method}() got an unexpected keyword argument {min(unknown)!r}")
+
+
+def session_for(method: str, requests: RequestSender, options: RequestOptions) -> TaskSession:
+    check_options(method, options, RequestOptions.__optional_keys__)
+    return TaskSession(requests, options.get("wait_s", math.inf), options.get("on_question"))
 
 
 async def request_value(
     requests: RequestSender, agent: str, data: object, returns: object, options: RequestOptions
 ) -> Any:
-    from akshi_mesh.client.values import ResultReader, to_json
+    from akshi_mesh.client.values import ResultReader
 
-    if unknown := options.keys() - RequestOptions.__optional_keys__:
-        raise TypeError(f"request() got an unexpected keyword argument {min(unknown)!r}")
     reader = ResultReader(returns)
-    session = TaskSession(
-        requests, options.pop("wait_s", math.inf), options.pop("on_question", None)
-    )
-    task = await session.send_data(agent, to_json(data), options)
+    session = session_for("request", requests, options)
+    content = await session.data_content(data, options.get("files", ()))
+    task = await session.completed(await session.send(agent, content, options))
     return reader.read(task, await requests.loaded_parts(task))

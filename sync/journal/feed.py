@@ -75,7 +75,8 @@ class JournalFeed:
         """
         position = Position.parse(text)
         if position is None:
-            raise UnknownPosition(self._journal, text, "it is not a position from `journal follow`")
+            why = "it is not a position from `journal follow`"
+            raise UnknownPosition(self._journal, text, why, is_malformed=True)
         run = self._db.value(
             f"SELECT run FROM journal_feed_runs WHERE journal = {JOURNAL_ID} AND last >= ?"
             " ORDER BY last LIMIT 1",

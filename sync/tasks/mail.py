@@ -22,6 +22,8 @@ from sync.tasks.rows import Outgoing, SentTask
 from sync.tasks.store import TaskStore
 
 # This text is stored and compared, so it must not be reworded.
+NEVER_SENT: Final = "withdrawn before it was sent"
+ACCEPTED_EARLIER: Final = "; the task was accepted earlier, so it may have run"
 MAY_BE_DONE: Final = "no answer came before its expiry; it may have been done"
 ABANDONED: Final = "its node is no longer trusted; it may have been done"
 ENVELOPES_MAX: Final = 128  # per mail message
@@ -276,8 +278,17 @@ class OutgoingMail:
         sql = "SELECT 1 FROM tasks_posted WHERE peer = ? AND number = ?"
         if task.peer in self._peers and self._db.value(sql, (task.peer, task.outbox)):
             return True
-        through = self._linked_through.get(task.peer, self._earlier or 0)
-        return self.is_used and (task.outbox <= through or self._is_linked(task.peer))
+        return self.is_used and self._had_link(task.peer, task.outbox)
+
+    def is_unsent(self, task: SentTask) -> bool:
+        """Return whether a task has certainly not left this node, by link or by mail."""
+        if task.outbox is None or task.peer == self._me or task.pool or self.is_used:
+            return False
+        return not (self.may_have_arrived(task) or self._had_link(task.peer, task.outbox))
+
+    def _had_link(self, peer: bytes, number: int) -> bool:
+        """Return whether `peer` may have been linked since the outbox row `number` was added."""
+        return number <= self._linked_through.get(peer, self._earlier or 0) or self._is_linked(peer)
 
     # --- internals ------------------------------------------------------------------------------
 

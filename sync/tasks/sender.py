@@ -21,7 +21,7 @@ from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.mail import ABANDONED, MAY_BE_DONE
+from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE, NEVER_SENT
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -303,6 +303,8 @@ class TaskSender:
         until_ms = self._sealed_expiry_ms(task) + self._limits.result_grace_ms
         if SENDER_TRANSITIONS[task.phase][SenderEvent.CANCELLED].is_ended:
             outcome = Cancelled("withdrawn before the peer acknowledged it")
+            if self._outbox.mail.is_unsent(task):
+                outcome = Cancelled(NEVER_SENT)
             self._end(task, SenderEvent.CANCELLED, outcome, now)
         return [Changed(task_id), *self._offer_cancel(task.peer, task_id, until_ms, now)]
 
@@ -362,7 +364,7 @@ class TaskSender:
             case _:
                 why = line.reason or "no reason given"
                 if task.status is DeliveryStatus.ACKNOWLEDGED:  # the peer was restored since then
-                    why += "; the task was accepted earlier, so it may have run"
+                    why += ACCEPTED_EARLIER
                 return self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
 
     def re_sign(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
@@ -468,6 +470,8 @@ class TaskSender:
         clock_ms = self._clock.settled_ms(now)
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, clock_ms, _SWEEP_ROWS):
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
+            if self._outbox.mail.is_unsent(task):
+                outcome = Cancelled(NEVER_SENT)
             if task.is_placing:
                 outcome = Failed("expired", "expired before a pool member accepted it")
             elif self._outbox.mail.may_have_arrived(task):

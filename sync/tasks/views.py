@@ -10,7 +10,7 @@ from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
 from sync.tasks.label_bits import without_bits
 from sync.tasks.lists import Page, TaskLists, Wanted
-from sync.tasks.mail import ABANDONED, MAY_BE_DONE
+from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE, NEVER_SENT
 from sync.tasks.messages import Disposition
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.previews import IncomingPreviews
@@ -50,6 +50,15 @@ class TaskView(NamedTuple):
     pool: bytes | None = None  # the pool's key, which is also `peer` until it is assigned
     is_cancel_asked: bool = False  # only for sent tasks
     origin_task: bytes | None = None  # the parent task, if an agent of this node sent it
+
+    @property
+    def never_ran(self) -> bool:
+        """Whether a sent task is known to have ended without reaching its agent."""
+        if self.pool is not None:  # it may have moved on from a member that started it
+            return False
+        if self.delivery is DeliveryStatus.REFUSED:
+            return not self.reason.endswith(ACCEPTED_EARLIER)
+        return self.reason == NEVER_SENT and self.role == "sent" and not self.is_by_peer
 
     @property
     def is_placing(self) -> bool:

@@ -13,6 +13,10 @@ ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs/reference"
 GENERATED = "<!-- `make reference` generates the rest from the docstrings. -->\n"
 SIGNATURE_WIDTH = 76
+# Programs get these from the client, and never construct them.
+RETURNED = {"AsyncTaskHandle", "Connecting", "EntryStream", "EventStream", "TaskHandle"}
+# Programs only pass these on, so their members are left out.
+OPAQUE = {"Home", "Operation", "Place"}
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -72,15 +76,22 @@ def signature(name: str, function: Function) -> str:
     return "\n".join([start, *(f"    {parameter}," for parameter in parameters), end])
 
 
-def refers_to_async_client(name: str, member: ast.stmt) -> bool:
+def refers_to_async_twin(owner: str, name: str, member: ast.stmt) -> bool:
     """Return whether a method's docstring leaves the details to its async counterpart."""
-    return isinstance(member, Function) and docstring(member).endswith(f"See `AsyncClient.{name}`.")
+    return isinstance(member, Function) and docstring(member).endswith(
+        f"See `Async{owner}.{name}`."
+    )
 
 
 def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str]:
+    if node.name in OPAQUE:
+        yield docstring(node).partition("\n\n")[0]
+        return
     bases = [ast.unparse(base) for base in node.bases]
     inlined = [base for base in bases if base.startswith("_") or base.endswith("Mixin")]
     members = definitions(*(known[base] for base in inlined), node)
+    if node.name in RETURNED:
+        del members["__init__"]
     public = {name: member for name, member in members.items() if not name.startswith("_")}
     fields = [member for member in public.values() if isinstance(member, ast.AnnAssign)]
     if "__init__" in members:
@@ -93,10 +104,14 @@ def class_blocks(node: ast.ClassDef, known: dict[str, ast.stmt]) -> Iterator[str
     yield from (
         f"Subclass of `{base}`." for base in bases if not base.startswith((*inlined, "Generic"))
     )
-    blocking = [name for name, member in public.items() if refers_to_async_client(name, member)]
+    if "enum.StrEnum" in bases:
+        yield "Members: " + ", ".join(f"`{name}`" for name in public if name.isupper()) + "."
+    blocking = [
+        name for name, member in public.items() if refers_to_async_twin(node.name, name, member)
+    ]
     if blocking:
-        links = ", ".join(f"[`{name}`](#asyncclient{name})" for name in blocking)
-        yield f"These methods take the same arguments as in `AsyncClient`, but block: {links}."
+        links = ", ".join(f"[`{name}`](#async{node.name.lower()}{name})" for name in blocking)
+        yield f"These methods take the same arguments as in `Async{node.name}`, but block: {links}."
     for name, member in public.items():
         if isinstance(member, Function) and name not in blocking:
             yield f"### {node.name}.{name}"
@@ -137,9 +152,11 @@ def sdk_blocks() -> Iterator[str]:
 def client_blocks() -> Iterator[str]:
     modules = sorted(path.stem for path in ROOT.glob("akshi_mesh/client/*.py"))
     names = [f"client/{name}" for name in (*modules, "batch/api")]
-    names += ["api/connection", "api/errors", "errors"]
+    names += ["api/connection", "api/errors", "errors", "api/operation", "process/home"]
+    names += ["features/task/operations", "features/journal/operations"]
     paths = [f"akshi_mesh/{name}.py" for name in names]
-    return module_blocks("", paths)
+    exported = ast.literal_eval(definitions(parse(paths[0]))["__all__"].value)
+    return module_blocks("", [*paths, "sync/tasks/states.py"], (*exported, "Home"))
 
 
 PAGES = {"python-sdk.md": sdk_blocks, "python-client.md": client_blocks}

@@ -105,11 +105,12 @@ class MemberLookups:
         return None
 
     def require_registrar(self, who: str) -> None:
-        """Raise an error if the last attempt to look up the fleet member `who` failed.
+        """Raise an error if the last attempt to look up `who`, a member or ``@TAG``, failed.
 
         The error is Denied if the fleet's registrar refused the lookup, and otherwise PeerSilent.
         """
-        question = self._questions.get(("", self._bare(who)))
+        asked = (who[1:], "") if who.startswith("@") else ("", self._bare(who))
+        question = self._questions.get(asked)
         if self._host.enrolment is not None and question and (failure := question.failure):
             why = f"could not look up the name {who[:80]!r}: {failure}"
             raise (Denied if isinstance(failure, Denied) else PeerSilent)(

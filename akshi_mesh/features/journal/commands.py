@@ -291,7 +291,7 @@ def follow(
     journal: Name,
     *,
     after: Annotated[
-        str, Option(metavar="POSITION", help="Continue after this position, from --json.")
+        str, Option(metavar="POSITION", help="Continue after a position from --json, or now.")
     ] = "",
     tag: Tag = "*",
     no_wait: Annotated[bool, Option("--no-wait", help="Exit after the last entry.")] = False,

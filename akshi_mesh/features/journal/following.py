@@ -32,12 +32,18 @@ class JournalFollowers:
     def follow(self, journal: str, *, after: str, tag: str, wait: bool) -> AsyncIterator[FeedBatch]:
         """Return the stream. Raises JournalError now, while the response can still report it."""
         feed = JournalFeed(self.reader().database, check_name(journal))
-        return self._batches(feed, journal, feed.position(after), tag=tag, wait=wait)
+        position = None if after == "now" else feed.position(after)
+        return self._batches(feed, journal, position, tag=tag, wait=wait)
 
     async def _batches(
-        self, feed: JournalFeed, journal: str, after: Position, *, tag: str, wait: bool
+        self, feed: JournalFeed, journal: str, after: Position | None, *, tag: str, wait: bool
     ) -> AsyncIterator[FeedBatch]:
         notes = await self.fetch(journal)
+        if after is None:
+            # Report the present position at once, so that a client reconnects with that position.
+            after = feed.head()
+            await self.flushed()
+            yield FeedBatch(str(after), [], 0, [])
         fetch_at = trio.current_time() + FETCH_S
         end = math.inf if wait else feed.head().number
         sent_notes: list[Note] = []

@@ -430,7 +430,10 @@ async def follow(
     tag: str = "*",
     wait: bool = True,
 ) -> AsyncIterator[FeedBatch]:
-    """Stream a journal's entries in the order of their arrival, after the position `after`."""
+    """Stream a journal's entries in the order of their arrival, after the position `after`.
+
+    With ``now`` as the position, the first batch is empty, and its cursor is the present position.
+    """
     caller.check_journal(journal)
     assert journals.followers is not None, "the node runs"
     return journals.followers.follow(journal, after=after, tag=_pattern(tag), wait=wait)

@@ -51,6 +51,7 @@ class TaskInfo(TypedDict):
         refused_sender: set if the task ended because its sender may not use the agent. It names
             the sender as `trust add` does: a DID, or ``FLEET --tag TAG``.
         step_count: the number of the last step, if the task has `steps`.
+        never_ran: set if a sent task has ended, and is known not to have reached its agent.
     """
 
     id: str
@@ -78,6 +79,7 @@ class TaskInfo(TypedDict):
     wait_reason: NotRequired[str]
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
+    never_ran: NotRequired[bool]
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
@@ -394,6 +396,13 @@ class UnexpiredTasks(TypedDict):
     count: int
 
 
+class Recipients(TypedDict):
+    """The target for each node with a tag, by the node's name. `notes` say why some are missing."""
+
+    targets: dict[str, str]
+    notes: list[str]
+
+
 TaskId = Annotated[str, "Id of the task, or its first 8 digits."]
 
 operations = Operations("task")
@@ -524,6 +533,15 @@ async def unexpired(tasks: "TaskService", caller: Caller, target: str) -> list[U
 
     like = await tasks.addressed(caller, target, scope=None, expires_s=None)
     return await count_unexpired(tasks.database, like, tasks.clock().wall_ms)
+
+
+@operations.reads(for_clients=True)
+async def recipients(tasks: "TaskService", caller: Caller, target: str) -> Recipients:
+    """List the nodes of ``@tag/agent`` to which the caller may send, including offline ones."""
+    from akshi_mesh.features.task.recipients import find_recipients
+
+    me = tasks.did.public_key
+    return await find_recipients(tasks.trust, tasks.providers.fleet, caller, target, me=me)
 
 
 @operations.changes(for_clients=True)

@@ -672,6 +672,8 @@ class TaskService:
             info["refused_sender"] = sender
         if count := self.mesh.tasks.views.steps.count(view.id):
             info["step_count"] = count
+        if view.never_ran:
+            info["never_ran"] = True
         return info
 
     def _question(self, view: TaskView) -> TaskQuestion | None:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.client.blocking import run_blocking
+from akshi_mesh.client.requests import run_blocking
 from akshi_mesh.gateways.a2a import large
 
 

@@ -1,0 +1,182 @@
+"""The handles of a sent task, for both clients."""
+
+import math
+from typing import TYPE_CHECKING, Any, overload
+
+from akshi_mesh.client.files import Files, ResultFile, download_files
+from akshi_mesh.client.requests import RequestSender, ResultT, run_blocking
+from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, session_for
+from sync.tasks.states import TaskState
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.task.operations import TaskInfo
+
+
+class AsyncTaskHandle:
+    """A task on the node, from `AsyncClient.send` or `AsyncClient.task`.
+
+    The task continues without its handle. Save `id` to find it again, even in another process.
+    """
+
+    id: str
+
+    def __init__(
+        self,
+        requests: RequestSender,
+        task_id: str,
+        wait_s: float = math.inf,
+        on_question: OnQuestion | None = None,
+    ) -> None:
+        self.id = task_id
+        self._requests = requests
+        self._wait_s = wait_s
+        self._on_question = on_question
+
+    def __repr__(self) -> str:
+        return f"<AsyncTaskHandle {self.id}>"
+
+    async def info(self) -> "TaskInfo":
+        """Return all that the node knows about the task now, such as `why` it is waiting."""
+        return await self._session().get(self.id)
+
+    async def state(self) -> TaskState:
+        """Return the task's current state."""
+        return TaskState((await self.info())["state"])
+
+    @overload
+    async def result(
+        self,
+        *,
+        returns: type[ResultT],
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> ResultT: ...
+
+    @overload
+    async def result(
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> Any: ...
+
+    async def result(
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> Any:
+        """Wait until the task completes, and return its first data part, or else its text.
+
+        `returns` converts the result, as in `request`, which also has the same errors. `wait_s`
+        and `on_question` default to the values that `send` got. A timeout leaves the task running.
+        """
+        from akshi_mesh.client.values import ResultReader
+
+        reader = ResultReader(returns)
+        task = await self._session(wait_s, on_question).completed(await self.info())
+        parts = await self._requests.loaded_parts(task)
+        if returns in (None, str) and not any("data" in part for part in parts):
+            return "\n".join(part["text"] for part in parts if "text" in part)
+        return reader.read(task, parts)
+
+    async def files(self, *, wait_s: float | None = None) -> list[ResultFile]:
+        """Wait as `result` does, and download the files of the result."""
+        task = await self._session(wait_s).completed(await self.info())
+        return await download_files(self._requests, task)
+
+    async def reply(
+        self, message: object = "", *, files: Files = (), question_id: str | None = None
+    ) -> None:
+        """Answer the agent's question with a message as for `send`. Then call `result` again.
+
+        With `question_id`, from `InputRequired`, the reply is refused unless that question is open.
+        """
+        session = self._session()
+        await session.reply(self.id, await session.content(message, files), question_id)
+
+    async def cancel(self) -> None:
+        """Withdraw the task, or ask its node to stop it. A finished task keeps its result."""
+        await self._session().cancel(self.id)
+
+    def _session(
+        self, wait_s: float | None = None, on_question: OnQuestion | None = None
+    ) -> TaskSession:
+        wait_s = self._wait_s if wait_s is None else wait_s
+        return TaskSession(self._requests, wait_s, on_question or self._on_question)
+
+
+class TaskHandle:
+    """A task on the node, from `Client.send` or `Client.task`."""
+
+    id: str
+
+    def __init__(self, handle: AsyncTaskHandle) -> None:
+        self.id = handle.id
+        self._handle = handle
+
+    def __repr__(self) -> str:
+        return f"<TaskHandle {self.id}>"
+
+    def info(self) -> "TaskInfo":
+        """Return all that the node knows about the task now. See `AsyncTaskHandle.info`."""
+        return run_blocking(self._handle.info())
+
+    def state(self) -> TaskState:
+        """Return the task's current state. See `AsyncTaskHandle.state`."""
+        return run_blocking(self._handle.state())
+
+    @overload
+    def result(
+        self,
+        *,
+        returns: type[ResultT],
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> ResultT: ...
+
+    @overload
+    def result(
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> Any: ...
+
+    def result(
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
+    ) -> Any:
+        """Wait for the task, and return its data or its text. See `AsyncTaskHandle.result`."""
+        return run_blocking(
+            self._handle.result(returns=returns, wait_s=wait_s, on_question=on_question)
+        )
+
+    def files(self, *, wait_s: float | None = None) -> list[ResultFile]:
+        """Wait for the task, and download its files. See `AsyncTaskHandle.files`."""
+        return run_blocking(self._handle.files(wait_s=wait_s))
+
+    def reply(
+        self, message: object = "", *, files: Files = (), question_id: str | None = None
+    ) -> None:
+        """Answer the agent's question. See `AsyncTaskHandle.reply`."""
+        run_blocking(self._handle.reply(message, files=files, question_id=question_id))
+
+    def cancel(self) -> None:
+        """Withdraw the task, or ask its node to stop it. See `AsyncTaskHandle.cancel`."""
+        run_blocking(self._handle.cancel())
+
+
+async def send_task(
+    requests: RequestSender, agent: str, message: object, options: RequestOptions
+) -> AsyncTaskHandle:
+    session = session_for("send", requests, options)
+    content = await session.content(message, options.get("files", ()))
+    task = await session.send(agent, content, options, wait_s=0.0)
+    return AsyncTaskHandle(requests, task["id"], session.wait_s, session.on_question)
