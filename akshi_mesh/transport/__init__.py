@@ -6,7 +6,10 @@ a NATS broker or iroh. Start with `base.py` for the interfaces, then read `links
     links.py              the service that maintains a link to every trusted peer
       reconnect_policy.py   decides when to dial which peer
       refusal_policy.py     decides when to refuse a trusted peer
-      dialer.py             opens a connection directly, or through a peer or broker
+      link_upkeep.py        pings links, and closes untrusted and idle ones
+      link_status.py        why a peer has no link
+      dials.py              the dials in progress
+        dialer.py             opens a connection directly, or through a peer or broker
       live_link.py          the network path and the use of one link
       link.py               runs one link; wire.py has its format
         lanes.py              its queues and flow control, which pace.py adapts to the path

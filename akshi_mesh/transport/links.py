@@ -1,9 +1,9 @@
 """Manage this node's links: listen, connect to trusted peers, and close untrusted links.
 
 One nursery holds all the tasks: the listener, one per dial and per live link, a timer for the
-reconnect policy, and a one-second tick for all links (pings, ages, trust, local addresses).
+reconnect policy, and a one-second tick for all links (`link_upkeep.py`).
 `reconnect_policy.py` decides when to dial and which of two links to keep, and `refusal_policy.py`
-when to refuse a trusted peer. `dialer.py` and the transports open the connections. A link is either
+when to refuse a trusted peer, such as a banned one. `dials.py` runs the dials. A link is either
 permanent (`keep`), or opened on demand (`need`) and closed when idle (`demand.py`).
 
     handshake ─▶ live ──Adopt──▶ current ──closed or replaced──▶ retired ─▶ its task exits
@@ -19,7 +19,6 @@ import itertools
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, assert_never
 
@@ -32,15 +31,15 @@ from akshi_mesh.transport.base import (
     GrantExchange,
     LinkInfo,
     LinkSink,
-    LinkState,
     Messages,
     NoGrants,
     TimestampStore,
 )
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.brokers import Brokers
-from akshi_mesh.transport.demand import IDLE, Demand
+from akshi_mesh.transport.demand import Demand
 from akshi_mesh.transport.dialer import Dialer, MakeTransport
+from akshi_mesh.transport.dials import Dials
 from akshi_mesh.transport.duplicate_nodes import NodeRun
 from akshi_mesh.transport.errors import (
     BUG,
@@ -51,9 +50,10 @@ from akshi_mesh.transport.errors import (
 )
 from akshi_mesh.transport.farewell import send_farewell
 from akshi_mesh.transport.handshake import Initiation, Refusal
-from akshi_mesh.transport.interfaces import is_gone
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
+from akshi_mesh.transport.link_status import LinkStatus
+from akshi_mesh.transport.link_upkeep import TICK_S, UNTRUSTED, LinkUpkeep
 from akshi_mesh.transport.listener import PeerListener
 from akshi_mesh.transport.live_link import MAINTENANCE_TYPES, LiveLink, is_activity
 from akshi_mesh.transport.reconnect_policy import (
@@ -80,30 +80,18 @@ from akshi_mesh.transport.reconnect_policy import (
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import Relay, RelayStream
 from akshi_mesh.transport.screening import HelloScreen, screen_link
-from akshi_mesh.transport.stalls import Stalls
 from akshi_mesh.transport.streams.multiplexer import Multiplexer
 from akshi_mesh.transport.wire import RELAY, STREAM, SYNC
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
-from sandbox.pacing.ticks import wait_tick
 from sync.hook import Hook
 
-# Interval between attempts to replace a relayed link with a direct one.
-UPGRADE_EVERY_S: Final = 600.0
-TICK_S: Final = 1.0
 STOPPING: Final = "the node is stopping"
-UNTRUSTED: Final = "it is no longer trusted"
 # If a direct link opens earlier than this, the policy may keep the relayed one.
 SETTLED_S: Final = BOTH_DIALLED_S + TICK_S
 
 _NO_GRANTS: Final = NoGrants()
-
-
-@dataclass(frozen=True, slots=True)
-class _OngoingDial:
-    scope: trio.CancelScope
-    known: tuple[Address, ...]  # the addresses of the peer when it began
 
 
 class Links:
@@ -189,10 +177,7 @@ class Links:
         self._link_numbers = itertools.count(1)
         self._live: dict[int, LiveLink] = {}  # by number; for a moment, a peer may have two
         self._current: dict[bytes, LiveLink] = {}  # the link that each peer uses
-        self._dials: dict[bytes, _OngoingDial] = {}
-        self._failures: dict[bytes, DialFailed] = {}  # each peer's last failure, for `links`
-        self._down_since: dict[bytes, float] = {}  # peers without a link
-        self._stalls = Stalls()
+        self._status = LinkStatus(self._current, self._policy, self._refusals, sink)
         self._loop_shares: dict[bytes, LoopShare] = {}  # by quota owner, so new keys add no share
 
     def _add_hooks(self) -> None:
@@ -209,6 +194,33 @@ class Links:
         )
         self.dialer = Dialer(
             self._transports, self._relay, self.authenticator, self.neighbours, random, self.brokers
+        )
+        self._dials = Dials(
+            dialer=self.dialer,
+            brokers=self.brokers,
+            addresses=self._addresses,
+            refusals=self._refusals,
+            may_dial=self.may_dial,
+            had_link=self._had_link,
+            hint_if_moved=self.hint_if_moved,
+            start=self._start,
+            run_link=partial(self._run_link, dialled_by_us=True),
+            on_failed=self._dial_failed,
+        )
+
+    def _make_upkeep(self) -> LinkUpkeep:
+        return LinkUpkeep(
+            live=self._live,
+            current=self._current,
+            demand=self.demand,
+            streams=self.streams,
+            is_trusted=self._is_trusted,
+            is_permanent=self._policy.is_wanted,
+            slept_s=self._slept_s,
+            probe=self.probe,
+            upgrade_if_due=self._dials.upgrade_if_due,
+            close=self._close,
+            end_need=self._end_need,
         )
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
@@ -257,7 +269,7 @@ class Links:
                 bound = await self.listener.start(listen, may_come_late=may_come_late)
             self.use_brokers(self._first_brokers)
             nursery.start_soon(self._wake_policy)
-            nursery.start_soon(self._tick)
+            nursery.start_soon(self._make_upkeep().run)
             task_status.started(bound)
         raise AssertionError("unreachable: the nursery ends only by raising")
 
@@ -277,7 +289,7 @@ class Links:
         """
         self._inform_policy(PeerWanted(peer, self._had_link(peer)))
         if peer not in self._current:
-            self._down_since.setdefault(peer, trio.current_time())
+            self._status.note_down(peer)
 
     def need(self, peer: bytes) -> None:
         """Request an on-demand link to `peer`, or reset its idle timer. Never blocks.
@@ -292,7 +304,7 @@ class Links:
     def _need(self, peer: bytes, *, at_once: bool = False) -> None:
         self._inform_policy(PeerNeeded(peer, at_once))
         self.demand.add(peer, trio.current_time())
-        self._down_since.setdefault(peer, trio.current_time())
+        self._status.note_down(peer)
 
     def use_brokers(self, urls: Sequence[BrokerUrl]) -> None:
         """Use exactly these brokers, closing any links through others."""
@@ -331,11 +343,11 @@ class Links:
         """
         if peer not in self._current:
             self._end_outdated_dial(peer)
-            self._failures.pop(peer, None)
+            self._status.failures.pop(peer, None)
             self._addresses.clear_rate_limits(peer)
             self._need(peer, at_once=True)
         while peer not in self._current:
-            if failure := self._failures.get(peer):
+            if failure := self._status.failures.get(peer):
                 raise failure
             if not self._policy.has(peer):
                 raise DialFailed("the link to the peer closed, or no route to it is known")
@@ -353,8 +365,7 @@ class Links:
         finally:
             if not (was_wanted or peer in self._current or self.demand.is_awaited(peer)):
                 self.demand.discard(peer)
-                self._inform_policy(NeedEnded(peer))
-                self._tidy(peer)
+                self._end_need(peer)
 
     async def ping(self, peer: bytes) -> float:
         """Return the round-trip time to `peer` in seconds. Dials and raises like `reach`."""
@@ -367,8 +378,7 @@ class Links:
 
     def _end_outdated_dial(self, peer: bytes) -> None:
         """Cancel a running dial if the peer's addresses have changed since it started."""
-        dial = self._dials.get(peer)
-        if dial and dial.known != self._addresses.addresses(peer, trio.current_time()):
+        if self._dials.is_outdated(peer):
             is_kept = self._policy.is_wanted(peer)
             self._inform_policy(PeerForgotten(peer, "to dial its new address"))
             if is_kept:
@@ -383,15 +393,8 @@ class Links:
         """Close the link to `peer` now, stop dialling it, and lift its ban."""
         self._inform_policy(PeerForgotten(peer, why))
         self.demand.discard(peer)
-        self._tidy(peer)
+        self._status.tidy(peer)
         self._refusals.lift_ban(peer)
-
-    def _tidy(self, peer: bytes) -> None:
-        """Discard the failure history of `peer`, unless it is connected or still to be dialed."""
-        if not self._policy.has(peer):
-            self._failures.pop(peer, None)
-            self._down_since.pop(peer, None)
-            self._stalls.forget(peer)
 
     def ban(self, peer: bytes, *, for_s: float, why: str) -> None:
         """Close the link to `peer`, and refuse new ones for `for_s` seconds."""
@@ -480,35 +483,7 @@ class Links:
 
     def info(self, peer: bytes) -> LinkInfo:
         """Return the state of the link to one peer."""
-        live = self._current.get(peer)
-        now = trio.current_time()
-        next_dial = None if live else self._policy.next_dial(peer)
-        failure = self._failures.get(peer)
-        failure = failure or self._stalls.failure(peer, age_s=live.link.age_s if live else 0.0)
-        if live and self._refusals.shared_keys.is_shared(peer, now):
-            failure = key_shared("this peer")
-        state: LinkState = "waiting"
-        if live:
-            state = "up"
-        elif self._policy.is_dialling(peer):
-            state = "dialling"
-        link = LinkInfo(
-            peer=peer,
-            state=state,
-            address=live.connection.address if live else None,
-            dialled_by_us=live.dialled_by_us if live else False,
-            since_s=live.link.age_s if live else now - self._down_since.get(peer, now),
-            last_failure=str(failure) if failure else None,
-            hint=failure.hint if failure else None,
-            bytes_sent=live.link.bytes_sent if live else 0,
-            bytes_received=live.link.bytes_received if live else 0,
-            via=live.via if live else None,
-            is_direct_over_iroh=live.is_direct_over_iroh if live else False,
-            round_trip_s=live.link.round_trip_s if live else None,
-            next_try_s=None if next_dial is None else max(0.0, next_dial - now),
-            failure=failure,
-        )
-        return self.explain(link)
+        return self.explain(self._status.info(peer))
 
     # --- incoming ---------------------------------------------------------------------------------
 
@@ -525,53 +500,6 @@ class Links:
         now = trio.current_time()
         is_screened = self.screen_for(call.key) is not None
         return self._refusals.refusal(call, self._current, now, is_screened=is_screened)
-
-    # --- dials ------------------------------------------------------------------------------------
-
-    async def _dial(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
-        connection = None
-        with trio.CancelScope() as scope:
-            known = self._addresses.addresses(peer, trio.current_time())
-            dial = self._dials[peer] = _OngoingDial(scope, known)
-            try:
-                connection = await self._connect(peer, addresses)
-            except DialFailed as failure:
-                self._note_failure(peer, failure, had_way=bool(addresses or self.brokers.urls))
-                self._inform_policy(DialEnded(peer, failure.pause_s))
-                self._tidy(peer)
-            finally:
-                if self._dials.get(peer) is dial:
-                    del self._dials[peer]
-        if connection:
-            if scope.cancel_called:
-                await trio.aclose_forcefully(connection.stream)
-            else:
-                await self._run_link(connection, dialled_by_us=True)
-
-    async def _connect(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
-        """Return a connection to `peer`, unless it is untrusted or banned."""
-        if not self.may_dial(peer):
-            did = Did(peer)
-            raise DialFailed(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
-        if (ban_s := self._refusals.banned_for_s(peer, trio.current_time())) > 0:
-            raise DialFailed("this node has banned the peer", pause_s=ban_s)
-        try:
-            return await self.dialer.connect(peer, addresses)
-        except HostUnreachable as failure:
-            if self._had_link(peer):
-                failure.hint = self.hint_if_moved(peer, failure)
-            raise
-
-    def _note_failure(self, peer: bytes, failure: DialFailed, *, had_way: bool) -> None:
-        if peer in self._current:
-            return  # it has dialled this node in the meantime
-        self._stalls.forget(peer)
-        last = self._failures.get(peer)
-        if last is None or had_way:  # a relay-only failure is less informative
-            self._failures[peer] = failure
-        if had_way and (last is None or last.topic != failure.topic):
-            hint = {"hint": failure.hint} if failure.hint else {}
-            self._sink.note("link.unreached", did=str(Did(peer)), why=str(failure), **hint)
 
     # --- live links -------------------------------------------------------------------------------
 
@@ -599,11 +527,11 @@ class Links:
             is_current = self._current.get(peer) is live
             is_replaced = why == f"{CLOSED_THERE}{REPLACED}" and is_current and live.is_direct
             if is_replaced and not self.dialer.may_have_replaced_link(peer):
-                self._note_key_shared(peer)  # we opened no newer link, so a duplicate did
+                self._status.note_key_shared(peer)  # we opened no newer link, so a duplicate did
             if link.is_broken and connection.on_broken:
                 connection.on_broken()
             if link.has_stalled or not link.is_broken:
-                self._stalls.link_ended(
+                self._status.stalls.link_ended(
                     peer, connection.address, age_s=link.age_s, has_stalled=link.has_stalled
                 )
         except Exception as bug:
@@ -615,7 +543,7 @@ class Links:
             if why != STOPPING and peer not in self._current and self.demand.is_awaited(peer):
                 self.need(peer)
             self._inform_policy(LinkClosed(peer, number))
-            self._tidy(peer)
+            self._status.tidy(peer)
 
     async def _passes(
         self, screen: HelloScreen, link: Link, connection: Connection, *, dialled_by_us: bool
@@ -641,9 +569,7 @@ class Links:
             if why is not None:
                 await trio.aclose_forcefully(connection.stream)
         if why is not None and dialled_by_us:
-            self._note_failure(peer, DialFailed(why), had_way=True)
-            self._inform_policy(DialEnded(peer))
-            self._tidy(peer)
+            self._dial_failed(peer, DialFailed(why), had_way=True)
         return why is None
 
     def _share_of(self, peer: bytes) -> LoopShare:
@@ -652,15 +578,6 @@ class Links:
         if share is None:
             share = self._loop_shares[sponsor] = LoopShare(share=SHARE)
         return share.sharing_budget(takes_idle_time=partial(self._is_useful, peer))
-
-    def _note_key_shared(self, peer: bytes) -> None:
-        """Log that `peer` reported seeing a second running node with this node's key."""
-        failure = key_shared("this node", is_claim=True)
-        if str(self._failures.get(peer)) != str(failure):
-            self._sink.note(
-                "node.key_shared", did=str(Did(peer)), why=str(failure), hint=failure.hint or ""
-            )
-        self._failures[peer] = failure
 
     async def _deliver(self, number: int, messages: list[tuple[int, bytes]]) -> Messages | None:
         """Dispatch messages received on link `number`, and return any that are not handled yet.
@@ -686,55 +603,6 @@ class Links:
             messages = [message for message in messages if message[0] not in (RELAY, STREAM)]
         return await self._sink.messages(live.peer, messages) if messages else None
 
-    async def _tick(self) -> None:
-        slept_s = self._slept_s()
-        while True:
-            await wait_tick(TICK_S)
-            now = trio.current_time()
-            before = slept_s
-            slept_s = self._slept_s()
-            if slept_s - before > TICK_S:
-                self.probe()
-            for live in list(self._live.values()):
-                if self._is_trusted(live.peer):
-                    live.link.tick(now, has_streams=self.streams.has_streams(live.peer))
-                    self._upgrade_if_due(live, now)
-                else:
-                    self._close(live, UNTRUSTED)
-            self.streams.recheck()
-            self._end_stranded()
-            self._end_unused(now)
-
-    def _end_stranded(self) -> None:
-        """Close links whose local address is gone, which would otherwise only time out."""
-        hosts = {
-            live.connection.own_host for live in self._live.values() if live.connection.own_host
-        }
-        if gone := set(filter(is_gone, hosts)):
-            for live in [link for link in self._live.values() if link.connection.own_host in gone]:
-                live.link.close(
-                    f"this machine has lost the address {live.connection.own_host}", send_bye=False
-                )
-
-    def _end_unused(self, now: float) -> None:
-        """Close idle on-demand links, and stop dialing peers with no pending work."""
-        on_demand = [
-            link for link in self._current.values() if not self._policy.is_wanted(link.peer)
-        ]
-        among = len(on_demand)
-        for live in sorted(on_demand, key=lambda link: link.used_at):
-            if not live.link.is_busy and self.demand.is_idle(
-                live.peer,
-                unused_s=now - live.used_at,
-                dialled_by_us=live.dialled_by_us,
-                among=among,
-            ):
-                self._close(live, IDLE)
-                among -= 1
-        for peer in self.demand.take_ended(now):
-            self._inform_policy(NeedEnded(peer))
-            self._tidy(peer)
-
     def _close(self, live: LiveLink, why: str) -> None:
         self._retire(live, why)
         # An untrusted node gets no bytes, not even the reason.
@@ -745,7 +613,7 @@ class Links:
         peer = live.peer
         if self._current.get(peer) is live:
             del self._current[peer]
-            self._down_since[peer] = trio.current_time()
+            self._status.note_down(peer)
             self.streams.link_down(peer, why)
             self._sink.link_down(peer, why)
             if live.is_direct:
@@ -762,22 +630,6 @@ class Links:
                 await self._accept(connection)
 
         self._start(admit)
-
-    def _upgrade_if_due(self, live: LiveLink, now: float) -> None:
-        if live.is_direct or now < live.upgrade_at or self.streams.has_streams(live.peer):
-            return
-        # An address may still be in its cooldown from an earlier dial.
-        if addresses := self._addresses.to_dial(live.peer, now):
-            live.upgrade_at = now + UPGRADE_EVERY_S
-            self._start(partial(self._upgrade, live.peer, addresses))
-
-    async def _upgrade(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
-        """Replace a relayed link by a direct one, if the peer answers at one of its addresses."""
-        try:
-            connection = await self.dialer.connect_directly(peer, addresses)
-        except DialFailed:
-            return
-        await self._run_link(connection, dialled_by_us=True)
 
     def _on_room(self, peer: bytes) -> None:
         """Resume sending to `peer`, whose send queue has space again.
@@ -806,6 +658,15 @@ class Links:
 
     # --- the reconnect policy ---------------------------------------------------------------------
 
+    def _dial_failed(self, peer: bytes, failure: DialFailed, had_way: bool) -> None:
+        self._status.note_failure(peer, failure, had_way=had_way)
+        self._inform_policy(DialEnded(peer, failure.pause_s))
+        self._status.tidy(peer)
+
+    def _end_need(self, peer: bytes) -> None:
+        self._inform_policy(NeedEnded(peer))
+        self._status.tidy(peer)
+
     def _address_suggested(self, peer: bytes) -> None:
         self._inform_policy(AddressSuggested(peer))
         live = self._current.get(peer)
@@ -821,14 +682,12 @@ class Links:
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Dial(peer, addresses):
-                self._start(partial(self._dial, peer, addresses))
+                self._start(partial(self._dials.dial, peer, addresses))
             case CancelDial(peer):
-                if peer in self._dials:
-                    self._dials[peer].scope.cancel()
+                self._dials.cancel(peer)
             case Adopt(peer, number):
                 live = self._current[peer] = self._live[number]
-                self._failures.pop(peer, None)
-                self._down_since.pop(peer, None)
+                self._status.note_up(peer)
                 self.demand.discard(peer)
                 self.streams.link_up(peer)
                 try:
