@@ -120,7 +120,8 @@ def check_agreement(kind, values):
             converted = shape.read(value, INPUT)
         except Mismatch as mismatch:
             # A schema cannot tell a float from an integer of the same value.
-            assert not validator.is_valid(value) or "lost digits" in str(mismatch), (kind, value)
+            is_rounded = "lost digits" in str(mismatch)
+            assert is_rounded or not validator.is_valid(value), (kind, value)
             yield False
         else:
             assert validator.is_valid(value), (kind, value)
@@ -238,3 +239,11 @@ def test_numpy_value_that_would_change_is_refused():
         for form in (value, np.array([value])):
             with pytest.raises(TypeError, match="JSON"):
                 to_json(form)
+
+
+def test_missing_time_of_pandas_is_null():
+    class NaT(datetime):
+        def isoformat(self):
+            return "NaT"
+
+    assert to_json([NaT(1, 1, 1)]) == [None]

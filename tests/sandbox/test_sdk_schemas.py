@@ -1,9 +1,12 @@
 """The Python SDK sends a type's whole constraint, and the node adapts it for strict providers."""
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from typing import Annotated, Any, Literal
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -205,3 +208,45 @@ def test_every_tool_of_the_builtin_assistant_has_a_schema_for_every_provider(gue
     assert {"schedule", "list_schedules", "remember", "ask_user"} <= {t["name"] for t in tools}
     for tool in tools:
         check_everywhere(tool["inputSchema"])
+
+
+def tool_receives(kind, value):
+    """Return a tool's schema for `kind`, and what its function gets for `value`."""
+    from akshi_assistant.tools.base import tool_of
+
+    received = []
+
+    def take(value: kind):
+        received.append(value)
+
+    tool = tool_of(take)
+    check_everywhere(tool.schema)
+    tool.call({"value": value})
+    return tool.schema["properties"]["value"], received[0]
+
+
+@pytest.mark.parametrize(
+    "value", [date(2026, 1, 2), datetime(2026, 1, 2, tzinfo=UTC), time(3), UUID(int=1), Decimal(1)]
+)
+def test_tool_takes_a_type_that_is_written_as_text(guest, value):
+    from akshi_assistant.tools.base import NotCalled
+
+    kind = list[Annotated[type(value), "described"] | None]
+    assert repr(tool_receives(kind, [str(value), None])[1]) == repr([value, None])
+    for invalid in ("2026-02-30", "tomorrow", 1):
+        with pytest.raises(NotCalled, match=r"take\.value\[0\] is "):
+            tool_receives(kind, [invalid])
+
+
+def test_tool_does_not_convert_keys_or_numbers(guest):
+    schema, received = tool_receives(dict[date, float], {"soon": 1})
+    assert schema == {"type": "object", "additionalProperties": {"type": "number"}}
+    assert repr(received) == "{'soon': 1}"
+
+
+def test_tool_takes_a_tag_without_init(guest):
+    @dataclass
+    class Refund:
+        kind: Literal["refund"] = field(default="refund", init=False)
+
+    assert tool_receives(Order | Refund, {"kind": "refund"})[1] == Refund()

@@ -146,6 +146,15 @@ async def test_client_sees_and_calls_only_permitted_tools(served: Served) -> Non
         assert text_of(refused).replace("private", "nothing") == text_of(unknown)
 
 
+async def test_pydantic_ai_lets_its_model_fill_in_data(served: Served) -> None:
+    from pydantic_ai.profiles.openai import OpenAIJsonSchemaTransformer
+
+    async with served.client(served.all, "auto") as client:
+        schemas = {tool.name: tool.input_schema for tool in (await client.list_tools()).tools}
+    sent = OpenAIJsonSchemaTransformer(schemas["ask_agent"]).walk()
+    assert sent["properties"]["data"]["additionalProperties"] is True
+
+
 async def test_redaction_does_not_confirm_password_guesses(served: Served) -> None:
     """A client's own text is echoed to it: as a request id, and by an agent."""
     place = ("--endpoint", "https://nas.example", "--format", "Basic {base64}")

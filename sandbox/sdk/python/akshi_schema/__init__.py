@@ -10,6 +10,8 @@ from collections.abc import Callable
 from dataclasses import MISSING, fields, is_dataclass
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
+from .hints import is_tag
+
 Json = dict[str, Any]
 
 _UNIONS = (Union, types.UnionType)
@@ -37,7 +39,7 @@ _ANY_ARRAY_DEPTH = 2  # levels of arrays whose items have types; enough for a ta
 
 
 def schema_of(kind: Any) -> Json:
-    """Return the JSON schema for a primitive, list, dict, Literal, union or dataclass type.
+    """Return the JSON schema for a primitive, date, list, dict, Literal, union or dataclass type.
 
     `Annotated[int, "in euros"]` adds a description.
 
@@ -67,9 +69,28 @@ def schema_of(kind: Any) -> Json:
             if field.default is MISSING and field.default_factory is MISSING
         ]
         return object_schema({field.name: hints[field.name] for field in fields(kind)}, needed)
-    if not isinstance(kind, type | None) or kind not in _PLAIN:
+    is_plain = isinstance(kind, type | None) and kind in _PLAIN
+    return {"type": _PLAIN[kind]} if is_plain else _text_schema(kind)
+
+
+def _text_schema(kind: Any) -> Json:
+    """Return the schema of a type that is written as text, such as a date."""
+    from .convert import TEXT_PATTERNS, shape_of  # most tools do not need this import
+
+    if not isinstance(kind, type) or kind not in TEXT_PATTERNS:
         raise TypeError(f"{kind!r} has no JSON schema: use str, int, list[str], a dataclass, …")
-    return {"type": _PLAIN[kind]}
+    pattern = f"^{TEXT_PATTERNS[kind]}$"
+    return {"type": "string", "pattern": pattern, "description": shape_of(kind).expected}
+
+
+def _text_problem(text: str, pattern: object, name: str) -> str | None:
+    """Validate `text` if `pattern` comes from `_text_schema`."""
+    from .convert import INPUT, TEXT_PATTERNS, shape_of
+
+    for kind, own in TEXT_PATTERNS.items():
+        if pattern == f"^{own}$" and shape_of(kind).convert(text, INPUT) is MISSING:
+            return f"{name} is {shape_of(kind).expected}, not {_short(text)}"
+    return None
 
 
 def object_schema(kinds: dict[str, Any], needed: list[str]) -> Json:
@@ -156,7 +177,9 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
     if kind in _TYPES and not _TYPES[kind][0](value):
         return f"{name} is {_TYPES[kind][1]}, not {_short(value)}"
     inside: list[str | None] = []
-    if isinstance(value, list):
+    if isinstance(value, str) and "pattern" in schema:
+        inside = [_text_problem(value, schema["pattern"], name)]
+    elif isinstance(value, list):
         items = schema.get("items", {})
         inside = [problem_in(item, items, f"{name}[{at}]") for at, item in enumerate(value)]
     elif isinstance(value, dict):
@@ -186,7 +209,14 @@ def value_of(kind: Any, value: Any) -> Any:
         return {key: value_of(parts[1], item) for key, item in value.items()}
     if is_dataclass(kind) and isinstance(kind, type):
         hints = get_type_hints(kind, include_extras=True)
-        return kind(**{key: value_of(hints[key], item) for key, item in value.items()})
+        tags = {
+            field.name for field in fields(kind) if not field.init and is_tag(hints[field.name])
+        }
+        return kind(**{key: value_of(hints[key], value[key]) for key in value if key not in tags})
+    if isinstance(value, str) and isinstance(kind, type) and kind not in (Any, *_PLAIN):
+        from .convert import from_json
+
+        return from_json(kind, value)
     return value
 
 

@@ -83,7 +83,8 @@ def _fields_to_json(value: Any, declared: Collection[type]) -> Json:
 
 def _object_to_json(value: Any) -> Any:
     if isinstance(value, date | time):
-        return value.isoformat()
+        text = value.isoformat()
+        return None if text == "NaT" else text  # the missing time of pandas is a datetime
     if isinstance(value, UUID) or (isinstance(value, Decimal) and value.is_finite()):
         return str(value)
     if hasattr(type(value), "model_dump"):
