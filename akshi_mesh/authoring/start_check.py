@@ -22,6 +22,7 @@ from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
 from sandbox.agents.worker_session import limits_of
 from sandbox.errors import Fault, FaultCode, InvalidAgent, JailMissing, SandboxError
+from sandbox.formats.agent_schemas import union_warning
 from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
 from sandbox.runtimes.base import Worker
 from sandbox.runtimes.python.source import LIBRARIES, read_source
@@ -45,17 +46,24 @@ def answer(task):
         place = traceback.extract_tb(why.__traceback__)[-1]
         where = "" if place.filename.startswith("<") else f"{place.filename} line {place.lineno}: "
         return f"{'' if isinstance(why, ImportError) else where}{type(why).__name__}: {why}"
+    if signature := getattr(getattr(agent, "answer", None), "__dict__", {}).get("_akshi_signature"):
+        return signature.schemas["input_schema"].get("$comment", "")
     can_answer = callable(getattr(agent, "answer", None)) or hasattr(agent, "WitWorld")
     return "" if can_answer else "it has no function answer(task)"
 """
 
 
 async def start_failure_reason(
-    runtime: WasmRuntime, source: Path, memory_mb: int, features: Collection[str] = ()
+    runtime: WasmRuntime,
+    source: Path,
+    memory_mb: int,
+    features: Collection[str] = (),
+    on_warning: Callable[[str], None] = lambda _: None,
 ) -> str:
     """Return why a component or Python agent cannot start within `memory_mb`, or "" if it can.
 
-    `features` lists the WebAssembly features that a component may use.
+    `features` lists the WebAssembly features that a component may use. `on_warning` is told of a
+    typed agent's unreachable classes.
 
     Raises:
         JailMissing: this machine has no jail to run the agent in.
@@ -66,7 +74,10 @@ async def start_failure_reason(
         with tempfile.TemporaryDirectory() as folder:
             trial = Path(folder, "trial_of_the_start.py")
             main = await trio.to_thread.run_sync(_write_trial, source, trial)
-            return await _Trial(runtime, memory_mb).run(trial, main)
+            why = await _Trial(runtime, memory_mb).run(trial, main)
+        if warning := union_warning({"$comment": why}):
+            on_warning(warning)
+        return "" if warning else why
     except JailMissing:
         raise
     except SandboxError as failure:
@@ -80,12 +91,13 @@ async def try_start_offline(
     *,
     features: Collection[str] = (),
     minimum: Level = "jail",
+    on_warning: Callable[[str], None] = lambda _: None,
 ) -> str:
     """Test-start an agent without a running node. Return why it failed, or "" on success."""
     zygote = Zygote(jail_required=trial_needs_jail(minimum))
     async with own_runtime(zygote, on_progress) as runtime:
         try:
-            return await start_failure_reason(runtime, source, memory_mb, features)
+            return await start_failure_reason(runtime, source, memory_mb, features, on_warning)
         except JailMissing as failure:
             missing = failure  # raise it outside the nursery to avoid an ExceptionGroup
     raise missing

@@ -4,13 +4,15 @@ In a test, `akshi_testing.ask("clerk.py", "hello")` starts a worker just as a no
 handlers respond to the agent's host calls, so no node is needed.
 """
 
+import json
 import secrets
 import shlex
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -25,12 +27,14 @@ from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.presentation.escape import escape_text
 from sandbox.agents.worker_session import limits_of
-from sandbox.errors import Fault, FaultCode
+from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json, json_cbor
-from sandbox.hostcall import Answer, Call, Faulted, GuestReturned, Run
-from sandbox.runtimes.base import Image
-from sandbox.runtimes.python.source import SDK
+from sandbox.formats.agent_schemas import ADD_TAG, union_warning
+from sandbox.hostcall import Answer, AttemptLimits, Call, Faulted, GuestReturned, Run
+from sandbox.runtimes.base import Image, StartFailed
+from sandbox.runtimes.python.source import SDK, read_source
 from sandbox.runtimes.scan import Level, trial_needs_jail
+from sandbox.runtimes.wasm.schemas import query
 from sandbox.runtimes.wasm.zygote import Zygote
 
 
@@ -113,6 +117,8 @@ class JailedAgents:
         spec = replace(with_new_limits(spec_of("tested", path, {})), renews_fuel=True)
         if path not in self._images:
             self._images[path] = await self._runtime.prepare(spec)
+            if spec.is_python and b"typed" in read_source(Path(path)).order:
+                await self._warn_of_unions(self._images[path], limits_of(spec))
         limits = limits_of(spec)
         ended: list[Answer] = []
         worker = await self._runtime.start(self._images[path], limits)
@@ -132,6 +138,12 @@ class JailedAgents:
         finally:
             worker.kill()
             worker.close()
+
+    async def _warn_of_unions(self, image: Image, limits: AttemptLimits) -> None:
+        with suppress(MalformedInput, StartFailed):  # the task itself reports a failed import
+            schemas = await query(await self._runtime.start(image, limits), limits)
+            if schemas and (warning := union_warning(json.loads(schemas)["input_schema"])):
+                warnings.warn(f"{warning}; {ADD_TAG}", stacklevel=1)
 
     async def _frames(self, call: Call, ended: list[Answer]) -> list[Answer]:
         """Handle a host function call from the agent under test, and return the responses to send.

@@ -30,6 +30,7 @@ from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import Fault, FaultCode, JailMissing, ProgramNotStarted
+from sandbox.formats.agent_schemas import ADD_TAG
 from sandbox.jail.launcher import EXIT_MEMORY
 from sandbox.kernel import libc
 from sandbox.pacing.rate import LoopShare
@@ -61,6 +62,10 @@ _SKIP_HINT: Final = "use --no-trial to add it anyway"
 # --- tier 1 ---------------------------------------------------------------------------------------
 
 
+def _note_union(warning: str) -> None:
+    output.note(f"{warning}; {ADD_TAG}")
+
+
 def try_agent(source: Path, minimum: Level = "jail") -> None:
     """Check that a Python agent can start, by importing its code in the sandboxed runtime.
 
@@ -69,7 +74,10 @@ def try_agent(source: Path, minimum: Level = "jail") -> None:
     """
     try:
         why = trio.run(
-            partial(try_start_offline, minimum=minimum), source, NEW_MEMORY_MB, show_progress
+            partial(try_start_offline, minimum=minimum, on_warning=_note_union),
+            source,
+            NEW_MEMORY_MB,
+            show_progress,
         )
     except JailMissing as missing:
         output.note(f"skipped the test run: {missing}")

@@ -117,16 +117,20 @@ def given_text(text: str, *, bytes_max: int = STDIN_BYTES_MAX) -> str:
 
 def given_json(option: str, given: str) -> object:
     """Parse the value of `option` as JSON, or standard input if it is `-`. Raises UsageError."""
+    from akshi_mesh.cli import output
     from identity.blobs import BLOB_BYTES_MAX
     from sandbox.errors import MalformedInput
     from sandbox.formats import guest_json
 
     text = given_text(given, bytes_max=BLOB_BYTES_MAX)
     try:
-        return guest_json.read(text, chars_max=BLOB_BYTES_MAX)
+        value = guest_json.read(text, chars_max=BLOB_BYTES_MAX)
     except MalformedInput as malformed:
         example = """write JSON, such as '{"city": "Bergen"}', or - to read standard input"""
         raise UsageError(f"{option}: {malformed}; {example}") from malformed
+    if rounding := guest_json.rounding_note(text):
+        output.note(f"{option}: {rounding}")
+    return value
 
 
 def given_file(path: Path, *, bytes_max: int) -> bytes:

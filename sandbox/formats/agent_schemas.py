@@ -9,6 +9,15 @@ from sandbox.formats.a2a.protocol import Json
 SCHEMAS_BYTES_MAX: Final = 16 << 10  # for both; about 300 fields, and fits a directory response
 UNKNOWN_SCHEMAS: Final = "{}"  # the agent is typed, but its schemas are not available
 SCHEMA_KEYS: Final = ("input_schema", "output_schema")
+AMBIGUOUS_UNION: Final = "ambiguous union: "  # starts the SDK's `$comment` in an input schema
+ADD_TAG: Final = 'give each class its own tag, such as kind: Literal["a"] = "a"'
+_WARNING_CHARS_MAX: Final = 400  # the SDK names at most four pairs of classes
+
+
+def union_warning(input_schema: Json) -> str:
+    """Return an agent's warning about unreachable classes as one printable line, or ""."""
+    comment = str(input_schema.get("$comment"))[:_WARNING_CHARS_MAX]
+    return comment if comment.startswith(AMBIGUOUS_UNION) and comment.isprintable() else ""
 
 
 def read_schemas(text: str) -> str:

@@ -8,6 +8,7 @@ detects that in 2 ms, and `long_json` parses incrementally instead.
 
 import json
 import re
+import sys
 from typing import Any
 
 from identity import strict_json
@@ -62,6 +63,20 @@ def write(value: object, *, is_long: bool = False) -> str:
             "JSON contains invalid Unicode or a number that is not finite"
         ) from failure
     return text
+
+
+def rounding_note(text: str) -> str:
+    """Describe the first long number in the valid JSON `text` that `read` rounds, or return ""."""
+    from decimal import Context
+
+    numbers: list[str] = []
+    json.loads(text, parse_float=numbers.append)
+    for digits in numbers:
+        if len(digits) > sys.float_info.dig and (sent := repr(float(digits))) != digits:
+            exact = Context(prec=len(digits), traps=[]).create_decimal
+            if exact(digits) != exact(sent):
+                return f"{digits[:60]} is sent as the float {sent}; for a Decimal, put it in quotes"
+    return ""
 
 
 def is_costly(data: bytes) -> bool:

@@ -172,3 +172,64 @@ def test_native_agent_reads_data_of_any_size_and_raises_bad_input():
         with world.running(node):
             assert node.process.client.request("self/count", ["ø" * 99] * 3_000) == {"count": 3_000}
             assert node.ask("self/count", "hello")["result"]["metadata"]["code"] == "invalid-input"
+
+
+BANK = """
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Literal
+import akshi
+
+@dataclass
+class Deposit:
+    amount: Decimal
+    # kind: Literal["in"] = field(default="in", init=False)
+
+@dataclass
+class Withdrawal:
+    amount: Decimal
+    # kind: Literal["out"] = field(default="out", init=False)
+
+@akshi.typed
+def answer(order: Deposit | Withdrawal) -> str:
+    return repr(order)
+"""
+BANK_TEST = """
+import akshi_testing
+
+def test_bank():
+    assert "Deposit" in akshi_testing.request("bank.py", {"amount": 1})
+"""
+
+
+@pytest.mark.job("night")
+def test_commands_warn_of_an_unreachable_class_until_it_has_a_tag():
+    with world.directory() as parent:
+        source = parent / "project/bank.py"
+        source.parent.mkdir()
+        source.write_text(BANK)
+        source.with_name("test_bank.py").write_text(BANK_TEST)
+        node = world.node(parent, "cy")
+        dev = ("agents", "dev", str(source), "--once")
+        texts = [node.must("agents", "add", str(source)).err]
+        texts.append(node.must("agents", "test", str(source.parent)).out)
+        with world.running(node):
+            texts += [node.must(*dev, '{"amount": 1}').err, node.type("doctor").out]
+            for text in texts:
+                assert "Withdrawal can arrive as Deposit" in text
+                assert "Literal" in text
+            source.write_text(BANK.replace("# ", ""))
+            tagged = node.must(*dev, '{"amount": 1.123456789012345678, "kind": "out"}')
+            assert "Withdrawal(amount=Decimal('1.123456789012345678')" in tagged.out
+            assert "ambiguous" not in tagged.err + node.type("doctor").out
+
+
+def test_commands_note_a_number_that_a_float_rounds(mesh, tmp_path):
+    query = '{"region": "north", "year": 2026.000000000000000001}'
+    inputs = tmp_path / "queries.jsonl"
+    inputs.write_text(f"{query.replace('01}', '00}')}\n{query}\n{query}\n")
+    note = "2026.000000000000000001 is sent as the float 2026.0"
+    assert note in mesh.ada.must("task", "send", "self/sales", "--data", query).err
+    notes = mesh.ada.must("task", "map", "self/sales", str(inputs), "-o", f"{inputs}.out").err
+    assert f"line 2: {note}" in notes
+    assert notes.count("as the float") == 1

@@ -299,6 +299,8 @@ def _peer(peer: "PeerInfo") -> "Finding":
 
 
 def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
+    from sandbox.formats.agent_schemas import ADD_TAG, union_warning
+
     what = f"agent {agent['name']}"
     state = readiness(agent)
     if agent["why"]:
@@ -308,6 +310,8 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
         yield from (failed(what, f"{lack['state']}: {lack['why']}", lack["hint"]) for lack in lacks)
     else:  # failing tasks do not necessarily mean that the agent is broken
         yield passed(what, f"ready, but {describe_readiness(state)}" if state == FAILING else state)
+    if warning := union_warning(agent.get("input_schema", {})):
+        yield warned(f"types of {agent['name']}", warning, ADD_TAG)
 
 
 def _brokers(session: Session) -> "Iterator[Finding]":

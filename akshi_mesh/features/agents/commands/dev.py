@@ -37,6 +37,7 @@ from akshi_mesh.features.agents.rights import (
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.process.config_change import config_file
 from sandbox.errors import InvalidAgent
+from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 from sync.tasks.states import TaskState
 
 TRACE_MS: Final = 1_000  # how long a traceback is held back in case its task is about to finish
@@ -258,7 +259,13 @@ class DevLoop:
                 return self._run_again()
         took_ms = (time.perf_counter() - began_s) * 1_000
         self._print_log(task)
+        self._note_union()
         self._print_end(task, took_ms)
+
+    def _note_union(self) -> None:
+        agent = self._node.call(operations.show, self._name)
+        if warning := union_warning(agent.get("input_schema", {})):
+            output.note(f"{warning}; {ADD_TAG}")
 
     def _run_again(self) -> None:
         began_s = time.perf_counter()
