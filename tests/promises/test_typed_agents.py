@@ -195,8 +195,9 @@ def answer(order: Deposit | Withdrawal) -> str:
     return repr(order)
 """
 BANK_TEST = """
-import akshi_testing
+import akshi_testing, pytest
 
+@pytest.mark.filterwarnings("default")  # the forked command inherits this suite's filters
 def test_bank():
     assert "Deposit" in akshi_testing.request("bank.py", {"amount": 1})
 """
@@ -214,7 +215,9 @@ def test_commands_warn_of_an_unreachable_class_until_it_has_a_tag():
         texts = [node.must("agents", "add", str(source)).err]
         texts.append(node.must("agents", "test", str(source.parent)).out)
         with world.running(node):
-            texts += [node.must(*dev, '{"amount": 1}').err, node.type("doctor").out]
+            texts.append(node.must(*dev, '{"amount": 1}').err)
+            doctor = node.type("doctor")
+            texts.append(doctor.out + doctor.err)
             for text in texts:
                 assert "Withdrawal can arrive as Deposit" in text
                 assert "Literal" in text

@@ -191,6 +191,13 @@ def test_csv_row_is_the_alternative_that_uses_the_most_columns(agent):
         agent.receives(Parcel | Insured, row(To="a", Value="much"))
 
 
+def test_error_is_about_the_alternative_that_was_meant(agent):
+    tagged = record("A", Insured, kind=tag("a")) | record("B", Parcel, value=int, kind=tag("b"))
+    for kind, more in ((Parcel | Insured, {"value": "x"}), (tagged, {"value": 0.5, "kind": "b"})):
+        with pytest.raises(Refused, match="value: expected"):
+            agent.receives(kind, {"data": {"to": "a"} | more})
+
+
 def test_each_alternative_converts_cells_to_its_own_types(agent):
     kind = record("Locker", to=int) | Insured
     assert agent.receives(kind, row(to="007", value="5")) == Insured(to="007", value=5)

@@ -340,8 +340,14 @@ def _union(options: list[Shape], definitions: Json) -> Shape:
                 if converted is not MISSING:
                     return converted
         if failures:
-            raise min((mismatch for *_, mismatch in failures), key=lambda found: len(found.args))
+            raise max(failures, key=lambda failure: relevance(value, failure[0], failure[2]))[2]
         return MISSING
+
+    def relevance(value: Any, option: Shape, mismatch: Mismatch) -> tuple[object, int]:
+        """Rank a failure, so that the error is about the alternative that the sender meant."""
+        has_rivals = containers > 1 and isinstance(value, dict | list)
+        fit = fit_of(value, option.schema, definitions, {}) if has_rivals else Fit()
+        return (fit.rank, not fit.wrong_choices), -len(mismatch.args)
 
     expected = " or ".join(dict.fromkeys(option.expected for option in options))
     return Shape({"anyOf": [option.schema for option in options]}, expected, convert)

@@ -37,6 +37,7 @@ class Mismatch(ValueError):
 class Instance(Json):
     """The fields of a dataclass instance, with its class and then its base classes."""
 
+    __slots__ = ("classes",)
     classes: tuple[type, ...]
 
 
@@ -49,7 +50,7 @@ class Row(Json):
 def to_json(value: Any, declared: Collection[type] = ()) -> Any:
     """Convert `value` to plain JSON values, or raise TypeError. Dates and decimals become text.
 
-    An instance of a dataclass in `declared` becomes an `Instance`, for a shape to select from.
+    With `declared`, the classes of a shape, each dataclass becomes an `Instance` for that shape.
     """
     if isinstance(value, Enum):
         return to_json(value.value)
@@ -69,16 +70,16 @@ def to_json(value: Any, declared: Collection[type] = ()) -> Any:
 
 
 def _fields_to_json(value: Any, declared: Collection[type]) -> Json:
-    bases = [base for base in type(value).__mro__ if base in declared]
     members = Instance()
     members.classes = type(value).__mro__
     for field in fields(value):
         try:
             members[field.name] = to_json(getattr(value, field.name), declared)
         except TypeError:  # harmless in a field that a subclass added, which is not sent
+            bases = [base for base in members.classes if base in declared]
             if not bases or any(own.name == field.name for base in bases for own in fields(base)):
                 raise
-    return members if bases else dict(members)
+    return members if declared else dict(members)
 
 
 def _object_to_json(value: Any) -> Any:
