@@ -152,6 +152,8 @@ def test_append_lines_keeps_a_cr_with_line_end_lf(nodes: tuple[Node, Node]) -> N
     command = ("journal", "append", "bars", "-", "--line-end", "lf")
     assert ada.type(*command, "--lines", stdin=b"a\rb\r").out == "bars: 1 entry written\n"
     assert ada.type(*command, stdin=b"a").code == 2
+    refused = ada.type("journal", "append", "bars", "a", "--line-end", "lf")
+    assert refused.err.endswith("journal append bars a\n")
 
 
 def test_journal_accepted_without_index_is_searchable_once_it_is_turned_on(

@@ -83,7 +83,8 @@ def append(
     Example: akshi-node journal append notes "the kettle is in the shed"
     """
     if line_end != "auto" and not lines:
-        raise UsageError("--line-end applies only to --lines", hint=same_command(lines=True))
+        hint = same_command(lines=True) if text == "-" else same_command(line_end=None)
+        raise UsageError("--line-end applies only to --lines", hint=hint)
     if not lines:
         entry = session.call(operations.append, journal, given_text(text), tag=tag)
         session.answer(entry, text=entry["id"])
