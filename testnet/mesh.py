@@ -24,6 +24,7 @@ from identity.errors import AkshiError
 from identity.permissions import MICRO_MAX, Capability, DailySpend
 from identity.trust_entries import is_petname
 from testnet.broker import mesh_broker
+from testnet.clock import ShiftedClock
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes, wait_for
 from testnet.proxies import LinkProxies, running_proxies
 
@@ -83,11 +84,18 @@ class LocalMesh:
     Look up a node by name, as in ``mesh["node-1"].client``. An unknown name raises `UsageError`.
     """
 
-    def __init__(self, nodes: Sequence[NodeProcess], proxies: LinkProxies | None = None) -> None:
+    def __init__(
+        self,
+        nodes: Sequence[NodeProcess],
+        proxies: LinkProxies | None = None,
+        *,
+        own_clocks: bool = False,
+    ) -> None:
         self.nodes = list(nodes)
         self.log = MeshLog(nodes)
         self.killed: set[str] = set()
         self._proxies = proxies
+        self._clocks = {node.name: ShiftedClock(node) for node in nodes} if own_clocks else {}
         self._trusted: set[tuple[str, str]] = set()
 
     def __getitem__(self, name: str) -> NodeProcess:
@@ -195,6 +203,18 @@ class LocalMesh:
                 address = proxies.add(source, target, self[target].address)
                 self[source].client.call(trust.add, self[target].did, address=address)
 
+    def shift_clock(self, seconds: float, name: str | None = None) -> None:
+        """Move the clock of every node, or of one, forward or back. Shifts add up.
+
+        To a node, a forward shift looks like a sleep of its machine: schedules become due, and
+        tasks expire. Timeouts, and the clocks of native agents, do not move.
+        """
+        if not self._clocks:
+            why = "this testnet runs on the machine's clock"
+            raise UsageError(why, hint="start it with own_clocks=True")
+        for node in self.nodes if name is None else [self[name]]:
+            self._clocks[node.name].shift(seconds)
+
     def _require_proxies(self) -> LinkProxies:
         if self._proxies is None:
             raise UsageError(
@@ -260,11 +280,13 @@ def running_mesh(
     config: Path | None = None,
     broker_url: str | None = None,
     on_step: Callable[[str], None] = lambda _: None,
+    own_clocks: bool = False,
 ) -> Iterator[LocalMesh]:
     """Run `count` connected nodes, named node-1 and so on, with their data in `directory`.
 
     All nodes load the runtime.toml at `config`. If `config` is None, they run the example agents
-    instead, and `broker_url` can specify a broker to carry all their traffic.
+    instead, and `broker_url` can specify a broker to carry all their traffic. `own_clocks` enables
+    `LocalMesh.shift_clock`.
     """
     _check_count(count)
     names = [f"node-{number + 1}" for number in range(count)]
@@ -276,7 +298,7 @@ def running_mesh(
             node.config = config.absolute()
     # This is only an upper bound. An agent still gets just what it declares.
     caps = [capability.value for capability in Capability]
-    with _running(nodes, broker_url, on_step) as mesh:
+    with _running(nodes, broker_url, on_step, own_clocks=own_clocks) as mesh:
         for name, peer in itertools.permutations(names, 2):
             mesh._add_trust(name, peer, ["a2a:*", "journal:*"], caps, spend)
         Testnet(nodes).wait_linked()
@@ -286,7 +308,7 @@ def running_mesh(
 
 @contextlib.contextmanager
 def running_named_mesh(
-    directory: Path, configs: Mapping[str, str | Path | None]
+    directory: Path, configs: Mapping[str, str | Path | None], *, own_clocks: bool = False
 ) -> Iterator[LocalMesh]:
     """Run a node for each name in `configs`, with that runtime.toml, or an empty one for None.
 
@@ -303,7 +325,7 @@ def running_named_mesh(
             node.config = Path(config).absolute()
             load_config(node.config, home=node.home.path)  # report a mistake before any node starts
         nodes.append(node)
-    with _running(nodes, None, lambda _: None) as mesh:
+    with _running(nodes, None, lambda _: None, own_clocks=own_clocks) as mesh:
         yield mesh
 
 
@@ -314,11 +336,15 @@ def _check_count(count: int) -> None:
 
 @contextlib.contextmanager
 def _running(
-    nodes: Sequence[NodeProcess], broker_url: str | None, on_step: Callable[[str], None]
+    nodes: Sequence[NodeProcess],
+    broker_url: str | None,
+    on_step: Callable[[str], None],
+    *,
+    own_clocks: bool,
 ) -> Iterator[LocalMesh]:
     with contextlib.ExitStack() as stack:
         proxies = None if broker_url else stack.enter_context(running_proxies())
-        mesh = LocalMesh(nodes, proxies)
+        mesh = LocalMesh(nodes, proxies, own_clocks=own_clocks)
         listen = "off" if broker_url else "127.0.0.1:0"
         stack.enter_context(running_nodes(nodes, listen=listen, on_step=on_step))
         for node in nodes:

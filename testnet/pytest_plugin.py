@@ -2,15 +2,22 @@
 
 import contextlib
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Protocol
 
 import pytest
 
 from akshi_mesh.errors import UsageError
 from testnet.mesh import LocalMesh, running_mesh, running_named_mesh
 
-StartTestnet = Callable[..., LocalMesh]  # the type of the fixture, for annotating a test
+
+class StartTestnet(Protocol):
+    """The type of the fixture, for annotating a test."""
+
+    def __call__(
+        self, nodes: int | Mapping[str, str | Path | None] = 3, *, config: str | Path | None = None
+    ) -> LocalMesh: ...
 
 
 @pytest.fixture
@@ -31,11 +38,12 @@ def akshi_testnet() -> Iterator[StartTestnet]:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="akshi-")))
             path = None if config is None else Path(config)
             if not isinstance(nodes, Mapping):
-                mesh = stack.enter_context(running_mesh(directory, nodes, config=path))
+                running = running_mesh(directory, nodes, config=path, own_clocks=True)
             elif path is None:
-                mesh = stack.enter_context(running_named_mesh(directory, nodes))
+                running = running_named_mesh(directory, nodes, own_clocks=True)
             else:
                 raise UsageError("named nodes have their own configurations", hint="remove config=")
+            mesh = stack.enter_context(running)
             stack.callback(_print_logs, mesh)
             return mesh
 

@@ -1,11 +1,15 @@
 """Named nodes have their own configurations, and only the trust that a test gives them."""
 
+import time
+from functools import partial
+
 import pytest
 
 from akshi_mesh.client import NotCompleted
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.node import operations as node_api
-from testnet.processes import agent
+from akshi_mesh.features.task import operations as tasks
+from testnet.processes import agent, wait_for
 from testnet.pytest_plugin import akshi_testnet  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow("processes")
@@ -49,3 +53,25 @@ def test_named_nodes_have_only_the_given_trust(akshi_testnet, tmp_path):  # noqa
 def test_bad_arguments_are_refused(akshi_testnet, nodes, config, message):  # noqa: F811
     with pytest.raises(OperatorError, match=message):
         akshi_testnet(nodes, config=config)
+
+
+def test_shifted_clock_runs_schedules_and_survives_a_restart(akshi_testnet, tmp_path):  # noqa: F811
+    def hours_ahead(name):
+        entry = mesh[name].client.append("log", "now")
+        return round((entry["at_ms"] / 1000 - time.time()) / 3600)
+
+    config = tmp_path / "runtime.toml"
+    config.write_text(agent("echo") + 'schedule = { every = "12h", text = "tick" }\n')
+    mesh = akshi_testnet({"acme": config, "shop": None})
+    mesh.trust("acme", "shop", allow=["a2a:echo"])
+    mesh.trust("shop", "acme")
+    runs = partial(mesh["acme"].client.call, tasks.list_, limit=9)
+    before = len(runs())
+
+    mesh.shift_clock(13 * 3600)
+    wait_for(lambda: len(runs()) > before, "the scheduled task")
+    assert mesh["shop"].client.ask("acme/echo", "still linked", wait_s=120) == "still linked"
+
+    mesh.shift_clock(-3600, "shop")
+    mesh.restart("shop")
+    assert (hours_ahead("acme"), hours_ahead("shop")) == (13, 12)
