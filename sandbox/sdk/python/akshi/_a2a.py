@@ -1,7 +1,9 @@
 """Tasks for other agents."""
 
+# ruff: noqa: ASYNC109 - `timeout` limits the other agent, and is not a cancellation scope
+
 import json
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, overload
 
 from akshi_values import Ended, Fault, Message, Parts, joined
@@ -122,7 +124,27 @@ class a2a:
         """Request cancellation of a task created by `send`. `wait` returns its final state."""
         runtime.call(_a2a.cancel, task_id)
 
-    request_async: Callable[..., Coroutine[Any, Any, Any]] = staticmethod(_async(request))
+    if TYPE_CHECKING:  # `_async` cannot carry overloads
+
+        @overload
+        @staticmethod
+        async def request_async(
+            target: str, data: object, *, returns: type[_ResultT], timeout: float | None = None
+        ) -> _ResultT: ...
+
+        @overload
+        @staticmethod
+        async def request_async(
+            target: str, data: object, *, returns: object = None, timeout: float | None = None
+        ) -> Any: ...
+
+    @staticmethod
+    async def request_async(
+        target: str, data: object, *, returns: object = None, timeout: float | None = None
+    ) -> Any:
+        """Call `request` without blocking the event loop."""
+        return await _async(a2a.request)(target, data, returns=returns, timeout=timeout)
+
     send_async = staticmethod(_async(send))
     wait_async = staticmethod(_async(wait))
     reply_async = staticmethod(_async(reply))
