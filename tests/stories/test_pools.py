@@ -346,3 +346,20 @@ def test_queue_group_finds_member_without_member_list(tmp_path):
         fleet.allow("a2a:clerk", tag="ci")
         fleet.registrar.kill()
         assert ask(fleet.nodes["ci"], "@gpu/clerk") == "g1 5"
+
+
+@needs_broker
+@pytest.mark.job("night")
+def test_request_all_finds_unlinked_members_and_warns_without_the_registrar(tmp_path):
+    with running_fleet(tmp_path, {}, registrar="hq") as fleet, joining(tmp_path) as (join, _):
+        invite = ("fleet", "invite", "--tag", "lab", "--tag", "all", "--uses", "2")
+        line = Node(fleet.registrar).must(*invite).out
+        echo = agent(tmp_path, "echo", "def answer(task):\n    return task.parts", "")
+        first, second = (join(name, line, echo) for name in ("a", "b"))
+        (name,) = first.client.call(tasks.recipients, "@lab/echo")["targets"].keys() - {"self"}
+        assert name.startswith("b@")
+        Node(second).must("trust", "add", name[2:], "--tag", "lab", "--allow", "a2a:echo")
+        assert first.client.request_all("@lab/echo", 1, wait_s=WAIT_S) == {name: 1, "self": 1}
+        fleet.registrar.kill()
+        with pytest.warns(RuntimeWarning, match="nodes may be missing"):
+            assert first.client.request_all("@all/echo", 2, wait_s=WAIT_S) == {name: 2, "self": 2}
