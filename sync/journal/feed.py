@@ -1,4 +1,8 @@
-"""Read a journal in the order in which its entries arrived here. Spec: docs/spec/journal.md §12."""
+"""Read a journal in the order in which its entries arrived here. Spec: docs/spec/journal.md §12.
+
+Each journal numbers its arrivals 1, 2, 3 and so on; `tables/arrivals.py` records them. A restored
+node assigns the same numbers again, so a position also names the run that assigned its number.
+"""
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 import re
@@ -10,16 +14,35 @@ from sync.journal.tables.schema import JOURNAL_ID
 from sync.sql import SqlConnection
 
 _POSITION: Final = re.compile(r"([0-9a-f]{16})-([1-9][0-9]{0,17})")
-_RANGES: Final = (
-    "SELECT a.last, a.log, a.start, a.stop, iif(a.last <= w.last, 0, l.visible),"
-    " (SELECT run FROM journal_feed_runs r WHERE r.journal = a.journal AND r.last >= a.last"
-    " ORDER BY r.last LIMIT 1) FROM journal_arrivals a CROSS JOIN journal_logs l ON l.id = a.log"
-    " LEFT JOIN journal_withdrawals w ON w.log = a.log"
-    f" WHERE a.journal = {JOURNAL_ID} AND a.last > ? ORDER BY a.last LIMIT ?"
-)
+# Selects the next `_ArrivalRange`s. In each of the tables, `last` is the number of an arrival.
+_RANGES: Final = f"""
+SELECT arrival.last, arrival.log, arrival.start, arrival.stop,
+    -- When a fork hides a log, all of its arrivals up to then are withdrawn for good.
+    iif(arrival.last <= withdrawal.last, 0, log.visible),
+    -- A run's row has its newest arrival, so the first row that reaches this range recorded it.
+    (SELECT run FROM journal_feed_runs runs
+        WHERE runs.journal = arrival.journal AND runs.last >= arrival.last
+        ORDER BY runs.last LIMIT 1)
+FROM journal_arrivals arrival
+-- CROSS JOIN keeps the arrivals in the outer loop, where their primary key gives the order.
+CROSS JOIN journal_logs log ON log.id = arrival.log
+LEFT JOIN journal_withdrawals withdrawal ON withdrawal.log = arrival.log
+WHERE arrival.journal = {JOURNAL_ID} AND arrival.last > ? ORDER BY arrival.last LIMIT ?
+"""
 _ENTRIES: Final = (
     "SELECT seq, time, data FROM journal_entries WHERE log = ? AND seq >= ? AND seq < ? ORDER BY 1"
 )
+
+
+class _ArrivalRange(NamedTuple):
+    """The entries of one log with `start <= seq < stop`, which arrived one after another."""
+
+    last_number: int
+    log: int
+    start: int
+    stop: int
+    visible: int  # a fork hides the entries from this `seq` on
+    run: bytes
 
 
 class Position(NamedTuple):
@@ -102,20 +125,21 @@ class JournalFeed:
         ranges = self._db.rows(_RANGES, (self._journal, after.number, limit))
         arrivals: list[ArrivedEntry] = []
         removed = 0
-        for last, log, start, stop, visible, run in ranges:
-            offset = last + 1 - stop  # from an entry's index to its number
-            wanted = after.number + 1 - offset
-            if after.number:  # a reader that starts at the beginning has missed nothing
-                removed += max(0, start - wanted)
-            span = (log, max(start, wanted), min(stop, visible))
+        for arrived in map(_ArrivalRange._make, ranges):
+            seq_to_number = arrived.last_number + 1 - arrived.stop
+            next_seq = after.number + 1 - seq_to_number
+            # Removed entries leave a gap in the numbers. A new reader has missed nothing.
+            if after.number:
+                removed += max(0, arrived.start - next_seq)
+            span = (arrived.log, max(arrived.start, next_seq), min(arrived.stop, arrived.visible))
             for seq, time, data in self._db.execute(_ENTRIES, span):
-                after = Position(run, seq + offset)
-                arrivals.append(ArrivedEntry(after, log, seq, time, data))
+                after = Position(arrived.run, seq + seq_to_number)
+                arrivals.append(ArrivedEntry(after, arrived.log, seq, time, data))
                 bytes_max -= len(data)
                 if len(arrivals) == limit or bytes_max <= 0:
                     return FeedPage(arrivals, after, removed, after.number < head.number)
-            after = Position(run, last)
-        if len(ranges) < limit and after.number < head.number:
+            after = Position(arrived.run, arrived.last_number)  # skips any hidden entries
+        if len(ranges) < limit and after.number < head.number:  # the newest entries were removed
             removed += head.number - after.number if after.number else 0
             after = head
         return FeedPage(arrivals, after, removed, after.number < head.number)
