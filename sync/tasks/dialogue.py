@@ -6,6 +6,9 @@
 
 Each envelope's `in_reply_to` is the task's ID. Decoding raises only `MalformedTask`. See
 docs/spec/tasks.md for examples.
+
+The helpers take and return JSON text. Nodes tell each other about a task in the Message's
+`metadata[NODE_KEY]`, which the receiver removes before the agent sees the Message.
 """
 
 import hashlib
@@ -26,9 +29,9 @@ QUESTIONS_MAX: Final = 1_000  # per task
 PIECE_CHARACTERS_MAX: Final = 8_192  # fits in an envelope even at four bytes each
 PREVIEW_CHARACTERS_MAX: Final = 256 << 10  # streamed text per task; the rest is not sent
 # The metadata key reserved for node-to-node data. Older nodes pass it through to the agent.
-OURS: Final = "akshi"
-BUILTIN: Final = "builtin"  # within OURS: the only kind of agent that may run the task
-ATTENDED: Final = "attended"  # within OURS: the user is looking at the chat
+NODE_KEY: Final = "akshi"
+BUILTIN: Final = "builtin"  # within NODE_KEY: the only kind of agent that may run the task
+ATTENDED: Final = "attended"  # within NODE_KEY: the user is looking at the chat
 compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -56,6 +59,18 @@ class PieceBody(TaskRecord):
     text: Annotated[str, 2, Length(1, PIECE_CHARACTERS_MAX)]
 
 
+def with_fields(json_object: str, **encoded_values: str) -> str:
+    """Append new fields to a compact, nonempty JSON object. Their values are JSON text too.
+
+    Nothing is parsed, because a value may be large, and must keep its exact bytes.
+
+    >>> with_fields('{"role":"user"}', parts='[1.50]')
+    '{"role":"user","parts":[1.50]}'
+    """
+    fields = [f'"{name}":{value}' for name, value in encoded_values.items()]
+    return ",".join([json_object.removesuffix("}"), *fields]) + "}"
+
+
 def check_within(text: str, task_id: bytes, role: str) -> str:
     """Validate that a Message belongs to this task and has this role. Return its message ID."""
     message = read_message(text)
@@ -68,8 +83,8 @@ def check_within(text: str, task_id: bytes, role: str) -> str:
 
 def question_id(task_id: bytes, number: int, parts: str) -> str:
     """Derive a question's message ID from its task, number and content."""
-    named = b"akshi-mesh/question" + task_id + number.to_bytes(8, "big") + parts.encode()
-    return hashlib.sha256(named).hexdigest()[:32]
+    content = b"akshi-mesh/question" + task_id + number.to_bytes(8, "big") + parts.encode()
+    return hashlib.sha256(content).hexdigest()[:32]
 
 
 def message_within(
@@ -84,69 +99,74 @@ def message_within(
     """Build the JSON of an A2A Message within an existing task. `parts` is a JSON array."""
     context = context_id or task_id.hex()
     head = {"messageId": message_id, "contextId": context, "taskId": task_id.hex(), "role": role}
-    tail = f',"metadata":{compact(metadata)}' if metadata else ""
-    return f'{compact(head)[:-1]},"parts":{parts}{tail}}}'
+    return with_metadata(with_fields(compact(head), parts=parts), metadata or {})
 
 
 def state_update(task_id: bytes, context_id: str | None, question: str | None, wall_ms: int) -> str:
     """Build a TaskStatusUpdateEvent: input-required with `question`, or working if it is None."""
     state = TaskState.WORKING if question is None else TaskState.INPUT_REQUIRED
-    message = "" if question is None else f',"message":{question}'
-    return (
-        f'{{"taskId":"{task_id.hex()}","contextId":{json.dumps(context_id or task_id.hex())},'
-        f'"status":{{"state":"{state}"{message},"timestamp":"{timestamp(wall_ms)}"}}}}'
+    status = f'{{"state":"{state}"}}'
+    if question is not None:
+        status = with_fields(status, message=question)
+    return with_fields(
+        f'{{"taskId":"{task_id.hex()}"}}',
+        contextId=json.dumps(context_id or task_id.hex()),
+        status=with_fields(status, timestamp=json.dumps(timestamp(wall_ms))),
     )
 
 
 def withdrawal(task_id: bytes, context_id: str | None, question_id: str, wall_ms: int) -> str:
     """Build a TaskStatusUpdateEvent that withdraws a question and marks the task as working."""
     update = state_update(task_id, context_id, None, wall_ms)
-    return with_metadata(update, {OURS: {"withdrawn": question_id}})
+    return with_metadata(update, {NODE_KEY: {"withdrawn": question_id}})
 
 
 def withdraws(update: str, question_id: str) -> bool:
     """Return whether a validated TaskStatusUpdateEvent withdraws this question."""
     metadata = json.loads(update).get("metadata")
-    return isinstance(metadata, dict) and metadata.get(OURS) == {"withdrawn": question_id}
+    return isinstance(metadata, dict) and metadata.get(NODE_KEY) == {"withdrawn": question_id}
 
 
 def with_metadata(message: str, metadata: Mapping[str, Any]) -> str:
-    """Append `metadata` as the last field of a Message built by `user_message`."""
-    return f'{message[:-1]},"metadata":{compact(metadata)}}}' if metadata else message
+    """Add `metadata` to an A2A object that this node has built, and that has none yet."""
+    return with_fields(message, metadata=compact(metadata)) if metadata else message
 
 
-def carried(own_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
-    """Return A2A metadata that passes an API client's message ID and history to the receiver.
+def client_metadata(message_id: str | None, history: Sequence[Mapping[str, Any]]) -> Json:
+    """Return A2A metadata that passes an API client's message ID and history to the receiver."""
+    node_data: Json = {}
+    if message_id:
+        node_data["messageId"] = message_id
+    if history:
+        node_data["history"] = list(history)
+    return {NODE_KEY: node_data} if node_data else {}
 
-    `own_id` is the message ID that the client chose, if any.
-    """
-    ours = {"messageId": own_id, "history": list(history)}
-    return {OURS: given} if (given := {key: value for key, value in ours.items() if value}) else {}
 
-
-def as_given(message: str) -> str:
+def without_node_metadata(message: str) -> str:
     """Restore the JSON of a validated A2A Message to the form in which the API client sent it.
 
     This puts back the client's message ID, and removes the metadata that the sending node added.
     """
-    if f'"{OURS}"' not in message:
+    if f'"{NODE_KEY}"' not in message:
         return message
     fields = json.loads(message)
-    if OURS not in fields.get("metadata", ()):
+    if NODE_KEY not in fields.get("metadata", ()):
         return message
-    ours = fields["metadata"].pop(OURS)
-    own_id = ours.get("messageId") if isinstance(ours, dict) else None
-    if isinstance(own_id, str) and 0 < len(own_id) <= NAME_CHARACTERS_MAX:
-        fields["messageId"] = own_id
+    node_data = fields["metadata"].pop(NODE_KEY)
+    client_id = node_data.get("messageId") if isinstance(node_data, dict) else None
+    if isinstance(client_id, str) and 0 < len(client_id) <= NAME_CHARACTERS_MAX:
+        fields["messageId"] = client_id
     if not fields["metadata"]:
         del fields["metadata"]
     return compact(fields)
 
 
 def node_metadata(text: str, key: str) -> Json:
-    """Return a validated A2A object's OURS metadata, or {} without parsing if `key` is absent."""
-    ours = json.loads(text).get("metadata", {}).get(OURS) if f'"{key}"' in text else None
-    return ours if isinstance(ours, dict) else {}
+    """Return `metadata[NODE_KEY]` of a validated A2A object, for a caller that needs `key`."""
+    if f'"{key}"' not in text:  # most objects need no parsing
+        return {}
+    node_data = json.loads(text).get("metadata", {}).get(NODE_KEY)
+    return node_data if isinstance(node_data, dict) else {}
 
 
 def required_builtin(message: str) -> object:
@@ -157,7 +177,7 @@ def required_builtin(message: str) -> object:
 def as_attended(message: str) -> str:
     """Mark a validated Message as sent by a user who is looking at the chat."""
     fields = json.loads(message)
-    fields.setdefault("metadata", {}).setdefault(OURS, {})[ATTENDED] = True
+    fields.setdefault("metadata", {}).setdefault(NODE_KEY, {})[ATTENDED] = True
     return compact(fields)
 
 
@@ -171,9 +191,9 @@ def in_context(message: str, context_id: str) -> str:
     return compact(json.loads(message) | {"contextId": context_id})
 
 
-def given_history(message: str) -> list[str] | None:
+def client_history(message: str) -> list[str] | None:
     """Return the history embedded in a Message: None if there is none, or [] if it is invalid."""
-    history = node_metadata(message, OURS).get("history")
+    history = node_metadata(message, NODE_KEY).get("history")
     if not isinstance(history, list):
         return None
     texts = [compact(item) for item in history]
@@ -188,7 +208,7 @@ def given_history(message: str) -> list[str] | None:
 def as_opening(message: str, task_id: bytes, context_id: str | None) -> str:
     """Convert a task's first A2A Message to the form stored in the conversation history."""
     ids = {"contextId": context_id or task_id.hex(), "taskId": task_id.hex()}
-    return compact(json.loads(as_given(message)) | ids)
+    return compact(json.loads(without_node_metadata(message)) | ids)
 
 
 def as_answer(result: str, task_id: bytes, context_id: str | None) -> str | None:

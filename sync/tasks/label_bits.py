@@ -8,7 +8,7 @@ These functions expect validated JSON. See docs/spec/labels.md.
 import json
 from typing import Any, NamedTuple
 
-from sync.tasks.dialogue import OURS, compact
+from sync.tasks.dialogue import NODE_KEY, compact
 
 KEY = "label"
 
@@ -21,7 +21,7 @@ class LabelBits(NamedTuple):
 
     @property
     def metadata(self) -> dict[str, Any]:
-        return {OURS: {KEY: self._asdict()}}
+        return {NODE_KEY: {KEY: self._asdict()}}
 
 
 def bits_in(text: str) -> LabelBits | None:
@@ -30,7 +30,7 @@ def bits_in(text: str) -> LabelBits | None:
     >>> bits_in('{"metadata":{"akshi":{"label":{"outside":true,"private":false}}}}')
     LabelBits(outside=True, private=False)
     """
-    label = _ours(json.loads(text)).get(KEY) if f'"{OURS}"' in text else None
+    label = _ours(json.loads(text)).get(KEY) if f'"{NODE_KEY}"' in text else None
     bits = [label.get(name) for name in LabelBits._fields] if isinstance(label, dict) else [None]
     return LabelBits(*map(bool, bits)) if all(type(bit) is bool for bit in bits) else None
 
@@ -48,18 +48,18 @@ def with_bits(task: str, bits: LabelBits) -> str:
 
 def without_bits(text: str) -> str:
     """Remove the data flow label from an A2A Message or Task's JSON before an agent sees it."""
-    if f'"{OURS}"' not in text:
+    if f'"{NODE_KEY}"' not in text:
         return text
     fields = json.loads(text)
     holders = [item for item in (fields, fields.get("status", {}).get("message")) if item]
     holders = [item for item in holders if KEY in _ours(item)]
     for holder in holders:
-        del holder["metadata"][OURS]
+        del holder["metadata"][NODE_KEY]
         if not holder["metadata"]:
             del holder["metadata"]
     return compact(fields) if holders else text
 
 
 def _ours(fields: dict[str, Any]) -> dict[str, Any]:
-    ours = (fields.get("metadata") or {}).get(OURS)
+    ours = (fields.get("metadata") or {}).get(NODE_KEY)
     return ours if isinstance(ours, dict) else {}

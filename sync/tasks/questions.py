@@ -293,7 +293,7 @@ class Asking(_QuestionSide):
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
             return []
-        if (given := dialogue.given_history(task.message)) is not None:
+        if (given := dialogue.client_history(task.message)) is not None:
             return given[-limit:]
         kept = self._store.conversations.messages(self._conversation(task).key, limit)
         return [stored.message for stored in kept]

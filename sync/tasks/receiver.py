@@ -17,7 +17,7 @@ from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
-from sync.tasks.dialogue import as_given, in_context, is_attended, required_builtin
+from sync.tasks.dialogue import in_context, is_attended, required_builtin, without_node_metadata
 from sync.tasks.events import (
     SHARE_OF_AGENTS,
     CancelAttempt,
@@ -716,7 +716,7 @@ class TaskReceiver:
         if reason is not None:
             return self._finish_idle(row, Cancelled(f"no longer allowed: {reason}"), now)
         self._running[row.id] = (row.agent, self._store.commits)
-        message = as_given(row.message)
+        message = without_node_metadata(row.message)
         named = row.named_context
         return [
             StartAttempt(

@@ -60,7 +60,7 @@ from sync.tasks.store import TaskStore
 SHORT_LIFE_MS = 7 * DAY_MS  # the longest task lifetime that every release accepts
 _SWEEP_ROWS = 500  # rows handled in one transaction
 _LABEL_BYTES = 80  # with less space left, the label is omitted and treated as unknown
-_CARRIED_BYTES = 64  # overhead for metadata keys and a longer CBOR length prefix
+_CLIENT_METADATA_BYTES = 64  # overhead for metadata keys and a longer CBOR length prefix
 
 
 @dataclass(frozen=True, slots=True)
@@ -517,11 +517,11 @@ class TaskSender:
             raise SubmitRefused(
                 f"the delegation chain is too long: the task was delegated through {hops}"
             )
-        if dialogue.OURS in (order.metadata or ()):
-            raise MalformedTask(f"the metadata key {dialogue.OURS!r} is reserved")
+        if dialogue.NODE_KEY in (order.metadata or ()):
+            raise MalformedTask(f"the metadata key {dialogue.NODE_KEY!r} is reserved")
         bare = messages.user_message(order.parts, message_id, order.context_id, order.references)
         ours = {dialogue.BUILTIN: order.builtin} if order.builtin else {}
-        metadata = {**(order.metadata or {}), **({dialogue.OURS: ours} if ours else {})}
+        metadata = {**(order.metadata or {}), **({dialogue.NODE_KEY: ours} if ours else {})}
         message = dialogue.with_metadata(bare, metadata)
         title = messages.check_message(message).title
         placement = Placement(tag, may_move=True) if (tag := tag_of(order.peer)) else None
@@ -541,7 +541,7 @@ class TaskSender:
             task = replace(task, message=_with_client_data(order, bare, BODY_BYTES_MAX - len(body)))
             body = task.encode()
         elif order.label is not None and len(body) + _LABEL_BYTES <= BODY_BYTES_MAX:
-            metadata[dialogue.OURS] = ours | order.label.metadata[dialogue.OURS]
+            metadata[dialogue.NODE_KEY] = ours | order.label.metadata[dialogue.NODE_KEY]
             task = replace(task, message=dialogue.with_metadata(bare, metadata))
             body = task.encode()
         if (
@@ -680,7 +680,7 @@ def _with_client_data(order: NewTask, bare: str, room: int) -> str:
     bytes.
     """
     own_id = order.given_id or (order.message_id if order.client is not None else None)
-    room -= len(dialogue.compact(own_id).encode()) + _CARRIED_BYTES
+    room -= len(dialogue.compact(own_id).encode()) + _CLIENT_METADATA_BYTES
     history: list[Mapping[str, Any]] = []
     if room < 0:
         return dialogue.with_metadata(bare, order.metadata or {})
@@ -691,7 +691,7 @@ def _with_client_data(order: NewTask, bare: str, room: int) -> str:
             break
         messages.read_message(text)
         history.append(earlier)
-    metadata = {**(order.metadata or {}), **dialogue.carried(own_id, history[::-1])}
+    metadata = {**(order.metadata or {}), **dialogue.client_metadata(own_id, history[::-1])}
     message = dialogue.with_metadata(bare, metadata)
     messages.check_message(message)  # embedding the history increases its nesting depth
     return message

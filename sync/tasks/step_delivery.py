@@ -7,7 +7,7 @@ from typing import Final
 from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.support import PeerSupport
-from sync.tasks.dialogue import OURS, state_update
+from sync.tasks.dialogue import NODE_KEY, state_update, with_fields
 from sync.tasks.events import Changed, Effect
 from sync.tasks.outbox import Outbox
 from sync.tasks.steps import StepTable, WorkStep
@@ -97,7 +97,8 @@ class StepDelivery:
                 return effects
             task = self._store.received.get(task_id)
             update = state_update(task_id, task and task.context_id, None, now.wall_ms)
-            update = f'{update[:-1]},"metadata":{{"{OURS}":{{"{key}":[{",".join(steps)}]}}}}}}'
+            metadata = f'{{"{NODE_KEY}":{{"{key}":[{",".join(steps)}]}}}}'
+            update = with_fields(update, metadata=metadata)
             effects += self._outbox.send_progress(peer, task_id, update, now)
         self._due[peer] = now.mono_s + PAUSE_S
         return effects

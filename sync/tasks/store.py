@@ -19,7 +19,7 @@ from typing import Any, Generic
 
 from sync.sql import SqlConnection
 from sync.tasks import conversations, parked, pools, progress, running, steps
-from sync.tasks.dialogue import BUILTIN, OURS
+from sync.tasks.dialogue import BUILTIN, NODE_KEY
 from sync.tasks.marks import LAST_NUMBER
 from sync.tasks.rows import (
     RECEIVED,
@@ -290,7 +290,7 @@ class SentTable:
         return self._where(
             "ended_ms IS NULL AND counted = ? AND origin_task IS NOT NULL AND instr((SELECT data"
             " FROM tasks_outbox WHERE peer = tasks_sent.peer AND number = tasks_sent.outbox), ?)",
-            *(DeliveryStatus.QUEUED, f'"{OURS}":{{"{BUILTIN}":'.encode()),
+            *(DeliveryStatus.QUEUED, f'"{NODE_KEY}":{{"{BUILTIN}":'.encode()),
         )
 
     def origins_with_progress(self, words: str, *, limit: int) -> list[bytes]:

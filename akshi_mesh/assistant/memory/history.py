@@ -14,7 +14,7 @@ from sandbox.assistant.calls.base import TURN_BYTES_MAX
 from sandbox.ports import TaskRun
 from sync.storage.database import Database
 from sync.tasks.conversations import UNAPPROVED, UNFINISHED
-from sync.tasks.dialogue import given_history
+from sync.tasks.dialogue import client_history
 from sync.tasks.rows import ReceivedTask
 
 HISTORY_BYTES_MAX: Final = 2 * TURN_BYTES_MAX  # per prompt; older turns keep only their text
@@ -197,6 +197,6 @@ class HistoryStore:
         the message instead of having this node store it.
         """
         received = self.received(task.id)
-        if received is None or given_history(received.message) is not None:
+        if received is None or client_history(received.message) is not None:
             return None
         return received.conversation_key

@@ -219,7 +219,7 @@ class LabelAdapter:
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
         task = self._received(task_id)
         unknown = rules.vouched(Label.unknown(HISTORY))
-        if dialogue.given_history(task.message) is not None:
+        if dialogue.client_history(task.message) is not None:
             return unknown
         return self._store.of_conversation(task.conversation_key, otherwise=unknown)
 
