@@ -1,6 +1,7 @@
 """The database and journals of `akshi_testing.host`, which use the node's parsers and SQL rules.
 
-Projects keep their own copies of `akshi_testing`, which import `MockStorage` by this path.
+Projects keep their own copies of `akshi_testing`, so the public methods of `MockStorage` cannot
+change. This module must import without wasmtime, the command line or the node's services.
 """
 
 import json
@@ -13,6 +14,7 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from typing import Any, Final
 
 from identity.permissions import matches
@@ -32,6 +34,32 @@ _BY_URL: Final = named_journals.FUNCTIONS | {entries.URL: entries.ReadBatch}
 _Json = dict[str, Any]
 
 
+@dataclass(slots=True)
+class _MockEntry:
+    """A journal entry. As on a node, it gets its author and time when it is committed."""
+
+    id: str
+    tag: str
+    text: str
+    originator: str | None
+    author: str = ""
+    at_ms: int = 0
+    is_committed: bool = False
+    is_handled: bool = False  # by the agent, as a consumer
+
+    def commit(self, author: str, at_ms: int) -> None:
+        self.author = author
+        self.at_ms = at_ms
+        self.is_committed = True
+
+    def as_json(self) -> _Json:
+        fields: _Json = {"id": self.id, "tag": self.tag, "text": self.text}
+        fields["originator"] = self.originator
+        if self.is_committed:
+            fields.update(author=self.author, at_ms=self.at_ms)
+        return fields
+
+
 class MockStorage:
     """Answers an agent's database and journal calls, and commits them if its task succeeds.
 
@@ -41,9 +69,8 @@ class MockStorage:
     def __init__(self, refusal: Callable[[str, str], Exception]) -> None:
         self._refusal = refusal
         self._lock = threading.RLock()  # the SDK runs async calls in threads
-        self._journals: defaultdict[str, list[_Json]] = defaultdict(list)
-        self._handled: set[str] = set()  # entry IDs
-        self._batch: list[_Json] = []
+        self._journals: defaultdict[str, list[_MockEntry]] = defaultdict(list)
+        self._batch: list[_MockEntry] = []
         self._is_batch_read = False
         self._sender: str | None = None  # None between tasks
         stack = ExitStack()
@@ -55,15 +82,16 @@ class MockStorage:
     def append(self, journal: str, tag: str, text: str, author: str, at_ms: int | None) -> str:
         """Add a committed entry by another writer, and return its ID."""
         entry = self._stage(journal, AppendEntry.read(tag, text))
-        entry.update(author=author, originator=author, at_ms=_now_ms() if at_ms is None else at_ms)
-        return str(entry["id"])
+        entry.originator = author
+        entry.commit(author, _now_ms() if at_ms is None else at_ms)
+        return entry.id
 
-    def unhandled(self, journal: str) -> list[_Json]:
+    def unhandled(self, journal: str) -> list[_MockEntry]:
         """Return the entries that a consumer of `journal` would get next."""
-        return [entry for entry in self._journals[journal] if entry["id"] not in self._handled]
+        return [entry for entry in self._journals[journal] if not entry.is_handled]
 
     @contextmanager
-    def task(self, sender: str, batch: list[_Json]) -> Iterator[None]:
+    def task(self, sender: str, batch: list[_MockEntry]) -> Iterator[None]:
         """Commit the writes of the `with` block, or roll them back if it raises an exception."""
         self._sender = sender
         self._batch = batch
@@ -77,7 +105,7 @@ class MockStorage:
             self._sender = None
             self._sql.roll_back()
             for journal in self._journals.values():
-                journal[:] = [entry for entry in journal if "author" in entry]
+                journal[:] = [entry for entry in journal if entry.is_committed]
 
     def call(self, function: str, arguments: tuple[Any, ...]) -> str:
         """Return the result of a host call. One that the test itself makes commits at once."""
@@ -106,12 +134,13 @@ class MockStorage:
         self._check_not_lost()
         if self._sql.in_transaction:
             self._sql.commit(b"", b"")
-        self._handled.update(entry["id"] for entry in self._batch)
+        for entry in self._batch:
+            entry.is_handled = True
         for journal in self._journals.values():
             for entry in journal:
-                if "author" not in entry:
-                    entry.update(author=_AGENT, at_ms=_now_ms())
-                    self._handled.add(entry["id"])
+                if not entry.is_committed:
+                    entry.commit(_AGENT, _now_ms())
+                    entry.is_handled = True  # a consumer never gets its own entries
 
     def _check_not_lost(self) -> None:
         if self._sql.is_lost:
@@ -132,7 +161,7 @@ class MockStorage:
 
     def _call_own_journal(self, function: str, arguments: tuple[Any, ...]) -> _Json:
         if function == AppendEntry.name:
-            return {"id": self._stage(_OWN, AppendEntry.read(*arguments))["id"]}
+            return {"id": self._stage(_OWN, AppendEntry.read(*arguments)).id}
         if function == ReadEntries.name:
             return self._read(_OWN, ReadEntries.read(*arguments))
         is_search = function == SearchEntries.name
@@ -143,7 +172,7 @@ class MockStorage:
         function = _BY_URL.get(request["url"].encode())
         match function.read(request) if function else None:
             case named_journals.AppendTo(journal=journal, entry=entry):
-                body = {"id": self._stage(journal, entry)["id"]}
+                body: _Json = {"id": self._stage(journal, entry).id}
             case named_journals.ReadPage(journal=journal, page=page):
                 body = self._read(journal, page)
             case named_journals.FindIn(journal=journal, question=search):
@@ -157,45 +186,48 @@ class MockStorage:
                 raise MalformedInput(f"{request['url']} is not a journal function")
         return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(body)})
 
-    def _stage(self, journal: str, new: AppendEntry) -> _Json:
-        """Append an entry. It has no author until it is committed."""
+    def _stage(self, journal: str, new: AppendEntry) -> _MockEntry:
+        """Append an uncommitted entry."""
         nonce = secrets.token_bytes(NONCE_BYTES)
         Entry(TIME_MAX, nonce, _AGENT, new.tag, new.text, bytes(32)).encode()  # checks the size
-        entry = {"id": nonce.hex(), "tag": new.tag, "text": new.text, "originator": self._sender}
+        entry = _MockEntry(nonce.hex(), new.tag, new.text, self._sender)
         self._journals[journal].append(entry)
         return entry
 
-    def _committed(self, journal: str) -> list[_Json]:
-        committed = (entry for entry in self._journals[journal] if "author" in entry)
-        return sorted(committed, key=lambda entry: entry["at_ms"])
+    def _committed(self, journal: str) -> list[_MockEntry]:
+        committed = (entry for entry in self._journals[journal] if entry.is_committed)
+        return sorted(committed, key=lambda entry: entry.at_ms)
 
     def _read(self, journal: str, page: ReadEntries) -> _Json:
         if page.after and not page.after.isdecimal():
             raise MalformedInput("after must be the cursor of an earlier page")
-        staged = [entry for entry in self._journals[journal] if "author" not in entry]
+        staged = [entry for entry in self._journals[journal] if not entry.is_committed]
         visible = self._committed(journal) + staged
         start = int(page.after or 0)
         end = start + page.limit
-        return {"entries": visible[start:end], "next": str(end) if end < len(visible) else None}
+        found = [entry.as_json() for entry in visible[start:end]]
+        return {"entries": found, "next": str(end) if end < len(visible) else None}
 
     def _latest(self, journal: str, pattern: str) -> _Json:
-        last = {entry["tag"]: entry for entry in self._committed(journal)}
+        last = {entry.tag: entry for entry in self._committed(journal)}
         tags = sorted(tag for tag in last if matches(pattern, tag))
-        return {"entries": [last[tag] for tag in tags], "next": None}
+        return {"entries": [last[tag].as_json() for tag in tags], "next": None}
 
     def _find(self, journal: str, query: str, limit: int) -> _Json:
         """Rank the entries by the number of words that they share with `query`."""
         hits = [
-            entry | {"score": float(len(shared))}
+            entry.as_json() | {"score": float(len(shared))}
             for entry in self._committed(journal)
-            if (shared := _words(query) & _words(entry["text"]))
+            if (shared := _words(query) & _words(entry.text))
         ]
         return {"entries": sorted(hits, key=lambda hit: -hit["score"])[:limit]}
 
 
-def _columns(batch: list[_Json]) -> _Json:
-    columns = {key: [entry[key] for entry in batch] for key in ("id", "at_ms", "tag", "text")}
-    writers = [(entry["author"], entry["originator"]) for entry in batch]
+def _columns(batch: list[_MockEntry]) -> _Json:
+    """Encode a consumer's batch as `features/consumers/port.py` does."""
+    keys = ("id", "at_ms", "tag", "text")
+    columns = {key: [getattr(entry, key) for entry in batch] for key in keys}
+    writers = [(entry.author, entry.originator) for entry in batch]
     return {**columns, "writer": list(range(len(batch))), "writers": writers}
 
 
