@@ -7,6 +7,10 @@ DID that the log's owner gave you out of band; without it, the script cannot con
 is. If you saved a checkpoint earlier, pass it to prove that no older record has changed since.
 Format: c2sp.org/tlog-tiles, tlog-checkpoint and signed-note; docs/spec/audit.md describes the
 records.
+
+To review this script, start at `verify`. It checks the signed checkpoint, and then a whole log with
+`check_hashes` and `check_entries`, or selected records with `check_selection` and `check_evidence`.
+`check_forks` is for the fork proofs of journals.
 """
 
 import argparse
@@ -20,20 +24,37 @@ import sys
 import tarfile
 import zlib
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
-#!/usr/bin/env python3
-
-
-DIGITS = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-WIDTH = 256
-SALT = 16
+BASE58_DIGITS = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
+WIDTH = 256  # hashes or entries in a full tile
+SALT_BYTES = 16  # an entry is a salt, followed by a CBOR record
 BYTES_MAX = 1 << 30  # unpacked size of a bundle
 FILES_MAX = 1 << 16
 QUOTED_CHARS = 40
+
+UNSIGNED, NEGATIVE, BYTES, TEXT, ARRAY, MAP = range(6)  # CBOR's major types (RFC 8949 §3.1)
+# The formats are CBOR maps with integer keys. An audit record (docs/spec/audit.md):
+RECORD_EVENT = 2
+RECORD_TASK_ID = 5
+RECORD_FACTS = 13
+# An envelope's protected header and payload (docs/spec/envelope.md):
+HEADER_CONTENT_TYPE = 3
+HEADER_AUTHOR = 4
+PAYLOAD_IN_REPLY_TO = 6
+PAYLOAD_BODY = 7
+# A receipt has lines of [envelope ID, disposition, reason] (docs/spec/tasks.md):
+RECEIPT_LINES = 1
+DISPOSITION_DONE = 2
+# A journal's checkpoint, or "head", and a fork proof with its two forms (docs/spec/journal.md):
+HEAD_JOURNAL, HEAD_EPOCH, HEAD_SIZE, HEAD_ROOT, HEAD_PREVIOUS = range(1, 6)
+FORK_FORM, FORK_HEAD_A, FORK_HEAD_B = range(1, 4)
+FORK_INDEX, FORK_PEAKS, FORK_LEAF_A, FORK_RIGHTS_A, FORK_LEAF_B, FORK_RIGHTS_B = range(4, 10)
+FORM_TWO_HEADS = 1
+FORM_TWO_LEAVES = 2
 
 
 class Wrong(Exception):
@@ -73,6 +94,7 @@ RELEASED = {
     "be89c7cc4074180213f3cda2b3ff1a12aec6928540aa457e808d8c3d678e97c1": README,  # 6627d3b8
     "f7ec44ab4ab6ae8b2c5b33740985183ac41b7688b2d5ca0981572b4861fe57d4": README,  # 59b397eb
     "41df923cb2a7b192d6d59cea13083efe3ffc78104443527d4fe54985ef544309": README,  # 68c61b45
+    "d592525772fbdfe1e897991d488dcad975459898ecf3f837bba302ad75b45d44": README,  # 0007e003
 }
 
 
@@ -102,8 +124,8 @@ def public_key(suffix: str) -> bytes:
     number = 0
     check(suffix[:1] == "z" and len(suffix) < 64, f"not a did:key: {quoted(suffix)}")
     for digit in suffix[1:]:
-        check(digit in DIGITS, f"not a did:key: {quoted(suffix)}")
-        number = number * 58 + DIGITS.index(digit)
+        check(digit in BASE58_DIGITS, f"not a did:key: {quoted(suffix)}")
+        number = number * 58 + BASE58_DIGITS.index(digit)
     check(number >> 256 == 0xED01, f"not an Ed25519 did:key: {quoted(suffix)}")
     return (number & ((1 << 256) - 1)).to_bytes(32, "big")
 
@@ -149,12 +171,13 @@ def open_checkpoint(data: bytes, name: str, key: bytes) -> tuple[int, bytes]:
                 raise Wrong(f"bad signature from {name}") from None
             signed += 1
     check(signed, f"no signature from {name}")
-    parts = text.split("\n")
-    check(len(parts) == 4 and parts[0] == name, "the checkpoint belongs to a different log")
-    root = decode64(parts[2])
-    check(parts[1].isascii() and parts[1].isdigit() and len(root) == 32, "malformed checkpoint")
-    check(str(int(parts[1])) == parts[1], "malformed checkpoint")
-    return int(parts[1]), root
+    origin, *body = text.removesuffix("\n").split("\n")
+    check(len(body) == 2 and origin == name, "the checkpoint belongs to a different log")
+    size, encoded_root = body
+    root = decode64(encoded_root)
+    check(size.isascii() and size.isdigit() and len(root) == 32, "malformed checkpoint")
+    check(str(int(size)) == size, "malformed checkpoint")
+    return int(size), root
 
 
 def companions(name: str, key: bytes, readme: str = README) -> dict[str, bytes]:
@@ -185,7 +208,8 @@ def tree_root(hashes: list[bytes]) -> bytes:
         return hashlib.sha256(b"").digest()
     while len(hashes) > 1:
         pairs = zip(hashes[::2], hashes[1::2], strict=False)
-        hashes = [node_hash(a, b) for a, b in pairs] + hashes[len(hashes) & ~1 :]
+        unpaired = hashes[-1:] if len(hashes) % 2 else []
+        hashes = [node_hash(left, right) for left, right in pairs] + unpaired
     return hashes[0]
 
 
@@ -211,7 +235,7 @@ def root_of_path(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes
 def place(number: int, width: int) -> str:
     """Return the part of a tile's path that encodes its index and width (c2sp.org/tlog-tiles)."""
     digits = f"{number:03d}"
-    digits = digits.zfill(-(-len(digits) // 3) * 3)
+    digits = digits.zfill((len(digits) + 2) // 3 * 3)
     groups = [digits[i : i + 3] for i in range(0, len(digits), 3)]
     name = "/".join([f"x{group}" for group in groups[:-1]] + groups[-1:])
     return name if width == WIDTH else f"{name}.p/{width}"
@@ -223,23 +247,29 @@ def read_cbor(data: bytes, at: int = 0) -> tuple[Any, int]:
     major = data[at] >> 5
     info = data[at] & 31
     at += 1
-    if info >= 24:
+    if info >= 24:  # the value or length follows in 1, 2, 4 or 8 bytes
         length = 1 << (info - 24)
         check(info < 28 and at + length <= len(data), "malformed record")
         info = int.from_bytes(data[at : at + length], "big")
         at += length
-    if major in (0, 1):
-        return (info if major == 0 else -1 - info), at
-    if major in (2, 3):
+    if major in (UNSIGNED, NEGATIVE):
+        return (info if major == UNSIGNED else -1 - info), at
+    if major in (BYTES, TEXT):
         check(at + info <= len(data), "truncated record")
         raw = data[at : at + info]
-        return (raw if major == 2 else raw.decode()), at + info
-    check(major in (4, 5) and info <= len(data), "malformed record")
+        return (raw if major == BYTES else raw.decode()), at + info
+    check(major in (ARRAY, MAP) and info <= len(data), "malformed record")
     items: list[Any] = []
-    for _ in range(info * (major - 3)):
+    for _ in range(info if major == ARRAY else 2 * info):
         item, at = read_cbor(data, at)
         items.append(item)
-    return (items if major == 4 else dict(zip(items[::2], items[1::2], strict=True))), at
+    return (items if major == ARRAY else dict(zip(items[::2], items[1::2], strict=True))), at
+
+
+def decode_cbor(data: bytes, at: int = 0) -> Any:
+    """Return the CBOR item at offset `at`, ignoring what follows it."""
+    item, _ = read_cbor(data, at)
+    return item
 
 
 def read_entries(data: bytes) -> list[bytes]:
@@ -256,11 +286,13 @@ def read_entries(data: bytes) -> list[bytes]:
 
 def pruned_by(entry: bytes) -> tuple[int, int]:
     """Return the last pruned and last dropped sequence numbers in a "pruned" entry, else (0, 0)."""
-    record, end = read_cbor(entry, SALT)
+    record, end = read_cbor(entry, SALT_BYTES)
     check(end == len(entry) and isinstance(record, dict), "malformed record")
-    if record.get(2) != "pruned":
+    if record.get(RECORD_EVENT) != "pruned":
         return 0, 0
-    return int(record[13]["subject"].split("-")[1]), int(record[13].get("dropped", 0))
+    facts = record[RECORD_FACTS]
+    last_pruned = facts["subject"].split("-")[1]  # the subject is "FIRST-LAST"
+    return int(last_pruned), int(facts.get("dropped", 0))
 
 
 def root_of_first(leaves: list[bytes], tiles: list[bytes], size: int) -> bytes:
@@ -286,7 +318,7 @@ def check_hashes(
     while size >> (8 * level):
         count = size >> (8 * level)
         hashes: list[bytes] = []
-        for number in range(-(-count // WIDTH)):
+        for number in range((count + WIDTH - 1) // WIDTH):
             width = min(WIDTH, count - number * WIDTH)
             name = f"tile/{level}/{place(number, width)}"
             if name not in files and level == 0 and width == WIDTH:
@@ -294,7 +326,7 @@ def check_hashes(
                 continue
             check(name in files, f"{name} is missing")
             check(len(files[name]) == 32 * width, f"{name} has the wrong length")
-            hashes += [files[name][i : i + 32] for i in range(0, 32 * width, 32)]
+            hashes += split32(files[name])
         for number, above in enumerate(hashes if level else []):
             under = below[number * WIDTH : (number + 1) * WIDTH]
             matches = not under[0] or tree_root(under) == above
@@ -370,66 +402,84 @@ def cbor_head(major: int, number: int) -> bytes:
     return bytes([major << 5 | info]) + number.to_bytes(length, "big")
 
 
-def open_envelope(data: bytes, network: bytes) -> tuple[str, bytes, dict[int, Any]]:
-    """Verify a COSE_Sign1 envelope, and return its ID, author and payload."""
-    check(data[:2] == b"\xd2\x84", "the evidence is not an envelope")
-    (protected, empty, payload, signature), end = read_cbor(data, 1)
-    check(end == len(data) and empty == {}, "the evidence is not an envelope")
-    context = b"\x83\x73akshi-mesh/envelope\x01" + cbor_head(3, len(network)) + network
+class VerifiedEnvelope(NamedTuple):
+    """An envelope whose signature by `author` is valid."""
+
+    id: bytes
+    author: bytes
+    content_type: str
+    payload: dict[int, Any]
+
+
+def open_envelope(data: bytes, network: bytes) -> VerifiedEnvelope:
+    """Verify the signature of a COSE_Sign1 envelope (RFC 9052 §4)."""
+    check(data[:2] == b"\xd2\x84", "the evidence is not an envelope")  # tag 18, and four items
+    (protected, unprotected, payload, signature), end = read_cbor(data, 1)
+    check(end == len(data) and unprotected == {}, "the evidence is not an envelope")
+    # The signature covers the CBOR array ["Signature1", protected, context, payload], in which
+    # the context is the encoded array ["akshi-mesh/envelope", 1, network].
+    context = b"\x83\x73akshi-mesh/envelope\x01" + cbor_head(TEXT, len(network)) + network
     signed = b"\x84\x6aSignature1"
     for part in (protected, context, payload):
-        signed += cbor_head(2, len(part)) + part
-    author = read_cbor(protected)[0][4]
+        signed += cbor_head(BYTES, len(part)) + part
+    header = decode_cbor(protected)
+    author = header[HEADER_AUTHOR]
     try:
         VerifyKey(author).verify(signed, signature)
     except (BadSignatureError, ValueError):
         raise Wrong("the evidence has a bad signature") from None
-    return hashlib.sha256(b"\x00" + signed).hexdigest(), author, read_cbor(payload)[0]
+    envelope_id = hashlib.sha256(b"\x00" + signed).digest()
+    return VerifiedEnvelope(envelope_id, author, header[HEADER_CONTENT_TYPE], decode_cbor(payload))
 
 
-def content_type(data: bytes) -> Any:
-    """Return the content type of an envelope."""
-    return read_cbor(read_cbor(data, 1)[0][0])[0][3]
+def open_evidence(files: dict[str, bytes]) -> dict[str, VerifiedEnvelope]:
+    """Verify the signature and type of each evidence file, and return the envelopes by name."""
+    evidence = {}
+    for name in ("result", "receipt", "other"):
+        if f"evidence/{name}.cbor" in files:
+            envelope = open_envelope(files[f"evidence/{name}.cbor"], files["evidence/network"])
+            kinds = ("result", "reconciled") if name == "other" else (name,)
+            types = [f"application/akshi-{kind}+cbor" for kind in kinds]
+            check(envelope.content_type in types, f"the evidence is not a {kinds[0]} envelope")
+            evidence[name] = envelope
+    return evidence
 
 
 def check_evidence(files: dict[str, bytes], key: bytes) -> int:
-    """Verify the evidence envelopes against the records, and return how many there are."""
+    """Verify the evidence envelopes against the records, and return how many there are.
+
+    A task's worker signs the result, and its requester signs a receipt for that result.
+    """
     if "evidence/network" not in files:
         return 0
-    opened: dict[str, tuple[str, bytes, dict[int, Any]]] = {}
-    for part in ("result", "receipt", "other"):
-        if f"evidence/{part}.cbor" in files:
-            data = files[f"evidence/{part}.cbor"]
-            opened[part] = open_envelope(data, files["evidence/network"])
-            kinds = ("result", "reconciled") if part == "other" else (part,)
-            types = [f"application/akshi-{kind}+cbor" for kind in kinds]
-            check(content_type(data) in types, f"the evidence is not a {kinds[0]} envelope")
-    named: set[str] = set()
+    evidence = open_evidence(files)
+    result = evidence.get("result")
+    receipt = evidence.get("receipt")
+    referenced: set[str] = set()
     for selected in json.loads(files["records.json"]):
-        record = read_cbor(decode64(selected["entry"]), SALT)[0]
-        facts = record.get(13, {})
+        record = decode_cbor(decode64(selected["entry"]), SALT_BYTES)
+        facts = record.get(RECORD_FACTS, {})
         if "role" not in facts:
             continue
         peer = public_key(facts["peer"].removeprefix("did:key:"))
         worker, requester = (peer, key) if facts["role"] == "asked" else (key, peer)
-        for part, author in (("result", worker), ("receipt", requester)):
-            if part in opened and facts[part] == opened[part][0]:
-                check(opened[part][1] == author, f"the {part} is signed by the wrong node")
-                named.add(part)
-        if "other" in opened:
+        for name, author in (("result", worker), ("receipt", requester)):
+            if name in evidence and facts[name] == evidence[name].id.hex():
+                check(evidence[name].author == author, f"the {name} is signed by the wrong node")
+                referenced.add(name)
+        if "other" in evidence:
             digest = hashlib.sha256(files["evidence/other.cbor"]).hexdigest()
-            named |= {"other"} if facts.get("other") == digest else set()
-        if "result" in opened:
-            check(opened["result"][2][6] == record[5], "the result is about another task")
-        if {"result", "receipt"} <= opened.keys():
-            lines = read_cbor(opened["receipt"][2][7])[0][1]
-            result = bytes.fromhex(opened["result"][0])
-            check(
-                any(line[:2] == [result, 2] for line in lines),
-                "the receipt does not cover the result",
-            )
-    check(named == opened.keys(), "the bundle has evidence that no record refers to")
-    return len(named)
+            if facts.get("other") == digest:
+                referenced.add("other")
+        if result:
+            task_id = result.payload[PAYLOAD_IN_REPLY_TO]
+            check(task_id == record[RECORD_TASK_ID], "the result is about another task")
+        if result and receipt:
+            lines = decode_cbor(receipt.payload[PAYLOAD_BODY])[RECEIPT_LINES]
+            is_covered = any(line[:2] == [result.id, DISPOSITION_DONE] for line in lines)
+            check(is_covered, "the receipt does not cover the result")
+    check(referenced == evidence.keys(), "the bundle has evidence that no record refers to")
+    return len(referenced)
 
 
 class Files(dict[str, bytes]):
@@ -455,14 +505,14 @@ def open_head(data: bytes, network: bytes) -> tuple[tuple[str, bytes, bytes], di
 
     Spec: docs/spec/journal.md.
     """
-    _, author, payload = open_envelope(data, network)
+    envelope = open_envelope(data, network)
     check(
-        content_type(data) == "application/akshi-checkpoint+cbor",
+        envelope.content_type == "application/akshi-checkpoint+cbor",
         "a fork proof must consist of checkpoints",
     )
-    head = read_cbor(payload[7])[0]
-    check(re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", head[1]), "invalid journal name")
-    return (head[1], author, head[2]), head
+    head = decode_cbor(envelope.payload[PAYLOAD_BODY])
+    check(re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", head[HEAD_JOURNAL]), "invalid journal name")
+    return (head[HEAD_JOURNAL], envelope.author, head[HEAD_EPOCH]), head
 
 
 def fork_path(before: int, peaks: list[bytes], rights: list[bytes], size: int) -> list[bytes]:
@@ -491,32 +541,47 @@ def split32(data: bytes) -> list[bytes]:
 def check_fork(proof: bytes, network: bytes) -> str:
     """Verify a fork proof, and describe who signed the two histories and where they diverge."""
     fields, end = read_cbor(proof)
-    check(end == len(proof) and fields[2] != fields[3], "expected two different checkpoints")
-    (log, first), (other, second) = open_head(fields[2], network), open_head(fields[3], network)
-    check(log == other, "the checkpoints belong to different logs")
-    where = "before their first entry"
-    if fields[1] == 1:
-        check(list(fields) == [1, 2, 3], "the proof has unexpected fields")
-        if first.get(5) == second.get(5):
-            check(
-                first[3] == second[3] and first[4] != second[4], "the checkpoints do not conflict"
-            )
-            where = f"at entry {first[3] - 1} or before"
+    is_pair = end == len(proof) and fields[FORK_HEAD_A] != fields[FORK_HEAD_B]
+    check(is_pair, "expected two different checkpoints")
+    log, first = open_head(fields[FORK_HEAD_A], network)
+    other_log, second = open_head(fields[FORK_HEAD_B], network)
+    check(log == other_log, "the checkpoints belong to different logs")
+    if fields[FORK_FORM] == FORM_TWO_HEADS:
+        where = check_two_heads(fields, first, second)
     else:
-        check(
-            list(fields) == list(range(1, 10)) and fields[6] != fields[8],
-            "expected two different leaves",
-        )
-        check(fields[1] == 2 and first.get(5) == second.get(5), "the proof has unexpected fields")
-        index, peaks = fields[4], split32(fields[5])
-        check(len(peaks) == index.bit_count(), "the proof has the wrong number of Merkle peaks")
-        for head, leaf, rights in ((first, fields[6], fields[7]), (second, fields[8], fields[9])):
-            path = fork_path(index, peaks, split32(rights), head[3])
-            root = root_of_path(leaf, index, head[3], path)
-            check(root == head[4], "the proof path leads to a different root")
-        where = f"at entry {index}"
-    key_text = did_digits(log[1])
-    return f"did:key:{key_text} signed two histories of journal {log[0]!r}: they diverge {where}"
+        where = check_two_leaves(fields, first, second)
+    journal, author, _ = log
+    did = f"did:key:{did_digits(author)}"
+    return f"{did} signed two histories of journal {journal!r}: they diverge {where}"
+
+
+def check_two_heads(fields: dict[int, Any], first: dict[int, Any], second: dict[int, Any]) -> str:
+    """Verify that two heads contradict each other by themselves, and say where they diverge."""
+    check(list(fields) == [FORK_FORM, FORK_HEAD_A, FORK_HEAD_B], "the proof has unexpected fields")
+    if first.get(HEAD_PREVIOUS) != second.get(HEAD_PREVIOUS):
+        return "before their first entry"
+    conflicts = first[HEAD_SIZE] == second[HEAD_SIZE] and first[HEAD_ROOT] != second[HEAD_ROOT]
+    check(conflicts, "the checkpoints do not conflict")
+    return f"at entry {first[HEAD_SIZE] - 1} or before"
+
+
+def check_two_leaves(fields: dict[int, Any], first: dict[int, Any], second: dict[int, Any]) -> str:
+    """Verify that two heads have different entries at one index, and say where they diverge."""
+    is_whole = list(fields) == list(range(FORK_FORM, FORK_RIGHTS_B + 1))
+    check(is_whole and fields[FORK_LEAF_A] != fields[FORK_LEAF_B], "expected two different leaves")
+    check(fields[FORK_FORM] == FORM_TWO_LEAVES, "the proof has unexpected fields")
+    check(first.get(HEAD_PREVIOUS) == second.get(HEAD_PREVIOUS), "the proof has unexpected fields")
+    index = fields[FORK_INDEX]
+    peaks = split32(fields[FORK_PEAKS])  # cover the entries before `index`, which both share
+    check(len(peaks) == index.bit_count(), "the proof has the wrong number of Merkle peaks")
+    for head, leaf, rights in (
+        (first, fields[FORK_LEAF_A], fields[FORK_RIGHTS_A]),
+        (second, fields[FORK_LEAF_B], fields[FORK_RIGHTS_B]),
+    ):
+        path = fork_path(index, peaks, split32(rights), head[HEAD_SIZE])
+        root = root_of_path(leaf, index, head[HEAD_SIZE], path)
+        check(root == head[HEAD_ROOT], "the proof path leads to a different root")
+    return f"at entry {index}"
 
 
 def did_digits(key: bytes) -> str:
@@ -525,7 +590,7 @@ def did_digits(key: bytes) -> str:
     text = ""
     while number:
         number, digit = divmod(number, 58)
-        text = DIGITS[digit] + text
+        text = BASE58_DIGITS[digit] + text
     return f"z{text}"
 
 
