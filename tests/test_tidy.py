@@ -9,6 +9,8 @@ import pytest
 from tests.sources import IN_GUESTS, PRODUCT, ROOT, SOURCES
 
 FUNCTION_LINES_MAX = 60
+# A public class here may have the name of its twin in the Python SDK, such as `Entry`.
+PUBLIC_APIS = ("sandbox/runtimes/native/in_jail/akshi_agent.py", "akshi_mesh/client/")
 
 
 def _statements(node: ast.AST) -> Iterator[ast.AST]:
@@ -29,6 +31,18 @@ def _code_lines(function, source_lines):
                 numbers -= set(range(statement.lineno, statement.end_lineno + 1))
     lines = [source_lines[number - 1].strip() for number in numbers]
     return sum(1 for line in lines if line and not line.startswith("#"))
+
+
+def _is_public_twin(name, place):
+    if not place.startswith(PUBLIC_APIS):
+        return False
+    return f"\n## akshi.{name}\n" in (ROOT / "docs/reference/python-sdk.md").read_text()
+
+
+def test_only_public_classes_may_share_a_name_with_the_sdk():
+    assert _is_public_twin("Entry", PUBLIC_APIS[0])
+    assert not _is_public_twin("Links", PUBLIC_APIS[0])
+    assert not _is_public_twin("Entry", "sync/journal/entry.py")
 
 
 def test_comments_and_docstrings_do_not_count_against_function_length():
@@ -57,6 +71,8 @@ def test_modules_have_docstrings_short_functions_and_unique_class_names() -> Non
                 if lines > FUNCTION_LINES_MAX:
                     faults.append(f"{place}: {node.name} has {lines} lines")
             elif isinstance(node, ast.ClassDef) and is_product and node.name[0] != "_":
+                if _is_public_twin(node.name, place):
+                    continue
                 classes.setdefault(node.name, []).append(place)
     assert faults == []
     assert {name: places for name, places in classes.items() if len(places) > 1} == {}
