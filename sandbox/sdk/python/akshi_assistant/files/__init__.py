@@ -9,4 +9,6 @@ Start with `akshi_assistant.tools.files`, which offers the tools to a model, and
     names.py    matches file names and queries, for both kinds of search
     tables/     totals a column of a spreadsheet
     cells.py    parses the amounts and dates in a spreadsheet's cells
+
+`pagination.py` splits long texts into parts. Nothing here imports `tools`.
 """

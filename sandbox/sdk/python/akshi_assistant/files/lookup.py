@@ -4,21 +4,30 @@ The file may be in a granted folder, or belong to a documents agent, which index
 on this or another device. The messages of `NotCalled` tell the model how to correct its call.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from akshi_assistant.errors import NotCalled
 from akshi_assistant.files import remote, search
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded
+from akshi_assistant.files.pagination import PART_CHARS, document_part, text_part
 from akshi_assistant.files.reading import note_text
-from akshi_assistant.tools.base import NotCalled
-from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part
 from akshi_attachments import marked
 from akshi_values import Fault, Json
 
 if TYPE_CHECKING:
-    from akshi_assistant.tools.grants import Grants
+
+    class FileGrants(Protocol):
+        """The part of `Grants` that says where files may be."""
+
+        @property
+        def folders(self) -> list[str]: ...
+        @property
+        def writable(self) -> list[str]: ...
+        @property
+        def documents(self) -> list[str]: ...
 
 
-def locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
+def locate(grants: "FileGrants", typed: str) -> tuple[str, str | Json]:
     """Return the path of the one file that `typed` names, and its local path or file part.
 
     Raises NotCalled if no file or several files match, or if the search was incomplete.
@@ -44,7 +53,7 @@ def locate(grants: "Grants", typed: str) -> tuple[str, str | Json]:
     raise NotCalled("\n".join(warnings).rstrip(".") or "no file has this name; use find_files")
 
 
-def read(grants: "Grants", path: str, part: int) -> str:
+def read(grants: "FileGrants", path: str, part: int) -> str:
     """Return part number `part` of a file's text, after its path if that had to be looked up."""
     address, _ = remote.split(path, grants.documents)
     if address:  # the file is on another device
@@ -71,7 +80,7 @@ def read(grants: "Grants", path: str, part: int) -> str:
     return _text_at(grants, full_path, part)  # if this is not a file either, the node says why
 
 
-def _text_at(grants: "Grants", path: str, part: int) -> str:
+def _text_at(grants: "FileGrants", path: str, part: int) -> str:
     """Like `_text_of`, but the stored name may be in another Unicode normalization form."""
     try:
         return _text_of(grants, path, part)
@@ -82,7 +91,7 @@ def _text_at(grants: "Grants", path: str, part: int) -> str:
         raise
 
 
-def _text_of(grants: "Grants", path: str, part: int) -> str:
+def _text_of(grants: "FileGrants", path: str, part: int) -> str:
     """Return a part of a file's text. A writable note is shown as it is, so it can be edited."""
     is_writable = any(path.startswith(f"{folder}/") for folder in grants.writable)
     text = note_text(path) if is_writable else None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any, get_type_hints
 
 import akshi
+from akshi_assistant.errors import NotCalled as NotCalled  # noqa: PLC0414 - a re-export
 from akshi_assistant.messages import file_label, text_of, text_of_message, unread_notice
 from akshi_assistant.node import Reporter
 from akshi_attachments import Attachments
@@ -83,10 +84,6 @@ class ToolSource:
     """A set of tools that is looked up at the start of each run, such as an MCP server's."""
 
     tools: Callable[[], Sequence[Tool]]
-
-
-class NotCalled(Exception):
-    """A tool call had invalid arguments. The message is returned to the model."""
 
 
 class UserReply:

@@ -24,8 +24,8 @@ from akshi_values import Json
 # isort: split
 # These names are unused here, but agents written for earlier releases may import them.
 from akshi_assistant.files.names import FOUND_MAX, absolute, best_named, folded  # noqa: F401
+from akshi_assistant.files.pagination import PART_CHARS, document_part, text_part  # noqa: F401
 from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
-from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part  # noqa: F401
 from akshi_assistant.tools.release_0_6 import read_file  # noqa: F401
 from akshi_attachments import marked  # noqa: F401
 from akshi_values import Document  # noqa: F401

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote, urlsplit
 
 import akshi
+from akshi_assistant.files.pagination import document_part
 from akshi_assistant.tools.base import NotCalled, Tool, tool_of
-from akshi_assistant.tools.pagination import document_part
 from akshi_values import Json, Response
 
 if TYPE_CHECKING:

@@ -11,16 +11,17 @@ import json
 from typing import TYPE_CHECKING, Literal
 
 from akshi_assistant.files.names import absolute
+from akshi_assistant.files.pagination import document_part
 from akshi_assistant.node import call_node
 from akshi_assistant.tools.base import Tool, tool_of
 from akshi_assistant.tools.listing import listing_tool
 from akshi_assistant.tools.pages import PageReader, page_tools
-from akshi_assistant.tools.pagination import document_part
 from akshi_assistant.tools.research import research_tool
 from akshi_values import Json
 
 # isort: split
 # These names are unused here, but existing agents may import them.
+from akshi_assistant.files.pagination import PART_CHARS, text_part  # noqa: F401
 from akshi_assistant.tools.base import AGENT_TIMEOUT_MS, NotCalled, Result  # noqa: F401
 from akshi_assistant.tools.listing import LISTED_MAX, list_files  # noqa: F401
 from akshi_assistant.tools.pages import (  # noqa: F401
@@ -29,7 +30,6 @@ from akshi_assistant.tools.pages import (  # noqa: F401
     file_of,
     sendable,
 )
-from akshi_assistant.tools.pagination import PART_CHARS, text_part  # noqa: F401
 from akshi_assistant.tools.research import SOURCES_HEADING  # noqa: F401
 from akshi_schema import object_schema, problem_in  # noqa: F401
 from akshi_values import Document, Response  # noqa: F401

@@ -8,9 +8,9 @@ import posixpath
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from akshi_assistant.files.pagination import text_part
 from akshi_assistant.node import call_node
 from akshi_assistant.tools.base import Tool, tool_of
-from akshi_assistant.tools.pagination import text_part
 
 if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
 import akshi
+from akshi_assistant.files.pagination import PART_CHARS, document_part, text_part
 from akshi_assistant.tools import release_0_6
 from akshi_assistant.tools.base import Tool
 from akshi_assistant.tools.offers import Offers
 from akshi_assistant.tools.pages import PageReader, checked_url, file_of, page_tools, sendable
-from akshi_assistant.tools.pagination import PART_CHARS, document_part, text_part
 from akshi_assistant.tools.research import research_tool
 from akshi_values import Document, Json, Response
 

@@ -5,11 +5,11 @@ from collections import Counter
 from itertools import pairwise
 from typing import NamedTuple
 
+from akshi_assistant.errors import NotCalled
 from akshi_assistant.files.cells import NO_YEAR, period_of
 from akshi_assistant.files.names import folded
 from akshi_assistant.files.tables.layout import column_in
 from akshi_assistant.files.tables.table import Entry, Table
-from akshi_assistant.tools.base import NotCalled
 
 _NOT_IN_NUMBER = r"(?!(?<=\d)\d)"  # any position except between two digits
 

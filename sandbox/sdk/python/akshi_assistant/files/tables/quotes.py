@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from akshi_assistant.tools.base import NotCalled
+from akshi_assistant.errors import NotCalled
 from akshi_attachments import marked
 
 _CELL_CHARS = 40  # so that a long description does not hide the amount after it

@@ -1,9 +1,9 @@
 """Read the rows of a file through the node's document reader."""
 
 import akshi
+from akshi_assistant.errors import NotCalled
 from akshi_assistant.files.tables.layout import Row
 from akshi_assistant.files.tables.quotes import problem
-from akshi_assistant.tools.base import NotCalled
 from akshi_values import Json, Note
 
 # isort: split

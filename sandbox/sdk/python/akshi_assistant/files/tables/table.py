@@ -10,10 +10,10 @@ from datetime import date
 from decimal import Decimal
 from typing import TypeVar
 
+from akshi_assistant.errors import NotCalled
 from akshi_assistant.files import cells
 from akshi_assistant.files.tables.layout import TOP_ROWS, Row, column_in
 from akshi_assistant.files.tables.quotes import problem, shown
-from akshi_assistant.tools.base import NotCalled
 
 _ValueT = TypeVar("_ValueT", Decimal, date)
 _SAMPLE_ROWS = 3  # quoted below the header in a refusal

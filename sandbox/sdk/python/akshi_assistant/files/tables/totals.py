@@ -2,10 +2,10 @@
 
 from decimal import localcontext
 
+from akshi_assistant.errors import NotCalled
 from akshi_assistant.files.tables import layout, quotes, sheets
 from akshi_assistant.files.tables.report import Question, report
 from akshi_assistant.files.tables.table import Table
-from akshi_assistant.tools.base import NotCalled
 from akshi_values import Json
 
 _DIGITS = 300  # more than any sum of cells has, so that nothing is rounded
