@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from akshi_mesh.compat.aliases import remove_idle_settings
 from akshi_mesh.config.agents import AGENTS_MAX, read_agents, read_secrets
+from akshi_mesh.config.idle_settings import remove_idle_settings
 from akshi_mesh.config.model import ApprovalConfig, Config
 from akshi_mesh.config.section import ConfigFiles, ProblemReport, Section
 from akshi_mesh.config.toml_text import CONFIG_CHARS_MAX, ConfigError, decode_text, parse_toml

@@ -7,8 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.api.server import Api, serve_api
+from akshi_mesh.api.server import Api
 from akshi_mesh.node_services import NodeServices
+from akshi_mesh.process.api_socket import serve_api
 from bench.local_node import add_trust, local_node, wait_linked
 from testnet.processes import NodeProcess, mesh_journal
 
