@@ -112,3 +112,12 @@ def test_newest_release_notes_stay_short() -> None:
 def test_no_page_has_merge_conflict_markers() -> None:
     pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     assert [page.name for page in pages if "\n<<<<<<< " in page.read_text()] == []
+
+
+def test_paths_in_the_table_of_concepts_exist() -> None:
+    page = (ROOT / "docs/architecture.md").read_text()
+    table = page.partition("## From concept to code")[2].partition("\n## ")[0]
+    paths = table.split("`")[1::2]
+    assert paths
+    for path in paths:
+        assert (ROOT / path).exists() or (ROOT / "akshi_mesh" / path).exists(), path
