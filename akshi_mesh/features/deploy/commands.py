@@ -104,6 +104,12 @@ def _print(session: Session, deployment: Deployment) -> None:
     output.print_table(map(_row, deployment.targets), indent="  ")
     if deployment.tags:
         output.note(f"future members of @{' and @'.join(deployment.tags)} will also get the agent")
+    older = [target for target in deployment.targets if target.older_sdk]
+    if named := ", ".join(f"{target.node} ({target.older_sdk})" for target in older):
+        output.note(
+            f"the Python SDK is older on {named}; if {deployment.agent} uses a newer part of it, "
+            "its tasks fail there until Akshi is upgraded"
+        )
     nodes: dict[tuple[str, str], list[str]] = {}
     for target in deployment.targets:
         if target.hint:

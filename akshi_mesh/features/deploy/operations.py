@@ -31,6 +31,8 @@ class DeployTarget:
             use the agent, or to delete a removed agent's data.
         is_unable: the agent is `running`, but its model, secret, directory or server is missing;
             `why` says which.
+        older_sdk: the node's release if it is older than this node's. A Python agent gets the SDK
+            of the node that runs it, which may lack something that the agent uses.
     """
 
     node: str
@@ -41,6 +43,7 @@ class DeployTarget:
     why: str
     hint: str
     is_unable: bool = False
+    older_sdk: str = ""
 
     @property
     def shown_state(self) -> str:

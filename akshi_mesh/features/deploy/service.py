@@ -284,7 +284,12 @@ def build(node: NodeContext) -> DeployService:
     node.links.demand.reasons.append(lambda peer: peer in sender.dialled)
     node.runs += sender.run, receiver.run, exchange.run
     _follow_tags(node, sender)
-    views = DeploymentViews(me=partial(_deployer, node), is_linked=is_linked, too_old=too_old)
+    views = DeploymentViews(
+        me=partial(_deployer, node),
+        is_linked=is_linked,
+        too_old=too_old,
+        release_of=support.release_of,
+    )
     return DeployService(rights, node, sender, receiver, views, exchange)
 
 

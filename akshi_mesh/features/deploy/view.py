@@ -1,8 +1,11 @@
 """Summarize a rollout's state for its owner. No I/O."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
+
+from packaging.version import InvalidVersion, Version
 
 from akshi_mesh.api.readiness import FAILING, UNABLE, describe_readiness
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState
@@ -17,6 +20,7 @@ from akshi_mesh.features.deploy.rollout import (
 )
 from identity.keys import Did
 from sync.errors import PeerTooOld
+from sync.support import RELEASE
 
 _AT_WORK: Final = frozenset({"next", "sent", "fetching", "installing"})
 _OVER: Final = frozenset(
@@ -39,6 +43,7 @@ class DeploymentViews:
     is_linked: Callable[[bytes], bool]
     too_old: Callable[[bytes, str], PeerTooOld | None]
     state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
+    release_of: Callable[[bytes], str | None] = lambda _peer: None
 
     def of(self, rollout: Rollout) -> Deployment:
         remaining = rollout.remaining() or rollout.targets.values()
@@ -84,7 +89,15 @@ class DeploymentViews:
             why,
             hint,
             is_unable=state == "running" and self._readiness(target) in UNABLE,
+            older_sdk=self._older_release(target.peer) if wanted and wanted.version else "",
         )
+
+    def _older_release(self, peer: bytes) -> str:
+        release = self.release_of(peer) or ""
+        with suppress(InvalidVersion):
+            if Version(release) < Version(RELEASE):
+                return release
+        return ""
 
     def _readiness(self, target: RolloutTarget) -> str:
         told = target.report.why if target.report else ""
