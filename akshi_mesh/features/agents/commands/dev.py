@@ -19,13 +19,14 @@ from akshi_mesh.authoring.compiling import noting_compilation
 from akshi_mesh.authoring.specs import spec_of
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
+from akshi_mesh.cli.answers import failure_of
 from akshi_mesh.cli.arguments import given_json
 from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client, NodeBug
 from akshi_mesh.config.load import placed
-from akshi_mesh.errors import Unreachable, UsageError
+from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.rights import (
@@ -89,6 +90,9 @@ def dev(
     allow: AllowOption = None,
     inherit: InheritOption = False,
     once: Annotated[bool, Option("--once", help="Run the agent once and exit.")] = False,
+    check: Annotated[
+        bool, Option("--check", help="Like --once, but exit with the code that `task send` would.")
+    ] = False,
     plain: Annotated[
         bool,
         Option(
@@ -118,16 +122,16 @@ def dev(
     allowed = from_here(session, allow or ())
     read_allowed(allowed)
     install_libraries(source)
+    once = once or check
     try:
         with some_node(session) as node:
             loop = DevLoop(session, node, source, parts, name=name, allow=allowed, inherit=inherit)
             try:
-                if plain:
-                    loop.run_plain(once=once)
-                else:
-                    loop.run(once=once)
+                failure = loop.run_plain(once=once) if plain else loop.run(once=once)
             finally:
                 loop.end()
+        if check and failure:
+            raise failure
     except KeyboardInterrupt:
         if once:
             raise
@@ -185,8 +189,8 @@ class DevLoop:
             if not inherit:
                 refuse_inheritance(session, self._name, source)
 
-    def run(self, *, once: bool) -> None:
-        """Run the agent. Unless `once` is set, rerun it after every file change until Ctrl-C."""
+    def run(self, *, once: bool) -> OperatorError | None:
+        """Run the agent after every file change until Ctrl-C, or `once` and return any failure."""
         is_known = self._is_configured
         while True:
             began_s = time.perf_counter()
@@ -197,18 +201,18 @@ class DevLoop:
                     path = str(self._source)
                     self._node.call(operations.develop, self._name, path, allow=self._allow)
                     is_known = True
-                self._run_task(began_s)
+                failure = self._run_task(began_s)
+                if once:
+                    return failure
             except (ControlError, InvalidAgent) as refusal:
                 if once:
                     raise
                 if self._watch.has_changed():  # the node may have read a half-saved file
                     continue
                 self._print_refusal(refusal)
-            if once:
-                return
             self._watch.wait_changed()
 
-    def run_plain(self, *, once: bool) -> None:
+    def run_plain(self, *, once: bool) -> OperatorError | None:
         """Run the agent inside this CLI process instead of a sandbox (`agents dev --plain`)."""
         from akshi_mesh.features.agents.commands.dev_plain import run_plain
 
@@ -217,7 +221,7 @@ class DevLoop:
                 f"--plain cannot be used because {self._name} is in runtime.toml; choose "
                 "another --name and pass --cap"
             )
-        run_plain(
+        return run_plain(
             self._node, self._source, self._parts, name=self._name, allow=self._allow, once=once
         )
 
@@ -236,7 +240,7 @@ class DevLoop:
             if not isinstance(gone, NotFound):
                 output.note(str(gone))
 
-    def _run_task(self, began_s: float) -> None:
+    def _run_task(self, began_s: float) -> OperatorError | None:
         """Run one task and print its log and result. Start over if the agent's files change."""
         parts = [
             self._node.data_part(part["data"]) if "data" in part else part for part in self._parts
@@ -261,16 +265,19 @@ class DevLoop:
         self._print_log(task)
         self._note_union()
         self._print_end(task, took_ms)
+        if task["state"] == TaskState.COMPLETED:
+            return None
+        return failure_of({**task, "why": task["why"].rpartition("\n")[2]})  # without the traceback
 
     def _note_union(self) -> None:
         agent = self._node.call(operations.show, self._name)
         if warning := union_warning(agent.get("input_schema", {})):
             output.note(f"{warning}; {ADD_TAG}")
 
-    def _run_again(self) -> None:
+    def _run_again(self) -> OperatorError | None:
         began_s = time.perf_counter()
         self._reload()
-        self._run_task(began_s)
+        return self._run_task(began_s)
 
     def _print_log(self, task: Any) -> None:
         """Print the task's new log lines, except for the traceback, which `_print_end` prints."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 from akshi_mesh.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.cli import output
 from akshi_mesh.client import Client
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
@@ -51,7 +52,7 @@ def run_plain(
     name: str,
     allow: Sequence[str],
     once: bool,
-) -> None:
+) -> CommandFailed | None:
     """Run the agent in `source` in this process, now and after every save, until Ctrl-C."""
     sys.path.insert(0, str(SDK))
     host = import_module("akshi_testing")
@@ -63,9 +64,9 @@ def run_plain(
         node.call(operations.develop, name, str(caller), allow=list(allow))
         watch = FileWatch([source])
         while True:
-            _run_once(host, source, parts)
+            has_answered = _run_once(host, source, parts)
             if once:
-                return
+                return None if has_answered else CommandFailed("the task failed")
             watch.wait_changed()
 
 
@@ -78,7 +79,8 @@ def caller_of(owner: str) -> str:
     return f"{_CALLER}\n\nOWNER = {owner!r}\n"
 
 
-def _run_once(host: Any, source: Path, parts: Sequence[object]) -> None:
+def _run_once(host: Any, source: Path, parts: Sequence[object]) -> bool:
+    """Run one task, print its outcome, and return whether the agent answered."""
     message = {"messageId": "m-1", "role": "ROLE_USER", "parts": parts}
     task = json.dumps({"id": "00" * 32, "from": "did:key:zTest", "message": message})
     began_s = time.perf_counter()
@@ -95,6 +97,8 @@ def _run_once(host: Any, source: Path, parts: Sequence[object]) -> None:
         texts = [part["text"] for part in result if "text" in part]
         data = [json.dumps(part["data"], ensure_ascii=False) for part in result if "data" in part]
         output.print_quoted("\n".join(texts or data))
+        return True
+    return False
 
 
 class NodeCalls:

@@ -204,3 +204,13 @@ def test_first_journal_entry_of_new_agent_records_writer_name(node: Node) -> Non
         on_disk = call_offline(home, Config, journal.writers, {"journal": name})
         assert [writer["writer"] for writer in on_disk] == [f"self/{name}"]
         client.call(operations.forget, name)
+
+
+@pytest.mark.parametrize("mode", [(), ("--plain",)])
+def test_check_exits_as_task_send_does(node: Node, tmp_path: Path, mode: tuple[str, ...]) -> None:
+    source = tmp_path / "divide.py"
+    source.write_text("def answer(task): return str(1 / int(task.text))")
+    command = [sys.executable, "-I", "-m", "akshi_mesh", "agents", "dev", str(source), *mode]
+    command += ["--home", str(node.home)]
+    for words, code in (("0 --once", 0), ("0 --once --check", 5), ("2 --check", 0)):
+        assert subprocess.run([*command, *words.split()], check=False).returncode == code
