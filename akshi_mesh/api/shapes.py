@@ -121,6 +121,7 @@ class AgentInfo(TypedDict):
         timezone: The agent's time zone setting: an IANA name, "local", or empty.
         tier: The isolation tier.
         input_schema: The JSON Schema of a typed agent's input. `output_schema` is its result's.
+        import_failure: Why a Python agent's import fails, and with it every task.
         schema_problem: Why the schemas of a typed agent could not be derived.
     """
 
@@ -163,6 +164,7 @@ class AgentInfo(TypedDict):
     writable_journals: NotRequired[list[str]]
     input_schema: NotRequired[dict[str, Any]]
     output_schema: NotRequired[dict[str, Any]]
+    import_failure: NotRequired[str]
     schema_problem: NotRequired[str]
     timezone: NotRequired[str]
 

@@ -69,7 +69,7 @@ def serve(
         assert isinstance(request, Run), "expected a Run frame"
         calls = _ForkingCalls(channel, Forking(lock, requests, (parameters.channel,)))
         end = guest.run_with(calls, request.limits)
-        calls.become_fork("")  # if the imports trapped, every task reports that
+        calls.become_fork("an import traps")  # unless this is a fork; every task reports the trap
         channel.send(end)
 
     child.run_jailed(parameters, run, jail)

@@ -335,6 +335,7 @@ class AgentService(StoppedAgents):
     early_call: Callable[[str], str] = lambda _: ""  # see `WasmRuntime.early_call`
     reading: Callable[[str], str] = lambda _: ""  # returns document indexing progress
     schemas: Callable[[str], dict[str, Any]] = lambda _: {}  # see `Profile.parsed_schemas`
+    import_failure: Callable[[tuple[str, str]], str | None] = lambda _: None  # by name and CID
     schema_problem: Callable[[str], str | None] = lambda _: None  # by content ID
 
     def __post_init__(self) -> None:
@@ -576,6 +577,9 @@ class AgentService(StoppedAgents):
         if schemas := self.schemas(agent.name):
             info["input_schema"] = schemas["input_schema"]
             info["output_schema"] = schemas["output_schema"]
+        if failure := self.import_failure((agent.name, agent.cid)):
+            info["import_failure"] = self.cleaned(failure)
+            info["early_call"] = ""  # the failure is what interrupted the imports
         if problem := self.schema_problem(agent.cid):
             info["schema_problem"] = self.cleaned(problem)
         return info

@@ -308,6 +308,8 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
         yield failed(what, why, agent["hint"] or "akshi-node agents list")
     elif lacks := lacks_of(agent):
         yield from (failed(what, f"{lack['state']}: {lack['why']}", lack["hint"]) for lack in lacks)
+    elif "import_failure" in agent:
+        yield passed(what, f"{agent['state']}, but its import fails: {agent['import_failure']}")
     else:  # failing tasks do not necessarily mean that the agent is broken
         yield passed(what, f"ready, but {describe_readiness(state)}" if state == FAILING else state)
     if warning := union_warning(agent.get("input_schema", {})):

@@ -18,6 +18,7 @@ from sandbox.runtimes.python import released
 from sandbox.runtimes.python.source import agent_source, released_a2a_order
 from sandbox.runtimes.wasm.compiler import Compiler, WasmImage, read_wasm, shared_parts
 from sandbox.runtimes.wasm.forks import FORKS_MAX, Template
+from sandbox.runtimes.wasm.imports import import_failure
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sandbox.runtimes.wasm.schemas import SchemaQueries, may_be_typed
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
@@ -79,6 +80,8 @@ class WasmRuntime:
         self._kept = kept
         self._room = trio.CapacityLimiter(FORKS_MAX)
         self._early_calls: dict[str, str] = {}  # by CID
+        self.import_failures: dict[tuple[str, str], str] = {}  # by agent and CID
+        self._unchecked: dict[str, Image] = {}  # each agent's new Python code, until it starts
         self._keeping = trio.Lock()
         self._restoring = trio.Lock()
         self._prepared: dict[str, str] = {}  # each agent's latest code ID
@@ -99,6 +102,8 @@ class WasmRuntime:
         self._on_features(agent.name, features)
         if self._schemas is not None and not agent.url:  # a server has a card of its own
             self._schemas.expect(agent.name, image, may_be_typed=is_marked)
+            if agent.source and not agent.builtin:
+                self._unchecked[agent.name] = image
         return image
 
     async def kept(self, agent: AgentSpec, code_id: str) -> Image:
@@ -192,7 +197,21 @@ class WasmRuntime:
         if self._schemas is not None and await self._schemas.derive(image, worker, limits):
             # `image` may have been closed meanwhile. The caller tries again if it still needs it.
             raise StartFailed(why="the worker was used to derive the schemas", how=Exit())
+        if await self._check_imports(image, worker, limits):
+            raise StartFailed(why="the worker was used to check the imports", how=Exit())
         return worker
+
+    async def _check_imports(self, image: Image, worker: Worker, limits: AttemptLimits) -> bool:
+        """Update `import_failures` if `image` is new, and return whether that used up `worker`."""
+        agent = next((name for name, new in self._unchecked.items() if new is image), None)
+        if agent is None:
+            return False
+        del self._unchecked[agent]
+        if self._zygote.has_templates and not self.early_call(image.cid):
+            self.import_failures.pop((agent, image.cid), None)
+            return False
+        self.import_failures[agent, image.cid] = await import_failure(worker, limits)
+        return True
 
     async def _start(self, image: Image, limits: AttemptLimits) -> Worker:
         assert isinstance(image, WasmImage | PythonImage)

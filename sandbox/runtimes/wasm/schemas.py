@@ -87,17 +87,26 @@ async def query(worker: Worker, limits: AttemptLimits) -> str:
         MalformedInput: The agent gave no usable schemas.
         StartFailed: The worker broke.
     """
+    match await run_without_capabilities(worker, limits, QUERY):
+        case GuestReturned(ok=True, text=text):
+            return "" if text == "null" else read_schemas(text)
+        case GuestReturned(text=why) | Faulted(why=why):
+            raise MalformedInput(why.rpartition("\n")[2][:500])  # without a traceback
+
+
+async def run_without_capabilities(
+    worker: Worker, limits: AttemptLimits, request: str
+) -> GuestReturned | Faulted:
+    """Run `request` in place of a task, and end `worker`. Raises the same errors as `query`."""
     try:
         with trio.move_on_after(QUERY_S):
-            await worker.send(Run(limits, QUERY))
+            await worker.send(Run(limits, request))
             for _ in range(CALLS_MAX):
                 match await worker.receive():
                     case Call() as call:
                         await worker.send(Answer(call.number, _answer(call)))
-                    case GuestReturned(ok=True, text=text):
-                        return "" if text == "null" else read_schemas(text)
-                    case GuestReturned(text=why) | Faulted(why=why):
-                        raise MalformedInput(why.rpartition("\n")[2][:500])  # without a traceback
+                    case GuestReturned() | Faulted() as outcome:
+                        return outcome
         raise MalformedInput(f"the imports took over {QUERY_S:g} s or {CALLS_MAX} host calls")
     except AgentFault as fault:
         worker.kill()

@@ -115,6 +115,8 @@ def state_text(agent: AgentInfo) -> str:
 
 def ability_text(agent: AgentInfo) -> str:
     """Return an agent's state, including anything that keeps it from completing tasks."""
+    if readiness(agent) in ("ready", FAILING) and "import_failure" in agent:
+        return f"ready, but its import fails: {agent['import_failure']}"
     if lacks := lacks_of(agent):
         return f"{readiness(agent)}: {'; '.join(lack['why'] for lack in lacks)}"
     if readiness(agent) == FAILING:

@@ -342,6 +342,7 @@ class AgentHost:
             reading=lambda agent: node.documents.progress(agent),
             early_call=self._wasm.early_call,
             schemas=lambda agent: node.directory.card_of(agent).parsed_schemas,
+            import_failure=self._wasm.import_failures.get,
             schema_problem=self._schemas.problems.get,
         )
         service.local = self._local(service)

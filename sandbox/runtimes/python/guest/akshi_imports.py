@@ -39,3 +39,8 @@ def watch(finder) -> None:
 
 def stop(finder) -> None:
     del finder.find_spec
+
+
+def failed(name: str) -> None:
+    """Leave the import of `name` unfinished in the worker's view, so that the node asks why."""
+    _task.log(_LEVEL, name)

@@ -30,6 +30,7 @@ _LINE_CHARS_MAX = 2_048  # the node cuts longer lines of the log
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
 _OURS = frozenset({"akshi_main.py", "akshi_loop.py", "akshi_calls.py"})
 _ANY_TASK = '{"id": "", "from": "", "message": {"role": "", "parts": [{"text": ""}]}}'
+_IMPORTS_QUERY = '{"imports":true}'  # the node passes this in place of a task
 _kept_frames = []
 
 
@@ -138,11 +139,13 @@ def _answer(main: str, finder) -> str:
     try:
         agent = _imported(main, finder)
         world = getattr(agent, "WitWorld", None) or _world_of(getattr(agent, "answer", None))
+        if world is None:
+            akshi_imports.failed(main)
         akshi_chance.begin()
         task = _task.get()
         if world is None:
             raise Err(f"{main}.py has no function `answer(task)`")
-        return world().run(task)
+        return "null" if task == _IMPORTS_QUERY else world().run(task)
     except Err as failure:
         raise Err(_whole(failure.value)) from None
     except BaseException as bug:
@@ -169,6 +172,11 @@ def _imported(main: str, finder):
     akshi_imports.watch(finder)
     try:
         agent = importlib.import_module(main)
+    except BaseException as bug:
+        akshi_imports.failed(main)
+        if _task.get() == _IMPORTS_QUERY:
+            raise Err(f"{type(bug).__name__}: {bug}"[:_WHY_CHARS_MAX]) from None
+        raise
     finally:
         akshi_imports.stop(finder)
     gc.freeze()  # a collection in a task would copy the pages of these objects
