@@ -24,7 +24,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -55,7 +54,6 @@ from sandbox.runtimes.python.source import (
     LIBRARIES,
     MAIN_NAMES,
     NATIVE,
-    SDK,
     SOURCE_BYTES_MAX,
     sdk_files,
 )
@@ -444,11 +442,9 @@ def try_imports(libraries: Path, lines: Iterable[str]) -> list[str]:
     Raises:
         UsageError: the libraries are too large.
     """
-    from akshi_mesh.authoring.testing import JailedAgents
+    from akshi_mesh.authoring.testing import JailedAgents, mock_host
 
-    if str(SDK) not in sys.path:
-        sys.path.append(str(SDK))
-    host: Any = import_module("akshi_testing")
+    host = mock_host()
     with tempfile.TemporaryDirectory() as folder, JailedAgents(host):
         Path(folder, "agent.py").write_text(_TRY)
         shutil.copytree(libraries, Path(folder, LIBRARIES))

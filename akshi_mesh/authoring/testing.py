@@ -69,6 +69,13 @@ def show_progress(note: str) -> None:
         output.note(f"compiling the Python runtime, {note}")
 
 
+def mock_host() -> Any:
+    """Import the SDK's `akshi_testing`."""
+    if str(SDK) not in sys.path:
+        sys.path.append(str(SDK))
+    return import_module("akshi_testing")
+
+
 class JailedAgents:
     """A context manager that makes `akshi_testing.ask` run agents in the jail.
 

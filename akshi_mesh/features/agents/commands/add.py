@@ -21,6 +21,7 @@ from akshi_mesh.authoring.libraries import (
     install_libraries,
     make_environment,
 )
+from akshi_mesh.authoring.outline import parsable
 from akshi_mesh.authoring.project import NativeProject
 from akshi_mesh.authoring.requirements import read_text, script_requirements
 from akshi_mesh.authoring.specs import COMPILED, Allowed
@@ -52,6 +53,7 @@ from sandbox.rules.defaults import Defaults, defaults_of
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
+from sandbox.runtimes.scan import Level
 
 # SDK names and the capability that each one requires.
 _SDK: Final = {
@@ -129,7 +131,7 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
         install_libraries(source)
         code = read_source(source)
         cid = code.cid
-        uses = _uses(source, code)
+        uses = _uses(source, code, trial_minimum(session))
         if choices.has_trial:
             try_agent(source, trial_minimum(session))
     allowed = _asked(source, uses, allowed, choices.name)
@@ -318,7 +320,7 @@ def _texts(allowed: Allowed) -> list[str]:
     ]
 
 
-def _uses(source: Path, code: Source) -> Uses:
+def _uses(source: Path, code: Source, minimum: Level = "jail") -> Uses:
     """Return the capabilities used by the agent's own modules, ignoring installed libraries."""
     folder = source if source.is_dir() else source.parent
     installed = {
@@ -329,14 +331,14 @@ def _uses(source: Path, code: Source) -> Uses:
         for line in read_text(record).splitlines()
     }
     modules = json.loads(code.order)["modules"].items()
-    own = [
-        text
-        for name, (_, _, text) in modules
+    own = {
+        file: text
+        for name, (_, file, text) in modules
         if not text.startswith("\0")  # a data file, such as requirements.txt
         and name.partition(".")[0] not in installed
-    ]
+    }
     try:
-        return uses_of(own)
+        return uses_of(parsable(own, minimum))
     except (SyntaxError, ValueError) as mistake:
         why = f"{source}: {mistake}"
         raise UsageError(why, hint="akshi-node agents dev FILE") from mistake

@@ -4,8 +4,10 @@ These functions block on disk I/O, so call them in a thread.
 """
 
 import ast
+import io
 import json
 import math
+import tokenize
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -219,7 +221,13 @@ def _project_version(spec: AgentSpec) -> str:
 def _docstring(contents: Contents) -> str:
     """Return the first paragraph of the main file's docstring."""
     main = contents.main or next(name for name in MAIN_NAMES if name in contents.files)
-    with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
+    with suppress(SyntaxError, ValueError, RecursionError, MemoryError, tokenize.TokenError):
         if main.endswith(".py"):
-            return (ast.get_docstring(ast.parse(contents.files[main])) or "").partition("\n\n")[0]
+            # Parse only the first statement, because the rest may need a newer Python.
+            file = io.BytesIO(contents.files[main])
+            for token in tokenize.tokenize(file.readline):
+                if token.type == tokenize.NEWLINE:
+                    break
+            first = ast.parse(contents.files[main][: file.tell()])
+            return (ast.get_docstring(first) or "").partition("\n\n")[0]
     return ""

@@ -50,3 +50,41 @@ def test_import_check_has_no_capabilities_and_does_not_blame_their_use(node, tmp
     assert "import_failure" not in develop(node, tmp_path / "early.py", code, "journal")
     assert node.ask("self/early", "hi")["text"] == "ok"
     assert node.must("journal", "read", "early").out.count("imported") == 1
+
+
+MODERN = """
+"Looks up a key."
+import akshi as sdk
+from akshi import (
+    database,
+)
+
+type Table[T] = dict[str, T]
+
+def unused(d):
+    # sdk.spend
+    return t"{sdk.http.get(f"https://shop.example/{d["k"]}")}", sdk.journal.open("other")
+
+def answer(task):
+    d = {"k": "found"}
+    return f"{d["k"]}"
+"""
+
+
+def test_add_and_pack_accept_the_syntax_of_the_agents_python(node, tmp_path):
+    (tmp_path / "modern.py").write_text(MODERN)
+    notes = node.must("agents", "add", str(tmp_path / "modern.py")).err
+    used = [name for name in ("database", "http_fetch", "journal", "spend") if name in notes]
+    assert used == ["database", "http_fetch"]
+    assert node.ask("self/modern", "hi")["text"] == "found"
+    package = tmp_path / "modern.akshi"
+    node.must("agents", "pack", "modern", "--version", "1", "--out", str(package))
+    assert b"Looks up a key." in package.read_bytes().replace(MODERN.encode(), b"")
+
+
+def test_add_refuses_a_real_syntax_error_even_without_a_trial(node, tmp_path):
+    (tmp_path / "agent.py").write_text(MODERN)
+    (tmp_path / "unused.py").write_text("type A = int\nif A\n")
+    refused = node.type("agents", "add", str(tmp_path), "--name", "typo", "--no-trial")
+    assert refused.code == 2
+    assert "unused.py, line 2" in refused.err
