@@ -34,6 +34,7 @@ from packaging.version import Version
 
 from akshi_mesh.authoring.confined_pip import RUNTIME, pip, run_python
 from akshi_mesh.authoring.limits import NEW_MEMORY_MB
+from akshi_mesh.authoring.own_packages import is_ours
 from akshi_mesh.authoring.requirements import (
     BY_HAND,
     REQUIREMENTS,
@@ -115,8 +116,6 @@ def install_libraries(source: Path) -> None:
         return
     mains = [source] if source != folder else [folder / name for name in MAIN_NAMES]
     wanted = read_requirements(folder, next(filter(Path.is_file, mains), None))
-    # A project lists akshi-mesh for the SDK, which the runtime already has.
-    wanted.wanted = [library for library in wanted.wanted if library.name != "akshi-mesh"]
     lock = folder / LOCK
     if not wanted.wanted:
         if not (folder / LIBRARIES).exists():
@@ -137,6 +136,8 @@ def install_libraries(source: Path) -> None:
         _confirm_install(libraries)
         pins = [f"{lib.name}=={lib.version} --hash=sha256:{lib.digest}\n" for lib in libraries]
         locked = "".join([made_for, *pins])
+    lines = locked.splitlines(keepends=True)
+    locked = "".join(line for line in lines if not is_ours(line.partition("==")[0]))
     unpacked = folder / LIBRARIES / _INSTALLED
     if unpacked.exists() and read_text(unpacked) == locked:
         return

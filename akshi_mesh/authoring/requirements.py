@@ -29,6 +29,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from akshi_mesh.authoring import locks
+from akshi_mesh.authoring.own_packages import is_ours, name_at
 from akshi_mesh.config.toml_text import toml_values
 from akshi_mesh.errors import UsageError
 from sandbox.errors import InvalidAgent
@@ -108,10 +109,19 @@ class Requirements:
 def read_requirements(folder: Path, main: Path | None = None) -> Requirements:
     """Return the dependencies of the project in `folder`, whose entry script is `main`.
 
+    Akshi's own distributions are left out.
+
     Raises:
         UsageError: a file is malformed, or lists a dependency that is not from the index.
         InvalidAgent, OSError: see `read_file`.
     """
+    found = _read_first_source(folder, main)
+    # They stay in `text`, so that the locks of earlier releases remain valid.
+    found.wanted = [library for library in found.wanted if not is_ours(library.name)]
+    return found
+
+
+def _read_first_source(folder: Path, main: Path | None) -> Requirements:
     if main is not None and (found := script_requirements(main)).wanted:
         return found
     found = Requirements()
@@ -250,7 +260,7 @@ def _parse_requirement(text: str, where: str, hashes: Iterable[str] = ()) -> Wan
         is_path = "/" in text or text.startswith(".")
         why = BY_HAND if is_path else str(malformed).partition("\n")[0]
         raise UsageError(f"{refusal}; {why}") from malformed
-    if requirement.url:
+    if requirement.url and not is_ours(requirement.name):
         raise UsageError(f"{refusal}; {BY_HAND}")
     return WantedLibrary(requirement, tuple(hashes))
 
@@ -349,14 +359,16 @@ class _PipFiles:
             named = _parse_requirement(f"project{bracket}{extras}", where).requirement.extras
             self._extras = named | (self._extras or set())
             return
+        if is_ours(name := name_at(text, self._folder)):
+            text = name
+        elif options.editables and "/" not in text:
+            text = f"./{text}"
         hashes = [
             f"{kind}:{value}" for kind, all_ in (options.hashes or {}).items() for value in all_
         ]
         if not all(value.replace(":", "", 1).isalnum() for value in hashes):
             raise UsageError(f"{where}: a hash must contain only hexadecimal digits")
-        wanted = _parse_requirement(
-            f"./{text}" if options.editables and "/" not in text else text, where, hashes
-        )
+        wanted = _parse_requirement(text, where, hashes)
         (self._found.constraints if is_constraint else self._found.wanted).append(wanted)
 
     def _options(self, options: Any, line: str, where: str) -> None:
@@ -424,14 +436,15 @@ def _refuse_uv_sources(about: Table, found: Requirements) -> None:
         if not index.get("explicit"):
             _refuse_index(index["url"], found.file)
     for name, sources in table(about, "tool", "uv", "sources").items():
-        if canonicalize_name(name) in names:
+        if canonicalize_name(name) in names and not is_ours(name):
             for source in sources if isinstance(sources, list) else [sources]:
                 _refuse_elsewhere(name, source, found.file)
                 _refuse_index(indexes[source["index"]]["url"], found.file)
 
 
 def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
-    if kinds := sorted(_ELSEWHERE & terms.keys()):
+    kinds = sorted(_ELSEWHERE & terms.keys())
+    if kinds and not is_ours(name):
         raise UsageError(f"{file}: {name} comes from a {kinds[0]} source; {BY_HAND}")
 
 
@@ -445,6 +458,8 @@ def _read_poetry(poetry: Table) -> Iterator[str]:
     for name, choices in table(poetry, "dependencies").items():
         for choice in choices if isinstance(choices, list) else [choices]:
             terms = {"version": choice} if isinstance(choice, str) else {"version": "*", **choice}
+            if is_ours(name) and _ELSEWHERE & terms.keys():
+                continue
             _refuse_elsewhere(name, terms, PYPROJECT)
             _refuse_index(indexes.get(terms.pop("source", None), default_index()), PYPROJECT)
             if name.lower() != "python" and not terms.get("optional"):

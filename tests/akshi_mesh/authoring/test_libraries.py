@@ -319,3 +319,11 @@ def test_falling_back_to_an_old_pure_python_release_is_reported(agent, capsys, m
     listed(agent.parent, "plain")
     install_libraries(agent)
     assert "older plain 1.0, because version 2.0" in capsys.readouterr().err
+
+
+def test_own_package_in_an_existing_lock_is_not_installed(agent: Path) -> None:
+    install_libraries(agent)
+    with agent.with_name(LOCK).open("a") as lock:
+        lock.write(f"akshi_mesh_client==1.0 --hash=sha256:{'0' * 64}\n")
+    install_libraries(agent)
+    assert "akshi" not in (agent.with_name(LIBRARIES) / ".lock").read_text()

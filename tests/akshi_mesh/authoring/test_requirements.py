@@ -151,3 +151,70 @@ def test_arbitrary_text_yields_plain_requirements_or_usage_error(
             str(requirement)[0].isalnum() and not set(str(requirement)) & set(" /@\n\\")
             for requirement in found.wanted
         )
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "akshi-mesh",
+        "Akshi_Mesh.Client[x]>=0.10; os_name == 'posix'",
+        "akshi-mesh-client @ git+https://x.example/fork.git#subdirectory=client",
+        "akshi-mesh[nat] @ file:///gone",
+        "git+https://x.example/a/akshi-mesh.git@feature/x#subdirectory=client",
+        "git+ssh://git@x.example/a/akshi-mesh",
+        "-e git+https://x.example/fork.git@1234#egg=akshi_mesh&subdirectory=.",
+        "https://x.example/a/akshi-mesh/archive/refs/heads/main.zip",
+        "-e ../akshi-mesh/[nat]",
+        "./clone/slim ; os_name == 'posix'",
+        "git+file://HERE/clone@main#subdirectory=slim",
+        "akshi_mesh_client-0.10.0-py3-none-any.whl",
+        "dist/akshi_mesh-0.10.0.tar.gz",
+    ],
+)
+def test_own_package_is_dropped_in_each_spelling(tmp_path: Path, line: str) -> None:
+    text = f"a\n{line}".replace("HERE", str(tmp_path))
+    files = {R: text, f"clone/slim/{P}": "project.name = 'akshi-mesh-client'"}
+    assert list(map(str, read(write(tmp_path, files)).wanted)) == ["a"]
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {P: "project.dependencies = ['a', 'akshi-mesh @ git+https://x.example/b']"},
+        {P: "project.dependencies = ['a', 'akshi-mesh']\ntool.uv.sources.akshi_mesh.path = '..'"},
+        {P: POETRY + "a = '*'\nakshi-mesh-client = {git='x', subdirectory='y', rev='1'}"},
+        {"Pipfile": "[packages]\na = '*'\nakshi-mesh = {path='..', editable=true}"},
+        {
+            "pylock.toml": PYLOCK
+            + "\n[["
+            + PYLOCK.split("[[")[1].replace("'a'", "'akshi-mesh'").replace("/a-", "/akshi_mesh-")
+        },
+        {"main.py": "# /// script\n# dependencies = ['a', 'akshi-mesh-client']\n# ///\n"},
+    ],
+)
+def test_own_package_is_dropped_in_each_format(tmp_path: Path, files) -> None:
+    assert [library.name for library in read(write(tmp_path, files)).wanted] == ["a"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "b @ git+https://x.example/akshi-mesh.git",
+        "git+https://x.example/akshi-mesh/b.git",
+        "git+https://x.example/akshi-mesh.git#egg=b",
+        "../akshi-mesh-tools",
+        "./akshi-mesh",
+        "https://[/akshi-mesh",
+    ],
+)
+def test_other_package_near_our_name_is_still_refused(tmp_path: Path, line: str) -> None:
+    with pytest.raises(UsageError, match="expected a library"):
+        read(write(tmp_path, {R: line, f"akshi-mesh/{P}": "project.name = 'b'"}))
+
+
+def test_dropping_own_package_does_not_outdate_an_existing_lock(tmp_path: Path) -> None:
+    found = read(
+        write(tmp_path, {P: "project.dependencies = ['akshi-mesh>=0.9', 'akshi-mesh-2fa']"})
+    )
+    assert list(map(str, found.wanted)) == ["akshi-mesh-2fa"]
+    assert found.text == "akshi-mesh>=0.9\nakshi-mesh-2fa\n"
