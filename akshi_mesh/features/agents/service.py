@@ -393,6 +393,7 @@ class AgentService(StoppedAgents):
         """Load an agent's current code if it is approved. Passing `cid` approves that version."""
         import trio
 
+        self.kept_log.warn_again(name)
         spec = await trio.to_thread.run_sync(self.configured, name)
         if spec is not None and spec != self.specs.get(name):
             return await self._restart_agent(spec, cid)
@@ -433,6 +434,7 @@ class AgentService(StoppedAgents):
         spec = with_new_limits(spec_of(name, source, read_allowed(allow)))
         await self.approve_code(spec, await _hash_code(spec))
         self._developed.add(name)
+        self.kept_log.warn_again(name)
         await self.run_agent(spec)
         self._note(name, "developed", detail=" ".join(allow))
         return self.info(name)

@@ -127,6 +127,10 @@ class NodeCalls:
         code, answer = json.loads(task["text"]) if task["text"] else ("unavailable", task["why"])
         if not function.startswith("task."):
             output.print_wrapped(f"{'called ' if code == 'ok' else 'refused'} {function}")
+        if function == "journal.append":
+            for line in self._node.call(operations.logs, self._name, task=task["id"]):
+                if line.kind == "warning":
+                    output.print_wrapped(f"warning {line.text}")
         if code != "ok":
             refusal = self._host.Refusal(code.replace("_", "-").lower(), answer)
             raise self._host.Err(refusal)

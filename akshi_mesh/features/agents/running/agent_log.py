@@ -51,12 +51,23 @@ class AgentLog:
     wall_ms: Callable[[], int] = wall_ms
     _lines: dict[str, deque[KeptLine]] = field(default_factory=dict, init=False)
     _chars: dict[str, int] = field(default_factory=dict, init=False)
+    _warned: dict[str, set[str]] = field(default_factory=dict, init=False)
     _next: int = field(default=1, init=False)
     _grown: trio.Event | None = field(default=None, init=False)  # exists while a reader waits
 
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         log.info("agent.said", agent=agent, task=task_id.hex(), said=level, text=text)
         self._keep(agent, task_id, level, text)
+
+    def warn_once(self, agent: str, task_id: bytes, text: str) -> None:
+        """Log the node's warning about an agent's code, unless it was logged since `warn_again`."""
+        warned = self._warned.setdefault(agent, set())
+        if text not in warned:
+            warned.add(text)
+            self.log_guest_line(agent=agent, task_id=task_id, level="warning", text=text)
+
+    def warn_again(self, agent: str) -> None:
+        self._warned.pop(agent, None)
 
     def guest_called(
         self, *, agent: str, task_id: bytes, function: str, target: str, fault: Fault | None

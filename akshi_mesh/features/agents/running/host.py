@@ -30,6 +30,7 @@ from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
 from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
+from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
@@ -231,7 +232,12 @@ class AgentHost:
                 tracer=tracer,
             ),
             journals=JournalAdapter(
-                node.mesh, self.search, node.agent_keys, now, node.journal.fetch_from_keepers
+                node.mesh,
+                self.search,
+                node.agent_keys,
+                now,
+                node.journal.fetch_from_keepers,
+                on_own_entry=partial(warn_of_journal_as_tag, node, self._log),
             ),
             audit=node.audit,
             log=self._log,

@@ -57,6 +57,7 @@ class JournalAdapter:
     """Lets agents read and write journals. Implements `JournalPort`.
 
     `keys` contains each agent's key for signing entries. `fetch` pulls a journal from the fleet.
+    `on_own_entry` gets the agent, task ID and tag of each entry in an agent's own journal.
     """
 
     mesh: SyncEngine
@@ -64,6 +65,7 @@ class JournalAdapter:
     keys: Mapping[str, SigningKey]
     clock: Callable[[], Moment]
     fetch: Callable[[str], Awaitable[object]] | None = None
+    on_own_entry: Callable[[str, bytes, str], None] = lambda _agent, _task_id, _tag: None
 
     @refuse_without_storage()
     def stage(
@@ -91,6 +93,8 @@ class JournalAdapter:
             )
         except JournalError as refusal:
             raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+        if journal == agent:
+            self.on_own_entry(agent, task_id, tag)
         return json.dumps({"id": entry_id})
 
     async def read(

@@ -1,5 +1,8 @@
 """The node names an author's mistakes, and accepts all the syntax that agents can run."""
 
+import subprocess
+import sys
+
 import pytest
 
 from akshi_mesh.features.agents import operations
@@ -88,3 +91,29 @@ def test_add_refuses_a_real_syntax_error_even_without_a_trial(node, tmp_path):
     refused = node.type("agents", "add", str(tmp_path), "--name", "typo", "--no-trial")
     assert refused.code == 2
     assert "unused.py, line 2" in refused.err
+
+
+TAGGER = """
+import akshi
+
+def answer(task):
+    for tag in ("orders", "orders", "empty", "note", "tagger"):
+        akshi.journal.append(tag, "text")
+    return "ok"
+"""
+
+
+def test_tag_that_names_a_journal_is_warned_of_once(node, tmp_path):
+    node.must("journal", "append", "orders", "first")
+    source = tmp_path / "tagger.py"
+    develop(node, source, TAGGER, "journal")
+    for _ in range(2):
+        assert node.ask("self/tagger", "hi")["text"] == "ok"
+    lines = node.must("agents", "logs", "tagger", "--json").objects
+    first, second = (line["text"] for line in lines if line["kind"] == "warning")
+    assert 'journal.open("orders")' in first
+    assert 'journal.open("empty")' in second
+    command = ("agents", "dev", str(source), "--once", "--inherit", "--cap", "journal")
+    assert node.must(*command).out.count('journal.open("orders")') == 1
+    plain = [sys.executable, "-I", "-m", "akshi_mesh", *command, "--plain", "--home", node.home]
+    assert subprocess.check_output(plain, text=True).count('journal.open("orders")') == 1
