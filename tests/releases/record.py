@@ -14,8 +14,10 @@
     assistant.tar.xz, assistant.json  since 0.6.0, the home of assistant_home.py
     everyday.tar.xz, everyday.json    since 0.7.0, the home of everyday_home.py
     copies.tar.xz, copies.json        since 0.8.0, the homes of copies_home.py
+    application.tar.xz, application.json  since 0.9.0, the homes of application_home.py
 
-With `--devices`, `--assistant`, `--everyday` or `--copies`, only those two files are written.
+With `--devices`, `--assistant`, `--everyday`, `--copies` or `--application`, only those two files
+are written.
 With `--programs`, only defaults.txt and the programs are written; with `--home`, all but these.
 With `--database`, only node.db is kept, as
 formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
@@ -35,6 +37,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from tests.releases import (
+    application_home,
     assistant_home,
     belongings,
     chat_programs,
@@ -358,6 +361,17 @@ def record_copies(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
+def record_application(work, commit):
+    work.mkdir()
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    facts = application_home.populate(work, commit) | {"ended_ms": time.time_ns() // 1_000_000}
+    (FIXTURES / commit / application_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    drop_runtime(work / "server", commit)
+    with tarfile.open(FIXTURES / commit / application_home.ARCHIVE, "w:xz") as archive:
+        for name in ("server", "laptop", "files"):
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
@@ -373,7 +387,10 @@ def main(commit, *flags):
         has_copies = (installed(commit) / "akshi_mesh/features/backups/sealed.py").exists()
         if flags in ((), ("--copies",)) and has_copies:
             record_copies(Path(work, "copies"), commit)
-        if not {"--programs", "--devices", "--assistant", "--everyday", "--copies"} & set(flags):
+        has_feed = (installed(commit) / "sync/journal/feed.py").exists()
+        if flags in ((), ("--application",)) and has_feed:
+            record_application(Path(work, "application"), commit)
+        if flags in ((), ("--home",), ("--database",)):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)
         if flags in ((), ("--home",)):

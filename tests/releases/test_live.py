@@ -41,6 +41,7 @@ VERSIONS = {
     "6627d3b8": "0.6.0",
     "59b397eb": "0.7.0",
     "68c61b45": "0.8.0",
+    "0007e003": "0.9.0",
 }
 WITH_FLEETS = [release for release in RELEASES if VERSIONS[release] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
