@@ -470,8 +470,6 @@ class TaskSender:
         clock_ms = self._clock.settled_ms(now)
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, clock_ms, _SWEEP_ROWS):
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
-            if self._outbox.mail.is_unsent(task):
-                outcome = Cancelled(NEVER_SENT)
             if task.is_placing:
                 outcome = Failed("expired", "expired before a pool member accepted it")
             elif self._outbox.mail.may_have_arrived(task):
