@@ -12,6 +12,11 @@ def warned(what: str, why: str, remedy: str) -> Finding:
     return {"what": what, "ok": True, "why": why, "remedy": remedy, "is_warning": True}
 
 
+def lost(what: str, why: str) -> Finding:
+    """Return a finding about data that a repair could not keep. It does not fail the command."""
+    return {"what": what, "ok": True, "why": why, "remedy": "", "is_lost": True}
+
+
 def failed(what: str, why: str, remedy: str) -> Finding:
     return {"what": what, "ok": False, "why": why, "remedy": remedy}
 

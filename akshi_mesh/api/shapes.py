@@ -338,6 +338,7 @@ class Finding(TypedDict):
         why: An explanation of the outcome.
         remedy: How to fix the problem, usually as a command. May be empty.
         is_warning: The check passed, but the owner should still apply the remedy.
+        is_lost: A repair succeeded, but could not keep this data.
     """
 
     what: str
@@ -345,6 +346,7 @@ class Finding(TypedDict):
     why: str
     remedy: str
     is_warning: NotRequired[bool]
+    is_lost: NotRequired[bool]
 
 
 class CheckReport(TypedDict):

@@ -6,7 +6,7 @@ That module's `fill` function adds the feature's listeners.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -172,9 +172,12 @@ class HomeHooks:
     def __init__(self) -> None:
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
-        # Called with a repaired database and the tables that lost rows. Returns a message about
-        # anything that was disabled as a precaution, or an empty string.
+        # Called with a repaired database and its incomplete or unverified tables. Returns a message
+        # about anything that was disabled as a precaution, or an empty string.
         self.on_loss: list[Callable[[Database, frozenset[str]], str]] = []
+        # Called with a database that was set aside, the node's, and the IDs of the journal logs
+        # that gained entries from it. Each copies what its key names, which belongs with them.
+        self.on_recovery: dict[str, Callable[[Database, Database, Set[bytes]], None]] = {}
         # Called during a backup with the node's database and its copy, after the agents' databases
         # are copied. Those copies are therefore newer than the node's.
         self.on_backup: list[Callable[[Database, Database], None]] = []

@@ -8,9 +8,9 @@ them again from peers. If a database page is unreadable, the entries before it a
 `salvage_journals` copies them to a new database, because a corrupt file is never written to.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from identity.errors import IdentityError
@@ -29,6 +29,7 @@ from sync.journal.entry import (
     times_of,
 )
 from sync.journal.members import open_any_time
+from sync.journal.merge import merge_batch, without_erased
 from sync.journal.store import JournalStore
 from sync.journal.tables.entries import complete_subtrees
 from sync.journal.tables.holes import COUNT_HOLES
@@ -38,6 +39,8 @@ from sync.journal.unsynced import UnsyncedEntries
 from sync.merkle import Frontier
 from sync.sql import SqlConnection
 
+# A row that is read without its checksum can have any value, of any type.
+UNREADABLE: Final = (DatabaseDamaged, JournalError, IdentityError, TypeError, ValueError)
 _BAD_MEMBERSHIP: Final = "the author's membership is corrupt"
 _CHUNK: Final = 1_024  # entries read at a time
 
@@ -75,6 +78,7 @@ class JournalCheck:
     """The results for all logs that were checked."""
 
     logs: tuple[LogCheck, ...]
+    unreadable: int = 0  # further logs, which a salvage could not even identify
 
     @property
     def is_sound(self) -> bool:
@@ -136,53 +140,92 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
     return JournalCheck(tuple(checks))
 
 
-def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: str) -> JournalCheck:
-    """Copy the verifiable entries from a corrupt database to an empty one, in a transaction.
+def salvage_journals(
+    damaged: SqlConnection,
+    fresh: SqlConnection,
+    *,
+    network: str,
+    skipped: Collection[str] = (),
+    obeys_erasures: bool = False,
+) -> JournalCheck:
+    """Copy the verifiable entries that `fresh` lacks from a corrupt database, in a transaction.
 
-    Unsigned and staged entries are not copied. They belong to tasks, which peers will resend.
+    This leaves out the journals `skipped` and, with `obeys_erasures`, whatever `fresh` knows to be
+    erased. Otherwise, an erasure that waited for the owner still does.
 
     Raises:
         DatabaseDamaged: The list of logs is unreadable, so everything must come from peers.
     """
     source = JournalStore(damaged, network=network)
     target = JournalStore(fresh, network=network)
-    knows_unsynced = damaged.value(
-        "SELECT 1 FROM pragma_table_info('journal_logs') WHERE name = 'unsynced_from'"
-    )
+    keys = damaged.rows("SELECT CAST(key AS BLOB) FROM journal_logs ORDER BY id")
+    logs = []
+    for (key,) in keys:
+        with suppress(*UNREADABLE):
+            if (log := source.log(key)) and log.name.id == key:
+                logs.append(log)
     checks = []
-    for log in _logs(damaged, source):
+    for log in sorted(logs, key=lambda log: not is_erasures(log.name.journal)):
+        if base_journal(log.name.journal) in skipped:
+            continue
         check, edge = _check(damaged, source, log, network)
-        checks.append(check)
-        copy = target.create(log.name, log.previous, None)
-        holes = source.holes.of(log) if edge.size else []
-        for base, batch, checkpoint in _batches(damaged, log, holes, edge.size, network):
-            if copy.size < log.removed <= base.size:
-                copy = target.skip(copy, holes[0].after, is_removed=True)
-            if copy.size < base.size:
-                copy = target.skip(copy, base)
-            copy = target.extend(copy, batch, checkpoint)
-            if is_erasures(log.name.journal):
-                target.tombstones.index(copy, batch.start, batch.entries)
-        if check.membership is not None:
-            target.authors.keep_membership(check.membership.key, check.membership.raw)
-        with suppress(DatabaseDamaged):
-            first = UnsyncedEntries(damaged).first_of(log) if knows_unsynced else copy.size
-            if first < copy.size:
-                UnsyncedEntries(fresh).written(copy, first)
+        _copy_author(source, target, check)
         try:
-            proof = source.forks.proof(log)
-            if proof is not None:
-                target.freeze(copy, ForkProof.parse(proof, network=network))
-            vouched = source.authors.attestation(log.name.author)
-            node = source.authors.vouched_by(log.name.author)
-        except (DatabaseDamaged, JournalError, IdentityError):
-            continue  # peers will resend the fork proof and the attestation
-        if vouched is not None and node is not None:
-            is_mutual = source.authors.is_mutual(log.name.author)
-            target.authors.keep_attestation(log.name.author, node, vouched, is_mutual=is_mutual)
+            with fresh.transaction():
+                _copy_log(source, target, log, edge.size, network, obeys_erasures=obeys_erasures)
+        except UNREADABLE as failure:
+            check = replace(check, proven=0, why=str(failure))
+        checks.append(check)
     for log in _logs(fresh, target):
         target.tombstones.refresh(log, 0, SIZE_MAX)
-    return JournalCheck(tuple(checks))
+    return JournalCheck(tuple(checks), len(keys) - len(logs))
+
+
+def _copy_author(source: JournalStore, target: JournalStore, log: LogCheck) -> None:
+    authors = target.authors
+    if log.membership is not None and authors.membership(log.membership.key) is None:
+        authors.keep_membership(log.membership.key, log.membership.raw)
+    with suppress(*UNREADABLE):  # peers will resend the attestation
+        vouched = source.authors.attestation(log.author)
+        node = source.authors.vouched_by(log.author)
+        if vouched is not None and node is not None and authors.vouched_by(log.author) is None:
+            is_mutual = source.authors.is_mutual(log.author)
+            authors.keep_attestation(log.author, node, vouched, is_mutual=is_mutual)
+
+
+def _copy_log(
+    source: JournalStore,
+    target: JournalStore,
+    log: Log,
+    size: int,
+    network: str,
+    *,
+    obeys_erasures: bool,
+) -> None:
+    """Add what `target` lacks of the first `size` entries of `log`."""
+    damaged = source.database
+    copy = target.log(log.id) or target.create(log.name, log.previous, None)
+    old_size = copy.size
+    if copy.frozen_at is not None or copy.previous != log.previous:
+        raise JournalError("its author has signed conflicting histories")
+    holes = source.holes.of(log) if size else []
+    for base, batch, checkpoint in _batches(damaged, log, holes, size, network):
+        if not copy.size and 0 < log.removed <= base.size:
+            copy = target.skip(copy, holes[0].after, is_removed=True)
+        if copy.size < base.size:
+            copy = target.skip(copy, base)
+        wanted = without_erased(target, copy, batch) if obeys_erasures else batch
+        copy = merge_batch(target, copy, base, wanted, checkpoint)
+        if is_erasures(log.name.journal):
+            target.tombstones.index(copy, batch.start, batch.entries)
+    with suppress(*UNREADABLE):
+        sql = "SELECT 1 FROM pragma_table_info('journal_logs') WHERE name = 'unsynced_from'"
+        first = UnsyncedEntries(damaged).first_of(log) if damaged.value(sql) else copy.size
+        if max(first, old_size) < copy.size:
+            UnsyncedEntries(target.database).written(copy, first)
+    with suppress(*UNREADABLE):  # peers will resend the fork proof
+        if proof := source.forks.proof(log):
+            target.freeze(copy, ForkProof.parse(proof, network=network))
 
 
 def kept_membership(database: SqlConnection, node: bytes, *, network: str) -> Membership | None:
@@ -222,7 +265,7 @@ def _check(
             proven, why = _by_proof(database, store, log, proven, network)
         elif not _subtrees_match(database, log, holes):
             why = "stored hashes of complete subtrees do not match the entries"
-    except (DatabaseDamaged, JournalError, IdentityError) as failure:
+    except UNREADABLE as failure:
         why = str(failure)
     name = log.name
     membership = None

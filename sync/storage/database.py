@@ -81,6 +81,7 @@ _FILE_PRAGMAS: tuple[tuple[str, str | int, str | int], ...] = (
     ("mmap_size", 0, 0),  # reads of mapped pages would skip the checksum
     ("fullfsync", 1, 1),  # matches `flush_to_disk` on macOS; no effect elsewhere
 )
+_SKIP_CHECKSUMS = "PRAGMA checksum_verification = OFF"
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
 
 
@@ -131,6 +132,7 @@ class Database:
         self._flush_failure: Exception | None = None
         self._flush_lock = threading.Lock()
         self._has_vector_extension = False
+        self._verifies = True  # whether reads check the pages' checksums
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
         self._checkpoint_lock = threading.Lock()
         self._is_checkpointing = False  # our own checkpoint is blocking writers
@@ -216,6 +218,25 @@ class Database:
                 migrations.check_tables(database)
         except BaseException:
             connection.close()
+            raise
+        return database
+
+    @classmethod
+    def unverified(cls, path: str) -> Self:
+        """Open a damaged database for reading, as it is and without checking checksums.
+
+        Raises NewerFormat or StoreError.
+        """
+        database = cls(_connect(path, writes=False), path, "normal")
+        database._verifies = False
+        try:
+            database.rows(_SKIP_CHECKSUMS)
+            database.rows("PRAGMA writable_schema = ON")  # skips a corrupt table definition
+            _refuse_newer(database._connection, path)
+            for name, value, _ in _COMMON_PRAGMAS:
+                database.rows(f"PRAGMA {name} = {value}")
+        except BaseException:
+            database.close()
             raise
         return database
 
@@ -539,6 +560,8 @@ class Database:
         beside.unlink(missing_ok=True)
         source = _connect(self._path, writes=False)
         try:
+            if not self._verifies:
+                source.execute(_SKIP_CHECKSUMS).fetchall()
             source.execute("BEGIN")
             source.execute("SELECT 1 FROM sqlite_schema").fetchall()  # pins a read snapshot
             with contextlib.closing(_connect(str(beside), writes=True)) as target:

@@ -4,7 +4,9 @@ import lzma
 import sqlite3
 from contextlib import closing
 
-from akshi_mesh.features.node.fsck import _salvage
+import pytest
+
+from akshi_mesh.features.node.salvage import salvage
 from tests.releases.nodes import FIXTURES
 
 
@@ -13,9 +15,12 @@ def entries(path):
         return sorted(database.execute("SELECT data FROM journal_entries"))
 
 
-def test_repair_keeps_the_journals_of_release_0_8(tmp_path):
+@pytest.mark.parametrize("damage", ["UPDATE journal_logs SET filled = 1", "DROP TABLE posts"])
+def test_repair_keeps_the_journals_of_release_0_8(tmp_path, damage):
     path = tmp_path / "node.db"
     path.write_bytes(lzma.decompress((FIXTURES / "formats/15.db.xz").read_bytes()))
     before = entries(path)
-    _salvage(path, network="akshi", now_ms=1)
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute(damage)
+    salvage(path, network="akshi", now_ms=1)
     assert entries(path) == before != []

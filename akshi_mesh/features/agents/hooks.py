@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_backup.append(_copy_labels)
+    hooks.on_recovery["data-flow labels"] = lambda old, database, _: _copy_labels(old, database)
 
 
 def problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:

@@ -444,6 +444,10 @@ def fsck(
     compact: Annotated[
         bool, Option("--compact", help="Shrink the node's database, if it passes the check.")
     ] = False,
+    recover: Annotated[
+        Path | None,
+        Option(metavar="FILE", help="Add missing journal entries from a file that a repair kept."),
+    ] = None,
 ) -> None:
     """Check the databases of this node and its agents for corruption.
 
@@ -459,8 +463,8 @@ def fsck(
     network = config.mesh.network
     with session.node_or_lock() as node, progress("reading every page"):
         if node is not None:
-            if repair or compact:
-                verb = "repair" if repair else "compact"
+            if repair or compact or recover:
+                verb = "repair" if repair or recover else "compact"
                 raise Refused(
                     f"cannot {verb} the database while the node is running", hint="akshi-node stop"
                 )
@@ -471,11 +475,23 @@ def fsck(
                 report = repair_store(session.home.database_path, network=network, now_ms=now_ms)
             else:
                 report = check_store(session.home.database_path, network=network)
+            if recover:
+                report["findings"] += _recover(session.home.database_path, recover, report, network)
             if compact and session.home.database_path.exists():
                 report["findings"].append(_compact(session.home.database_path, report))
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
+
+
+def _recover(path: Path, aside: Path, checked: "CheckReport", network: str) -> "list[Finding]":
+    from akshi_mesh.features.node.fsck import REPAIR
+    from akshi_mesh.features.node.recover import recover_entries
+
+    # A gap in the audit log is permanent, so other failures do not prevent a recovery.
+    if any(finding["remedy"] == REPAIR for finding in checked["findings"]):
+        raise Refused(f"cannot add entries, because {path.name} is damaged", hint=REPAIR)
+    return recover_entries(path, aside, network=network)
 
 
 def _compact(path: Path, checked: "CheckReport") -> "Finding":

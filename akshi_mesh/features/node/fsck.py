@@ -2,8 +2,7 @@
 
 `repair_store` has two strategies:
 
-- If pages are corrupt or a table is missing, it copies every readable row into a new file and keeps
-  the old file next to it. Journals are copied only as far as their signatures verify.
+- If pages are corrupt or a table is missing, `salvage.py` builds a new file.
 - If all pages are intact, it truncates each invalid journal log to its verified prefix.
 
 The findings report how much was lost. Peers resend the journal entries and tasks that they still
@@ -13,7 +12,7 @@ have.
 import contextlib
 import os
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import trio
@@ -21,24 +20,19 @@ import trio
 from akshi_mesh.api.findings import failed, passed, report_of
 from akshi_mesh.api.shapes import CheckReport, Finding
 from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.features.node.salvage import finding_of, salvage
 from akshi_mesh.process.home import Home
 from sandbox.agents.databases import Databases, agents_with_database
 from sandbox.errors import ActFailed, JailMissing
 from sandbox.runtimes.scan import Level, scan
 from sandbox.runtimes.wasm.zygote import Zygote
 from sync.errors import DatabaseDamaged, StoreError
-from sync.journal.check import LogCheck, check_journals, repair_journals, salvage_journals
+from sync.journal.check import LogCheck, check_journals, repair_journals
 from sync.search import forget_index
 from sync.storage.database import Database
 
 REPAIR = "akshi-node fsck --repair"
 PAGES_SHOWN_MAX = 5
-# Earlier releases did not have these tables, and journals can be verified without them.
-_OPTIONAL_TABLES = (
-    *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
-    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
-    *("journal_tombstones", "journal_confirmations"),
-)
 
 
 def check_store(path: Path, *, network: str) -> CheckReport:
@@ -98,108 +92,16 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 with database.transaction(fsync=True):
                     found = repair_journals(database, network=network)
                 return report_of(
-                    [_finding_of(log) for log in found.shown] or [passed("store", "sound")]
+                    [finding_of(log) for log in found.shown] or [passed("store", "sound")]
                 )
     except DatabaseDamaged:
         pass  # fall back to salvaging rows into a new file
-    return _salvage(path, network=network, now_ms=now_ms)
-
-
-def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
-    from akshi_mesh.storage.tables import TABLES  # imports every service, which would be a cycle
-
-    fresh_path = path.with_name(f"{path.name}.fresh")
-    for stale in _with_logs(fresh_path):
-        stale.unlink(missing_ok=True)
-    findings: list[Finding] = []
-    with _opened(fresh_path, TABLES) as fresh, fresh.transaction(fsync=True):
-        incomplete = set(_tables(fresh))
-        try:
-            with contextlib.closing(Database.read_only(str(path), as_found=True)) as damaged:
-                for table in _tables(fresh):
-                    is_complete, why = _copy_table(damaged, fresh, table)
-                    findings.append(passed(f"table {table}", why))
-                    if is_complete:
-                        incomplete.discard(table)
-                _require_journal_columns(damaged, fresh)
-                found = salvage_journals(damaged, fresh, network=network)
-                findings += [_finding_of(log) for log in found.shown]
-        except DatabaseDamaged as damage:
-            findings.append(passed("rest of the store", f"lost: {damage.why}"))
-        closed = (on_loss(fresh, frozenset(incomplete)) for on_loss in home_hooks().on_loss)
-        findings += [passed("because of the loss", why) for why in closed if why]
-    aside = path.with_name(f"{path.name}.damaged-{now_ms}")
-    for old, kept in zip(_with_logs(path), _with_logs(aside), strict=True):
-        if old.exists():
-            old.rename(kept)
-    for new, target_path in zip(_with_logs(fresh_path), _with_logs(path), strict=True):
-        if new.exists():
-            new.rename(target_path)
-    findings.append(passed("damaged file", f"kept as {aside}"))
-    return report_of(findings)
-
-
-def _tables(database: Database) -> list[str]:
-    """Return the tables to copy row by row. Journal tables are verified and copied separately."""
-    names = database.rows("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rowid")
-    return [name for (name,) in names if not name.startswith(("journal_", "sqlite_", "store_"))]
-
-
-def _copy_table(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
-    """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
-
-    Returns:
-        Whether all rows were copied, and a human-readable summary.
-    """
-    quoted = f'"{table}"'
-    there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
-    columns = [
-        column for column in fresh.rows(f"PRAGMA table_info({quoted})") if column[1] in there
-    ]
-    if not columns:
-        return False, "lost"
-    # In `table_info`, field 1 is the column's name and field 5 its position in the primary key.
-    key = [
-        f'"{column[1]}"' for column in sorted(columns, key=lambda column: column[5]) if column[5]
-    ]
-    names = ", ".join(f'"{column[1]}"' for column in columns)
-    marks = ", ".join("?" * len(columns))
-    insert = f"INSERT OR IGNORE INTO {quoted} ({names}) VALUES ({marks})"  # noqa: S608
-    is_complete = False
-    for order in ("ASC", "DESC"):
-        by = ", ".join(f"{column} {order}" for column in key or ["rowid"])
-        try:
-            for row in damaged.execute(f"SELECT {names} FROM {quoted} ORDER BY {by}"):  # noqa: S608
-                fresh.execute(insert, row)
-        except DatabaseDamaged:
-            continue
-        is_complete = True
-        break
-    kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    if is_complete:  # INSERT OR IGNORE silently skips rows that violate a constraint
-        is_complete = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    return is_complete, f"{kept} rows kept" + ("" if is_complete else ", others are lost")
-
-
-def _require_journal_columns(damaged: Database, fresh: Database) -> None:
-    """Raise `DatabaseDamaged` if a journal table is missing a column."""
-    columns = (
-        "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c"
-        " WHERE t.type = 'table' AND t.name LIKE 'journal~_%' ESCAPE '~'"
-    )
-    lacking = set(fresh.rows(columns)) - set(damaged.rows(columns))
-    there = {table for table, _ in damaged.rows(columns)}
-    lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
-    lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
-    lacking -= {("journal_logs", "erased"), ("journal_logs", "withheld")}  # in format 18
-    if lacking:
-        table, column = min(lacking)
-        raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")
+    return report_of(salvage(path, network=network, now_ms=now_ms))
 
 
 @contextlib.contextmanager
-def _opened(path: Path, schemas: Sequence[str] = ()) -> Iterator[Database]:
-    database = Database.open(str(path), schemas=schemas)
+def _opened(path: Path) -> Iterator[Database]:
+    database = Database.open(str(path), schemas=())
     try:
         yield database
     finally:
@@ -207,23 +109,11 @@ def _opened(path: Path, schemas: Sequence[str] = ()) -> Iterator[Database]:
             database.close()
 
 
-def _with_logs(path: Path) -> list[Path]:
-    """Return the paths of a database and its WAL and shared-memory files."""
-    return [path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")]
-
-
 def _journal(log: LogCheck) -> Finding:
     what = log.title
     if log.why is None:
         return passed(what, f"{log.proven} entries verified")
     return failed(what, f"{log.proven} of {log.size} entries verified: {log.why}", REPAIR)
-
-
-def _finding_of(log: LogCheck) -> Finding:
-    what = log.title
-    if log.lost:
-        return passed(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")
-    return passed(what, f"{log.proven} entries kept")
 
 
 def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Set
+
     from akshi_mesh.context.home_hooks import HomeHooks
     from sync.storage.database import Database
 
@@ -12,6 +14,7 @@ if TYPE_CHECKING:
 def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_pass_over_due_tasks)
     hooks.on_loss.append(_hold_consumers)
+    hooks.on_recovery["progress of consumers"] = _copy_progress
 
 
 def _pass_over_due_tasks(database: Database) -> list[str]:
@@ -27,5 +30,17 @@ def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
     if "consumers" in incomplete:
         note_lost_consumers(database)
     # Without its task, a batch that the agent's database has committed cannot be recovered.
-    is_in_doubt = incomplete & {"consumer_handled", "tasks_received"}
+    is_in_doubt = incomplete & {"consumers", "consumer_handled", "tasks_received"}
     return "; ".join(hold_consumers(database)) if is_in_doubt else ""
+
+
+def _copy_progress(old: Database, database: Database, logs: Set[bytes]) -> None:
+    from sync.journal.tables.handled import EntryRange, HandledTable
+
+    if not old.has_table("consumer_handled"):
+        return
+    # The next start recreates lost consumers. Any other that is missing was removed on purpose.
+    exists = "SELECT 1 FROM consumers WHERE name = ? UNION SELECT 1 FROM consumers_lost"
+    for name, log, *span in old.rows("SELECT consumer, log, start, stop FROM consumer_handled"):
+        if log in logs and database.value(exists, (name,)):
+            HandledTable(database).add(name, [EntryRange(log, *span)])

@@ -53,9 +53,9 @@ def book(path: Path) -> JournalReader:
     )
 
 
-def flip(path: Path, *, page: int) -> None:
+def flip(path: Path, *, page: int, offset: int = 2_000) -> None:
     data = bytearray(path.read_bytes())
-    data[page * PAGE_BYTES + 2_000] ^= 0x40
+    data[page * PAGE_BYTES + offset] ^= 0x40
     path.write_bytes(data)
 
 
@@ -144,12 +144,12 @@ def test_repair_reports_losses_and_keeps_the_rest(tmp_path: Path) -> None:
     database.close()
     (leaf,) = leaves[len(leaves) // 2]
     assert root
-    flip(path, page=leaf - 1)
+    flip(path, page=leaf - 1, offset=0)  # the page's type, without which it is unreadable
     report = repair_store(path, network=NETWORK, now_ms=77)
     said = {finding["what"]: finding["why"] for finding in report["findings"]}
     kept, _, rest = said["table audit"].partition(" ")
     assert 0 < int(kept) < ENTRIES
-    assert rest == "rows kept, others are lost"
+    assert rest == "rows kept unverified, others are lost"
     database = Database.open(str(path), schemas=())
     kept_ends = database.rows("SELECT min(seq), max(seq) FROM audit")
     database.close()

@@ -1,0 +1,77 @@
+"""Add the journal entries of a database that was set aside to the one that has replaced it."""
+
+from collections import Counter
+from contextlib import closing, suppress
+from pathlib import Path
+
+from akshi_mesh.api.findings import lost, passed, warned
+from akshi_mesh.api.shapes import Finding
+from akshi_mesh.context.home_hooks import home_hooks
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.node.salvage import (
+    GARBLED,
+    require_journal_columns,
+    take_precautions,
+    unreadable_logs,
+)
+from akshi_mesh.storage.tables import TABLES
+from sync.journal.check import salvage_journals
+from sync.journal.tables.tombstones import OWNER
+from sync.storage.database import Database
+
+
+def recover_entries(path: Path, aside: Path, *, network: str) -> list[Finding]:
+    """Add the verified, unerased entries of `aside` that the sound database at `path` lacks.
+
+    The caller must hold the home's lock.
+
+    Raises:
+        UsageError: `aside` has no readable journals. Nothing was added.
+    """
+    hint = f"choose a file named {path}.damaged-NUMBER"
+    if not aside.is_file() or aside.resolve() == path.resolve():
+        raise UsageError(f"{aside} is not a database that was set aside", hint=hint)
+    with closing(Database.open(str(path), schemas=TABLES)) as database:
+        try:
+            with closing(Database.unverified(str(aside))) as old, database.transaction(fsync=True):
+                return _add_entries(old, database, network)
+        except GARBLED as damage:
+            raise UsageError(f"could not recover any entries: {damage}", hint=hint) from damage
+
+
+def _add_entries(old: Database, database: Database, network: str) -> list[Finding]:
+    require_journal_columns(old, database)
+    with suppress(*GARBLED):  # the tombstones then count as missing entries
+        sql = "SELECT log, seq, journal, eraser FROM erasures WHERE eraser = ?"
+        for row in old.rows(sql, (OWNER,)):
+            sql = "INSERT OR IGNORE INTO erasures (log, seq, journal, eraser) VALUES (?, ?, ?, ?)"
+            database.execute(sql, row)
+    sql = "SELECT journal FROM journal_removals WHERE is_dropped"
+    removed = [name for (name,) in database.rows(sql)]
+    findings = [
+        warned(f"journal {name}", "skipped, because you removed it and have not refetched it", "")
+        for name in removed
+    ]
+    before = _entry_counts(database)
+    found = salvage_journals(old, database, network=network, skipped=removed, obeys_erasures=True)
+    added = _entry_counts(database) - before
+    for log in found.shown:
+        why = f"{added[log.log]} entries added"
+        if log.lost:
+            findings.append(lost(log.title, f"{why}, {log.lost} are unusable: {log.why}"))
+        else:
+            findings.append(passed(log.title, why))
+    findings += unreadable_logs(found)
+    if added:
+        for what, on_recovery in home_hooks().on_recovery.items():
+            try:
+                on_recovery(old, database, added.keys())
+            except GARBLED as damage:
+                findings.append(lost(what, str(damage)))
+        findings += take_precautions(database, {"consumer_handled"})
+    return findings or [passed("recovery", f"{old.path} has no journals")]
+
+
+def _entry_counts(database: Database) -> Counter[bytes]:
+    sql = "SELECT key, size - missing - erased - withheld FROM journal_logs"
+    return Counter(dict(database.rows(sql)))

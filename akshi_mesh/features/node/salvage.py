@@ -1,0 +1,224 @@
+"""Replace a damaged node.db with a new file that has everything that is still readable.
+
+A wrong checksum need not mean wrong data: ordinary SQLite writes none when it copies a killed
+node's log into the file. So the damaged file is read without them. If its structure and its
+journals' signatures are intact, it is copied whole. Otherwise, it is copied row by row, and each
+journal log as far as it verifies.
+
+A table with a wrong checksum is *unverified*. Features take the same precautions for it as for one
+that lost rows.
+"""
+# ruff: noqa: S608 - only the names of tables and columns are interpolated into SQL
+
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+import apsw
+
+from akshi_mesh.api.findings import lost, passed, warned
+from akshi_mesh.api.shapes import Finding
+from akshi_mesh.context.home_hooks import home_hooks
+from identity.files import flush_path
+from sync.errors import DatabaseDamaged
+from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
+from sync.storage.database import Database
+
+GARBLED: Final = (*UNREADABLE, apsw.Error)  # failures of the disk are other `StoreError`s
+_SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
+# `salvage_journals` rebuilds the other journal tables, which describe the stored logs.
+_PLAIN_TABLES: Final = (
+    "journal_unsealed",
+    "journal_staged",
+    "journal_committed",
+    "journal_removals",
+)
+# Earlier releases did not have these tables, and journals can be verified without them.
+_OPTIONAL_TABLES = (
+    *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
+    *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
+    *("journal_tombstones", "journal_confirmations"),
+)
+
+
+def salvage(path: Path, *, network: str, now_ms: int) -> list[Finding]:
+    """Rebuild the database at `path`, keep the old file beside it, and report what was kept."""
+    from akshi_mesh.storage.tables import TABLES  # imports every service, which would be a cycle
+
+    fresh_path = path.with_name(f"{path.name}.fresh")
+    unverified = _unverified_tables(path)
+    _delete(fresh_path)
+    try:
+        journals = _copy_whole(path, fresh_path, TABLES, network)
+    except GARBLED:
+        journals = None
+        _delete(fresh_path)
+    fresh = Database.open(str(fresh_path), schemas=TABLES)
+    with closing(fresh), fresh.transaction(fsync=True):
+        tables = [table for table in _tables(fresh) if table not in _SIGNED_TABLES]
+        incomplete: set[str] = set()
+        if journals is None:
+            tables = [
+                name for name in tables if name in _PLAIN_TABLES or not name.startswith("journal_")
+            ]
+            incomplete, journals = _copy_rows(path, fresh, tables, network)
+        findings = [_describe(fresh, table, incomplete, unverified) for table in tables]
+        findings += journals
+        findings += [warned("audit", why, "") for why in home_hooks().audit.check(fresh)[:1]]
+        findings += take_precautions(fresh, incomplete | unverified)
+    aside = path.with_name(f"{path.name}.damaged-{now_ms}")
+    for source, target in ((path, aside), (fresh_path, path)):
+        for old, new in zip(_with_logs(source), _with_logs(target), strict=True):
+            if old.exists():
+                old.rename(new)
+    flush_path(path.parent)
+    return [*findings, passed("damaged file", f"kept as {aside}")]
+
+
+def take_precautions(database: Database, tables: set[str]) -> list[Finding]:
+    """Have features halt whatever relies on `tables`, which may be incomplete or wrong."""
+    halted = (on_loss(database, frozenset(tables)) for on_loss in home_hooks().on_loss)
+    return [warned("because of the loss", why, "") for why in halted if why]
+
+
+def _unverified_tables(path: Path) -> set[str]:
+    """Return the tables that have a page with a wrong checksum."""
+    unverified: set[str] = set()
+    with suppress(*GARBLED), closing(Database.unverified(str(path))) as damaged:
+        # An unfinished query keeps page 1 and the schema in memory, even after an error.
+        with closing(damaged.execute("SELECT 1 FROM sqlite_schema")):
+            unverified.update(_tables(damaged))
+            if damaged.value("PRAGMA checksum_verification = ON") == "1":
+                unverified -= {table for table in unverified if _is_readable(damaged, table)}
+    return unverified
+
+
+def _is_readable(database: Database, table: str) -> bool:
+    with suppress(*GARBLED):
+        for _ in database.execute(f'SELECT * FROM "{table}" NOT INDEXED'):
+            pass
+        return True
+    return False
+
+
+def _copy_whole(
+    path: Path, fresh_path: Path, schemas: Sequence[str], network: str
+) -> list[Finding]:
+    """Copy all pages with new checksums, which also preserves the journals' feed positions.
+
+    Return the findings about journals. Raises one of GARBLED if anything else is wrong.
+    """
+    with closing(Database.unverified(str(path))) as damaged:
+        damaged.back_up(fresh_path)
+    # The damaged file is kept, so a migration needs no further copy.
+    with closing(Database.open(str(fresh_path), schemas=schemas, is_derived=True)) as fresh:
+        found = check_journals(fresh, network=network)
+        is_readable = all(_is_readable(fresh, table) for table in _tables(fresh))
+        if fresh.check() or not (found.is_sound and is_readable):
+            raise DatabaseDamaged(str(path), "its content is corrupt")
+    return [finding_of(log) for log in found.shown]
+
+
+def _copy_rows(
+    path: Path, fresh: Database, tables: list[str], network: str
+) -> tuple[set[str], list[Finding]]:
+    """Copy `tables` and the journals. Return the incomplete tables, and the journals' findings."""
+    incomplete = set(tables)
+    try:
+        with closing(Database.unverified(str(path))) as damaged:
+            for table in tables:
+                with suppress(*GARBLED):
+                    if _copy_table(damaged, fresh, table):
+                        incomplete.remove(table)
+            require_journal_columns(damaged, fresh)
+            found = salvage_journals(damaged, fresh, network=network)
+            return incomplete, [*map(finding_of, found.shown), *unreadable_logs(found)]
+    except GARBLED as damage:
+        return incomplete, [lost("rest of the store", f"lost: {damage}")]
+
+
+def _tables(database: Database) -> list[str]:
+    names = database.rows("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY rowid")
+    return [name for (name,) in names if not name.startswith(("sqlite_", "store_tables"))]
+
+
+def _copy_table(damaged: Database, fresh: Database, table: str) -> bool:
+    """Copy a table's readable rows, scanning from both ends to get past a corrupt page.
+
+    Return whether those were all.
+    """
+    quoted = f'"{table}"'
+    there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
+    columns = [
+        column for column in fresh.rows(f"PRAGMA table_info({quoted})") if column[1] in there
+    ]
+    if not columns:
+        sql = "SELECT 1 FROM store_tables WHERE name = ?"  # the tables that ever existed
+        return damaged.has_table("store_tables") and not damaged.value(sql, (table,))
+    # In `table_info`, field 1 is the column's name and field 5 its position in the primary key.
+    key = [
+        f'"{column[1]}"' for column in sorted(columns, key=lambda column: column[5]) if column[5]
+    ]
+    names = ", ".join(f'"{column[1]}"' for column in columns)
+    marks = ", ".join("?" * len(columns))
+    insert = f"INSERT OR IGNORE INTO {quoted} ({names}) VALUES ({marks})"
+    for order in ("ASC", "DESC"):
+        by = ", ".join(f"{column} {order}" for column in key or ["rowid"])
+        with suppress(*GARBLED):
+            for row in damaged.execute(f"SELECT {names} FROM {quoted} ORDER BY {by}"):
+                fresh.execute(insert, row)
+            # INSERT OR IGNORE silently skips rows that violate a constraint.
+            return _count(fresh, table) >= _count(damaged, table)
+    return False
+
+
+def _count(database: Database, table: str) -> int:
+    return int(database.value(f'SELECT count(*) FROM "{table}" NOT INDEXED'))
+
+
+def require_journal_columns(damaged: Database, fresh: Database) -> None:
+    """Raise `DatabaseDamaged` if a journal table is missing a column."""
+    columns = (
+        "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c"
+        " WHERE t.type = 'table' AND t.name LIKE 'journal~_%' ESCAPE '~'"
+    )
+    lacking = set(fresh.rows(columns)) - set(damaged.rows(columns))
+    there = {table for table, _ in damaged.rows(columns)}
+    lacking = {pair for pair in lacking if pair[0] in there or pair[0] not in _OPTIONAL_TABLES}
+    lacking.discard(("journal_logs", "unsynced_from"))  # added in format 16
+    lacking -= {("journal_logs", "erased"), ("journal_logs", "withheld")}  # in format 18
+    if lacking:
+        table, column = min(lacking)
+        raise DatabaseDamaged(damaged.path, f"table {table} has no column {column}")
+
+
+def _with_logs(path: Path) -> list[Path]:
+    """Return the paths of a database and its WAL and shared-memory files."""
+    return [path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")]
+
+
+def _delete(path: Path) -> None:
+    for file in _with_logs(path):
+        file.unlink(missing_ok=True)
+
+
+def _describe(fresh: Database, table: str, incomplete: set[str], unverified: set[str]) -> Finding:
+    what = f"table {table}"
+    count = _count(fresh, table)
+    kept = f"{count} rows kept{' unverified' if table in unverified else ''}"
+    if table in incomplete:
+        return lost(what, f"{kept}, others are lost" if count else "lost")
+    return warned(what, kept, "") if table in unverified else passed(what, kept)
+
+
+def finding_of(log: LogCheck) -> Finding:
+    what = log.title
+    if log.lost:
+        return lost(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")
+    return passed(what, f"{log.proven} entries kept")
+
+
+def unreadable_logs(found: JournalCheck) -> list[Finding]:
+    why = f"{found.unreadable} logs are unreadable; peers may have them"
+    return [lost("journals", why)] if found.unreadable else []

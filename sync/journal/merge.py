@@ -1,0 +1,57 @@
+"""Add verified entries from another database to a log that may already have some of them."""
+
+from dataclasses import replace
+
+from sync.errors import JournalError
+from sync.journal.entry import Checkpoint, tombstone_of
+from sync.journal.store import JournalStore
+from sync.journal.tables.rows import Batch, Log
+from sync.journal.tables.tombstones import OWNER
+from sync.merkle import Frontier
+
+
+def without_erased(store: JournalStore, log: Log, batch: Batch) -> Batch:
+    """Return `batch` with tombstones for what the owner or the author's node has erased."""
+    valid = {OWNER, store.authors.node_of(log.name.author)}
+    erasers = store.tombstones.erasers(log.name.journal, log.id, batch.start, batch.frontier.size)
+    entries = list(batch.entries)
+    for seq, eraser in erasers:
+        if eraser in valid:
+            entries[seq - batch.start] = tombstone_of(batch.entries[seq - batch.start])
+    return replace(batch, entries=entries)
+
+
+def merge_batch(
+    store: JournalStore, log: Log, base: Frontier, batch: Batch, checkpoint: Checkpoint
+) -> Log:
+    """Store the entries of `batch` that `log` lacks and has not removed.
+
+    `base` is the frontier before the batch, and `log` must reach that far.
+
+    Raises:
+        JournalError: The batch belongs to another history of the log.
+    """
+
+    def part(start: int, stop: int, *known: Frontier) -> tuple[Frontier, Batch]:
+        """Return a part of the batch and the frontier before it, if they agree with `known`."""
+        span = slice(start - base.size, stop - base.size)
+        before = base.extended(batch.leaves[: span.start])
+        after = before.extended(batch.leaves[span])
+        if any(edge.size in (start, stop) and edge not in (before, after) for edge in known):
+            raise JournalError("this node has a different history of the log")
+        return before, Batch(batch.times[span], batch.entries[span], batch.leaves[span], after)
+
+    end = batch.frontier.size
+    for seq, tombstone in store.tombstones.withheld(log, base.size, end):
+        data = batch.entries[seq - base.size]
+        if data != tombstone and tombstone_of(data) == tombstone:
+            store.supply(log, {seq: data})
+            log = store.log(log.id) or log
+    for hole in store.holes.of(log):
+        start = max(hole.start, base.size)
+        stop = min(hole.end, end)
+        if log.removed <= start < stop:
+            log = store.fill(log, hole, *part(start, stop, hole.before, hole.after), checkpoint)
+    if log.size < end or log.size == base.size:  # an empty batch signs the gap before it
+        log = store.extend(log, part(log.size, end, log.frontier)[1], checkpoint)
+    return log
