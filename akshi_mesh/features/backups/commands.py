@@ -10,6 +10,11 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
 
+_SHARE_PARTS = Option(
+    "--share-parts/--no-share-parts",
+    help="With --automatic: let the folder's copies depend on each other, to save space.",
+)
+
 
 def register_root(app: click.Group) -> None:
     command(app, "backup")(backup)
@@ -24,13 +29,7 @@ def backup(
     to: Annotated[
         Path | None, Option(metavar="FOLDER", help="With --automatic: also keep them here.")
     ] = None,
-    share_parts: Annotated[
-        bool | None,
-        Option(
-            "--share-parts/--no-share-parts",
-            help="With --automatic: let the folder's copies depend on each other, to save space.",
-        ),
-    ] = None,
+    share_parts: Annotated[bool | None, _SHARE_PARTS] = None,
     now: Annotated[bool, Option(help="Make a copy, and wait until the holders have it.")] = False,
     off: Annotated[bool, Option(help="Stop making copies.")] = False,
     list_: Annotated[
