@@ -6,4 +6,7 @@ deterministic simulator: it runs the real engines of many nodes in one process, 
 with seeded faults, and checks invariants after every step.
 """
 
-import akshi_mesh  # noqa: F401 - keeps a user's sync.py from shadowing our package
+# Importing akshi_mesh also keeps a user's sync.py from shadowing our package.
+from akshi_mesh.compat.distributions import require_full_package
+
+require_full_package("testnet")

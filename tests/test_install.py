@@ -10,14 +10,13 @@ import tempfile
 import venv
 import zipfile
 from collections.abc import Iterator
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.process.home import shared_cache
 from testnet.processes import agent
-from tests import readme
+from tests import installs, readme
 from tests.sources import SOURCES
 
 pytestmark = pytest.mark.slow(first=True)
@@ -29,9 +28,7 @@ TOOLS = Path(sys.executable).parent
 @pytest.fixture(scope="module")
 def wheel() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="akshi") as name:
-        build = [TOOLS / "uv", "build", "-q", "--wheel", "--no-build-isolation", "-o", name, ROOT]
-        subprocess.run(build, check=True)
-        yield next(Path(name).glob("*.whl"))
+        yield installs.build_wheel(ROOT, name)
 
 
 class Home:
@@ -130,16 +127,18 @@ def test_the_sdk_yields_to_an_unrelated_package(bare_python, file, tmp_path):
     home.type(bare_python, "-c", f"{start}; {ours}; from akshi import Task")
 
 
-def test_nothing_suggests_installing_the_unrelated_package():
+def test_nothing_suggests_installing_our_names_from_an_index():
     files = [*SOURCES, *(ROOT / "docs").rglob("*.md"), ROOT / "README.md", ROOT / "llms.txt"]
-    wrong = re.compile(r"(pipx? install|tool install|uv add)( -\S+)* ['\"]?akshi(?![\w/-])")
+    wrong = re.compile(
+        r"(pipx? install|tool install|uv add)( -\S+)* ['\"]?akshi(-mesh(-client)?)?(?![\w/-])"
+    )
     assert [path for path in files if wrong.search(path.read_text())] == []
 
 
 def check_examples(home, environment):
     """Run plain pytest and mypy on copies of the example applications."""
     python = environment / "bin/python"
-    tools = (f"{name}=={version(name)}" for name in ("pytest", "mypy"))
+    tools = installs.as_locked("pytest", "mypy")
     home.type(TOOLS / "uv", "pip", "install", "--python", python, *tools)
     # With an empty cache, each node would spend most of the test compiling the Python runtime.
     cache = f"XDG_CACHE_HOME={shared_cache(os.environ).parent}"

@@ -25,6 +25,11 @@ Operations are the typed functions in each feature's `operations.py`:
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from akshi_mesh.compat.distributions import refuse_mixed_versions
+
+# A full package before 0.10 replaces the check in akshi_mesh/__init__.py, but not this folder.
+refuse_mixed_versions()
+
 from akshi_mesh.api.connection import NoNode, Place
 from akshi_mesh.api.errors import (
     BadRequest,

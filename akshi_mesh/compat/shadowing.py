@@ -106,7 +106,8 @@ class _OwnPackageFinder:
         return spec
 
     def _import(self, name: str, *more: Any, **named: Any) -> ModuleType:
-        return builtins.__import__(own_name(name), *more, **named)  # we have no relative imports
+        # None of our relative imports names a module like one of our packages.
+        return builtins.__import__(own_name(name), *more, **named)
 
 
 class _OwnModuleLoader(SourceFileLoader):

@@ -273,7 +273,10 @@ def _a2a_handlers(agents: Mapping[str, Callable[[Any], object]]) -> dict[str, Ca
 
 def _new_storage() -> Any:
     if importlib.util.find_spec("akshi_mesh") is None:
-        raise ImportError("the mock database and journals need the package akshi-mesh; install it")
+        raise ImportError(
+            "the mock database and journals need the package akshi-mesh or akshi-mesh-client: "
+            "pip install PATH/TO/akshi-mesh/akshi_mesh/client"
+        )
     # With an import statement, a type checker would read the node's source for each agent's tests.
     module = importlib.import_module("akshi_mesh.features.agents.authoring.mock_storage")
     return module.MockStorage(Refusal)
