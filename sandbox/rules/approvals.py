@@ -638,11 +638,11 @@ class Approval(Record):
             ApprovalClosed: the approval is decided, expired or withdrawn.
         """
         self._check_subject(subject)
+        if self.state is not ApprovalState.PENDING:
+            raise ApprovalClosed(self.id, state=self.state.value)
         if approves and self.is_cut:
             why = f"approval {self.id} shows only part of its request, so it can only be denied"
             raise ApprovalRefused(why)
-        if self.state is not ApprovalState.PENDING:
-            raise ApprovalClosed(self.id, state=self.state.value)
 
     def counting(self, entitled: Callable[[str], bool]) -> Self:
         """Return this approval request with only the votes of operators that `entitled` accepts.
@@ -670,6 +670,10 @@ class Approval(Record):
         if not self.is_open:
             return self
         return replace(self._with_state(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))
+
+    def without_content(self) -> Self:
+        """Return this closed request without its values. Any release reads it as truncated."""
+        return replace(self, shown=b"", summary="(erased)", target="", objection=None)
 
     def _check_subject(self, subject: bytes) -> None:
         if subject != self.subject.hash:

@@ -163,6 +163,11 @@ class JournalConsumers:
         """Yield the encoded entries of a range, as far as they are still stored."""
         return (data for (data,) in self._db.execute(f"SELECT data {_IN_RANGE}", part))
 
+    def has_lost_entries(self, consumer: Consumer) -> bool:
+        """Return whether an entry of the current batch has been erased, removed or hidden."""
+        left = self.handled.unhandled_of(consumer.name, consumer.batch)
+        return count_of(left) < count_of(consumer.batch)
+
     def is_unread(self, task_id: bytes) -> bool:
         """Return whether a task has a batch that it has not received, and so must not complete."""
         return task_id not in self.received and self.of_task(task_id) is not None
@@ -187,6 +192,8 @@ class JournalConsumers:
 
     def fail(self, consumer: Consumer, *, is_canceled: bool = False) -> Consumer:
         """Record that the consumer's task has ended without committing its batch."""
+        if not consumer.changes and self.has_lost_entries(consumer):  # the rest is not to blame
+            return self.recheck(self.save(replace(consumer, batch=(), halt="")))
         is_narrowing = count_of(consumer.batch) > 1 and not is_canceled
         failed = replace(
             consumer, batch=(), suspects=consumer.batch, failed_task=consumer.task, halt=""

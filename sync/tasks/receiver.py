@@ -235,9 +235,11 @@ class TaskReceiver:
         self._acknowledge(envelope, Disposition.DONE, "", now)
         return self._stop(task, "cancelled by its sender", now)
 
-    def cancel_here(self, task: ReceivedTask, now: Moment) -> list[Effect]:
-        """Cancel, on the owner's behalf, a task sent from another of their devices."""
-        return self._stop(task, "cancelled on its agent's node", now)
+    def cancel_here(
+        self, task: ReceivedTask, now: Moment, *, why: str = "cancelled on its agent's node"
+    ) -> list[Effect]:
+        """Cancel, on the owner's behalf, a task sent from one of their devices."""
+        return self._stop(task, why, now)
 
     def acknowledged(self, result: Outgoing) -> None:
         """Handle the peer's acknowledgment of a result."""

@@ -97,6 +97,12 @@ class ApprovalsProvider(Protocol):
     def describe(self, reference: str) -> ApprovalText:
         """Describe the request `NODE/ID`. Raises NotFound."""
 
+    def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
+        """Withdraw a task's requests, and erase the content of `agent`'s closed, unused requests.
+
+        This covers the owner's own tasks, and runs in the caller's transaction.
+        """
+
     def public_fact(self, task_id: bytes, number: int) -> str | None:
         """Return the fact that a task's call `number` was approved to store as not private."""
 

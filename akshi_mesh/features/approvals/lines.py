@@ -48,7 +48,9 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
     yield from _prose("asks", words.heading, width)
     for name, value in words.parts:
         yield from _value_lines(name or "request", value, width)
-    if info["is_cut"]:
+    if info["is_cut"] and not info["request"]:
+        yield _trusted_line("", "the content of this request was erased")
+    elif info["is_cut"]:
         yield _trusted_line("", "the request is too long to be shown, so it can only be denied")
     if (info["price"] or info["payee"]) and not words.wants.startswith("pay "):
         yield from _untrusted_lines("price", f"{info['price']} to {info['payee']}", width)

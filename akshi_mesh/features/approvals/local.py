@@ -97,7 +97,7 @@ class LocalApprovals:
         self._queued: dict[bytes, trio.Event] = {}  # by nonce
         self._changed = Signal()
         self._listeners: list[Callable[[Approval], object]] = []
-        self._used: set[str] = set()  # ids that `run` has not yet reported to the listeners
+        self._unreported: set[str] = set()  # ids that `run` has yet to report to the listeners
 
     def listen(self, listener: Callable[[Approval], object]) -> None:
         """Call `listener` after each committed change. It must not raise."""
@@ -117,7 +117,7 @@ class LocalApprovals:
         task_status.started()
         while True:
             try:
-                self._report_used()
+                self._report_closed()
                 self.expire()
                 self._call_queued()
                 pause_s = self._pause_s()
@@ -237,7 +237,7 @@ class LocalApprovals:
             if not all(self.entitled(vote.operator) for vote in used.votes):
                 raise _denied("an operator who approved has since been removed")
             self._keep(used)
-            self._used.add(approval)
+            self._unreported.add(approval)
 
     def withdraw(self, task_id: bytes, why: str) -> None:
         """Cancel a task's open and queued approval requests. Call this outside a transaction."""
@@ -249,6 +249,18 @@ class LocalApprovals:
             self.queue.remove_task(task_id)
             for row in self.table.open_of_task(task_id):
                 changed.append(self._keep(row.withdrawn(why, now_ms=now_ms)))
+
+    def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
+        """See `ApprovalsProvider.purge`."""
+        if task_id is not None:
+            self.queue.remove_task(task_id)
+            for row in self.table.open_of_task(task_id):
+                self._keep(row.withdrawn(why, now_ms=self.clock.ms()))
+        for row in self.table.unused(agent):
+            if row.shown:
+                self.table.erase_content(row)
+                self._unreported.add(row.id)  # so that operators' nodes replace their copies
+                self._changed.notify()
 
     # --- for operators ---
 
@@ -399,17 +411,19 @@ class LocalApprovals:
         denied_ms = self.table.denied_ms(asker, capability, now_ms=now_ms)
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
 
-    def _report_used(self) -> None:
-        """Notify listeners of approvals that have been used.
+    def _report_closed(self) -> None:
+        """Notify listeners of approvals that have been used or purged.
 
-        This is separate from `consume`, which runs in a transaction that may still be rolled back.
+        `consume` and `purge` cannot, because their caller's transaction may still be rolled back.
         """
-        for id in list(self._used):
+        for id in list(self._unreported):
             row = self.table.get_if_readable(id)
             if row is not None and row.state is ApprovalState.USED:
                 for listener in self._listeners:
                     listener(row)
-            self._used.discard(id)
+            elif row is not None and not row.is_open:
+                self._notify(row)
+            self._unreported.discard(id)
 
     def _call_queued(self) -> None:
         """Wake queued host calls whose agents are now below the limit on open approval requests."""

@@ -173,6 +173,9 @@ class ApprovalService:
     def is_awaited_by(self, task_id: bytes) -> bool:
         return task_id in self.local.table.pending_tasks()
 
+    def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
+        self.local.purge(agent, task_id, why)
+
     def public_fact(self, task_id: bytes, number: int) -> str | None:
         return public_fact(self.local.table, task_id, number)
 

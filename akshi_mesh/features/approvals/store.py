@@ -141,6 +141,15 @@ class ApprovalStore:
             (limit, skip),
         )
 
+    def unused(self, quota: str) -> list[Approval]:
+        """Return the quota's requests that were denied or withdrawn, or have expired."""
+        sql = "SELECT record FROM approvals WHERE agent = ? AND NOT is_open AND standing <> ?"
+        return self._read(sql, (quota, ApprovalState.USED.value))
+
+    def erase_content(self, approval: Approval) -> None:
+        sql = "UPDATE approvals SET record = ? WHERE id = ?"
+        self._database.execute(sql, (approval.without_content().encode(), approval.id))
+
     def close_expired_rows(self, now_ms: int) -> None:
         """Mark every expired row as closed, without updating the request that it holds.
 
@@ -203,13 +212,16 @@ class ApprovalStore:
     def erase(self, task_id: bytes, *, now_ms: int) -> None:
         """Delete a task's closed approval requests.
 
-        Those withdrawn in the last minute are kept, because they count toward a rate limit.
+        Those withdrawn in the last minute count toward a rate limit, so only their content goes.
         """
         self._database.execute(
             "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
             " AND NOT (standing = ? AND changed_ms > ?)",
             (task_id, ApprovalState.WITHDRAWN.value, now_ms - THROTTLE_MS),
         )
+        sql = "SELECT record FROM approvals WHERE task_id = ? AND NOT is_open"
+        for approval in self._read(sql, (task_id,)):
+            self.erase_content(approval)
 
     def check(self) -> list[str]:
         """Return an error message for each corrupt row in the table of approval requests.

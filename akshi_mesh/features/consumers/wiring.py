@@ -3,6 +3,7 @@
 from functools import partial
 
 from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.features.consumers.erasing import catch_up, note_erasure
 from akshi_mesh.features.consumers.port import ConsumerAdapter
 from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.consumers.runner import ConsumerRunner
@@ -23,7 +24,8 @@ def add_consumers(node: NodeContext, schedule: ScheduleService) -> None:
     node.ports.consumers = ConsumerAdapter(node.mesh.journals)
     # A change of trust can reveal entries that a fork hid, or name a journal's keepers.
     node.trust.listen(lambda _before, _after: runner.wake())
-    node.runs.append(runner.run)
+    node.hooks.on_journal_removed.append(partial(note_erasure, node))
+    node.runs += partial(catch_up, node), runner.run
 
 
 def _code_of(node: NodeContext, agent: str) -> str:

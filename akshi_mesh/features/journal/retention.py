@@ -187,9 +187,10 @@ class JournalTrimmer:
 
         def drop_batch() -> int:
             self._set_dropped(journal, is_dropped=True)
+            count = self.mesh.journals.retention.drop(journal, sizes)
             for listener in self.on_drop:
                 listener(journal)
-            return self.mesh.journals.retention.drop(journal, sizes)
+            return count
 
         while sizes:
             total += self._step(drop_batch)

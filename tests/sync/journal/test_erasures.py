@@ -297,7 +297,8 @@ def test_running_batch_is_repeated_without_its_erased_entry(mesh):
         ConsumerAdapter(ann.engine).page(b"task", "notes", 0)
     with ann.database.transaction():
         consumer = consumers.fail(consumers.get("c"))
-    assert (consumer.halt, consumer.suspects) == ("", [(secret.log, 0, 1), (secret.log, 2, 3)])
+    assert not consumer.halt
+    assert consumers.next_batch(consumer).ranges == [(secret.log, 0, 1), (secret.log, 2, 3)]
 
 
 # --- older peers ----------------------------------------------------------------------------------

@@ -5,18 +5,21 @@ import re
 import shlex
 import sys
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
 from sync.storage.database import Database
 from tests.brokers import needs_broker
 from tests.forks import running_fleet
 from tests.promises import world
+from tests.promises.journal_erasing import new_secret, wait_purged
 from tests.promises.world import wait_until
+from tests.releases.nodes import python_of
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -297,3 +300,101 @@ def test_consumer_on_a_member_reads_from_the_keeper():
         add_consumer(member, "monitor")
         append(keeper, "monitor", 1)
         wait_until(lambda: stored(member, "monitor") == [1], "the keeper's entry")
+
+
+POSTER = """import akshi
+
+def answer(task):
+    for entry in task.entries:
+        akshi.http.fetch("URL", method="POST", body=entry.text)
+    return "sent"
+"""
+
+
+class Recorder(Alarms):
+    def do_POST(self):
+        self.server.bodies.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
+        super().do_POST()
+
+
+@contextmanager
+def posting_consumer(node, name):
+    """Add a consumer that needs approval to POST each entry, and yield the bodies that arrive."""
+    with HTTPServer(("127.0.0.1", 0), Recorder) as server:
+        server.bodies = []
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        grant = f"--cap=http_fetch:private POST {url}"
+        try:
+            add_consumer(node, name, POSTER.replace("URL", url), "--labels", grant)
+            yield server.bodies
+        finally:
+            server.shutdown()
+
+
+def request_for(node, text):
+    def found():
+        waiting = node.process.client.call(approvals.list_)
+        return [request["id"] for request in waiting if text in request["request"]]
+
+    wait_until(found, "an approval request")
+    return found()[0]
+
+
+def test_erasure_withdraws_and_purges_the_request_and_the_batch_runs_again(base):
+    secret = new_secret()
+    with posting_consumer(base, "poster") as bodies:
+        entry_id, _ = append(base, "poster", secret, "kept")
+        request = request_for(base, secret)
+        base.must("journal", "erase", "poster-in", entry_id, "--yes")
+        assert "withdrawn" in base.type("approvals", "approve", request, "--yes").err
+        assert "erased" in base.must("approvals", "show", request).out
+        base.must("approvals", "approve", request_for(base, "kept"), "--yes")
+        wait_until(lambda: info(base, "poster").backlog == 0, "an empty backlog")
+        assert bodies == ["kept"]
+    assert "poster" not in repr(base.events("consumer.stopped"))
+    wait_purged(base, secret)
+
+
+def test_erasure_after_an_outside_change_stops_the_consumer(base):
+    secret = new_secret()
+    with posting_consumer(base, "halfway") as bodies:
+        _, entry_id = append(base, "halfway", "first", secret)
+        base.must("approvals", "approve", request_for(base, "first"), "--yes")
+        request_for(base, secret)
+        base.process.client.erase("halfway-in", entry_id)
+        wait_until(lambda: "does not retry" in info(base, "halfway").problem, "a stop")
+        assert "erased" in info(base, "halfway").problem
+        assert bodies == ["first"]
+    base.must("schedule", "remove", "halfway")
+    wait_purged(base, secret)
+
+
+def test_removing_the_journal_purges_a_denied_request_and_its_retry(base):
+    secret = new_secret()
+    with posting_consumer(base, "denied") as bodies:
+        append(base, "denied", secret)
+        base.must("approvals", "deny", request_for(base, secret))
+        request_for(base, secret)
+        base.must("journal", "remove", "denied-in", "--yes")
+        assert secret not in repr(base.process.client.call(approvals.list_))
+        wait_purged(base, secret)
+        assert (bodies, info(base, "denied").problem) == ([], "")
+
+
+@pytest.mark.job("night")
+def test_upgrade_withdraws_a_request_whose_entry_was_erased_under_0_9():
+    secret = new_secret()
+    with world.directory() as directory:
+        node = world.node(directory, "n")
+        usual = node.process.command
+        node.process.command = (str(python_of("0007e003")), "-P", "-m", "akshi_mesh")
+        with world.running(node), posting_consumer(node, "old"):
+            entry_id, _ = append(node, "old", secret, "kept")
+            request = request_for(node, secret)
+            node.process.client.erase("old-in", entry_id)
+            assert request_for(node, secret) == request
+            node.process.command = usual
+            node.start()
+            request_for(node, "kept")
+            assert secret not in node.must("approvals", "show", request).out
