@@ -404,12 +404,27 @@ class ConversationTable:
         )
         return [row[0] for row in rows]
 
+    def unnamed(self, prefix: str) -> list[Conversation]:
+        """Return the conversations that are named after a task whose ID starts with `prefix`."""
+        sql = f"SELECT {_COLUMNS} FROM conversations WHERE instr(context_id, ?) = 1"
+        found = map(Conversation._make, self._db.rows(sql, (prefix,)))
+        return [row for row in found if TASK_ID.fullmatch(row.context_id)]
+
+    def candidates(self, agent: str, context_id: str) -> list[Conversation]:
+        """Return `agent`'s conversations, except those named after another ID than `context_id`."""
+        rows = self._db.rows(
+            f"SELECT {_COLUMNS} FROM conversations WHERE agent = ?"
+            " AND (context_id = ? OR length(context_id) <> 64)",
+            (agent, context_id),
+        )
+        return [Conversation(*row) for row in rows]
+
     def rename(self, key: bytes, title: str) -> None:
         self._db.execute("UPDATE conversations SET title = ? WHERE key = ?", (title, key))
 
-    def delete(self, key: bytes) -> None:
+    def delete(self, key: bytes, *, even_if_closed: bool = False) -> None:
         """Delete a conversation with its messages, if there is one."""
-        if self.get(key) is not None:
+        if self.get(key) is not None or (even_if_closed and self.is_closed(key)):
             self._delete(key)
 
     def histories_of(self, agent: str) -> list[bytes]:

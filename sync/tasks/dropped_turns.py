@@ -65,6 +65,12 @@ class DroppedTurns:
             (key, through),
         )
 
+    def add_task(self, task_id: bytes, peer: bytes, agent: str) -> None:
+        """Mark one task for erasure. The arguments are those of `DroppedTurn`."""
+        sql = "REPLACE INTO dropped_turns VALUES (x'', ?, ?, ?, 1)"
+        self._db.execute(sql, (task_id, peer, agent))
+        self.on_due()
+
     def add_tasks_of(self, agent: str) -> None:
         """Mark a local agent's tasks for erasure, including those that left no message."""
         # The key is empty, because these tasks need not belong to any conversation.

@@ -104,6 +104,9 @@ class MailProvider(Protocol):
 
 
 class ReceiptsProvider(Protocol):
+    def find(self, prefix: str) -> list[tuple[bytes, bytes, str, bool]]:
+        """Return (ID, peer, agent, whether this node sent it) for up to two tasks, by prefix."""
+
     def has_served(self, peer: bytes, task_id: bytes) -> bool:
         """Return whether a receipt proves that this node ran the task for `peer`."""
 

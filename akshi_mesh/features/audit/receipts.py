@@ -235,6 +235,13 @@ class ReceiptStore(TaskObserver):
                 (peer, task_id),
             )
 
+    def find(self, prefix: str) -> list[tuple[bytes, bytes, str, bool]]:
+        return self.database.rows(
+            "SELECT task_id, peer, agent, asked FROM audit_receipts WHERE number IN"
+            " (SELECT number FROM audit_receipts WHERE instr(hex(task_id), ?) = 1 LIMIT 2)",
+            (prefix.upper(),),
+        )
+
     def has_served(self, peer: bytes, task_id: bytes) -> bool:
         return one(self.database, peer, task_id, asked=False) is not None
 

@@ -1,6 +1,7 @@
 """The `task` command group and the `why` command."""
 
 import shlex
+import string
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -383,19 +384,28 @@ def forward(
 
 def forget(
     session: Session,
-    target: Target,
+    target: Annotated[str, Argument("TARGET", help="A task's ID, or a conversation's NODE/AGENT.")],
     *,
-    conversation: Conversation,
+    conversation: Annotated[
+        str | None, Option(metavar="NAME", help="Name of the conversation.")
+    ] = None,
     device: Device = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Delete one of your conversations on both nodes.
+    """Delete a finished task or one of your conversations on both nodes.
 
     Its messages and files are deleted permanently, and its unfinished tasks are cancelled. An
-    offline node deletes its copy when it reconnects.
+    offline node deletes its copy when it reconnects. A task that another node sent is only erased
+    here.
 
     Example: akshi-node task remove self/reader --conversation trip --yes
     """
+    if "/" not in target and device is None and set(target) <= set(string.hexdigits):
+        _erase_task(session, target, conversation, yes=yes)
+        return
+    if conversation is None:
+        why = "expected a task's ID, or NODE/AGENT with --conversation NAME"
+        raise UsageError(why, hint="akshi-node task list")
     context_id = _context_id(session, conversation, device)
     if not yes:
         from sync.tasks.delegated import is_delegated_elsewhere
@@ -412,6 +422,18 @@ def forget(
     done = session.call(operations.forget, target, context_id)
     where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
     session.answer(done, text=f"{conversation}: deleted {where}, with its messages and files")
+    for line in filter(None, () if session.as_json else (done.why, done.kept)):
+        output.note(line)
+
+
+def _erase_task(session: Session, task_id: str, conversation: str | None, *, yes: bool) -> None:
+    what = f"task {task_id}" if conversation is None else f"the conversation {conversation!r}"
+    if not (yes or (sys.stdin.isatty() and click.confirm(f"permanently erase {what}?", err=True))):
+        why = "nothing was erased, because the erasure was not confirmed"
+        raise Refused(why, hint="to erase without a question, add --yes")
+    done = session.call(operations.erase, task_id, context_id=conversation)
+    where = "" if done.is_done else " on this node"
+    session.answer(done, text=f"erased {what}{where}, with its messages and files")
     for line in filter(None, () if session.as_json else (done.why, done.kept)):
         output.note(line)
 

@@ -271,7 +271,7 @@ class OwnConversations:
         if tasks is None and not self.forgetting.waits_for(named.key):
             raise _unknown(target, context_id)
         waiting = await self.forgetting.wait(named.key, ANSWER_S)
-        reasons = [self._why_kept(peer) for peer in waiting]
+        reasons = [self.why_kept(peer) for peer in waiting]
         if (context := DeviceContext.parse(context_id)) and context.device != named.peer:
             device = self.name_of(context.device)
             reasons.append(f"{device} keeps its own copy until you delete it there")
@@ -290,7 +290,7 @@ class OwnConversations:
         if self.forgetting.waits_for(key) and (left := await self.forgetting.wait(key, ANSWER_S)):
             why = (
                 f"cannot reuse this name yet: the conversation {context_id[:40]!r} is deleted, "
-                f"but {self._why_kept(left[0])}"
+                f"but {self.why_kept(left[0])}"
             )
             raise BadRequest(why, hint="start a conversation with another name")
         if (context := DeviceContext.parse(context_id)) is not None:
@@ -317,7 +317,7 @@ class OwnConversations:
             )
         self.forgetting.mesh.support.require(peer, Feature.DEVICES, name=self.name_of(peer))
 
-    def _why_kept(self, peer: bytes) -> str:
+    def why_kept(self, peer: bytes) -> str:
         name = self.name_of(peer)
         support = self.forgetting.mesh.support
         if peer == self.forgetting.eraser.me:

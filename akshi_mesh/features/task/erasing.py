@@ -86,7 +86,7 @@ class TaskEraser:
         own = [task_id for task_id in named if self._belongs_to(task_id, senders, agent, context)]
         kept = map(self.store.conversations.task_ids, (key, copy))
         task_ids = list(dict.fromkeys(chain(own, *kept)))
-        if not all(map(self._is_delivered, task_ids)) or not await self.erase_workspace(key):
+        if not all(map(self.is_delivered, task_ids)) or not await self.erase_workspace(key):
             return False
         await self.erase_delegated(key)
         inner: list[bytes] = []  # subtasks that ran on this node
@@ -96,6 +96,8 @@ class TaskEraser:
                 await self.erase_sent(sender, [task_id])
             inner += await self._erase_with_subtasks(sender, task_id)
         await self._delete_conversations_of(inner)
+        # If an API client or an agent sent the task, its history has another key.
+        await self._delete_conversations_of([id_ for id_ in own if id_.hex() == context_id], peer)
         with self.database.transaction():
             self.store.conversations.delete(copy)
             self.store.conversations.delete(key)
@@ -113,7 +115,7 @@ class TaskEraser:
             for turn in turns:
                 sent = self.store.sent.get(turn.task_id)
                 is_ended = sent is None or sent.ended_ms is not None
-                if is_ended and self._is_delivered(turn.task_id):
+                if is_ended and self.is_delivered(turn.task_id):
                     await self._erase_turn(turn)
                     with self.database.transaction():
                         dropped.remove(turn)
@@ -131,9 +133,9 @@ class TaskEraser:
         if turn.agent:
             self._note_history_erased(turn.peer, turn.agent)
 
-    async def _delete_conversations_of(self, subtasks: Sequence[bytes]) -> None:
-        """Delete the conversations that consist of one local subtask, with their workspaces."""
-        keys = self.store.conversations.of_single_tasks(self.me, subtasks) if subtasks else []
+    async def _delete_conversations_of(self, tasks: Sequence[bytes], peer: bytes = b"") -> None:
+        """Delete the conversations and workspaces named after `tasks` of `peer` or this node."""
+        keys = self.store.conversations.of_single_tasks(peer or self.me, tasks) if tasks else []
         for key in keys:
             await self.erase_workspace(key)
             with self.database.transaction():
@@ -170,7 +172,7 @@ class TaskEraser:
             return self.me
         return next((node for node in candidates if self.has_served(node, task_id)), candidates[0])
 
-    def _is_delivered(self, task_id: bytes) -> bool:
+    def is_delivered(self, task_id: bytes) -> bool:
         task = self.store.received.get(task_id)
         return task is None or (task.finished_ms is not None and task.outbox is None)
 
@@ -179,7 +181,7 @@ class TaskEraser:
         inner = []
         for other, subtask in self.store.sent.ended_of(task_id):
             await self.erase_sent(other, [subtask])
-            if other == self.me and self._is_delivered(subtask):
+            if other == self.me and self.is_delivered(subtask):
                 inner += [subtask, *await self._erase_with_subtasks(other, subtask)]
         await self._erase_feature_data(peer, task_id)
         with self.database.transaction():

@@ -23,7 +23,7 @@ from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.support import Feature
-from sync.tasks.conversations import KEPT_MS, Conversation
+from sync.tasks.conversations import KEPT_MS, Conversation, sent_conversation
 from sync.tasks.delegated import is_delegated_elsewhere
 from sync.tasks.messages import NAME_CHARACTERS_MAX
 from sync.tasks.pools import tag_of
@@ -128,6 +128,15 @@ class ForgetService:
         for peer, task_ids in by_peer.items():
             await self.eraser.erase_sent(peer, task_ids)
         return sum(map(len, by_peer.values()))
+
+    def forget_task(self, peer: bytes, agent: str, task_id: bytes) -> bytes:
+        """Ask `peer` to erase a task without a context ID, and return the key for `wait`."""
+        conversation = sent_conversation(peer, agent, task_id.hex(), None)
+        if not self.waits_for(conversation.key):
+            with self.mesh.transaction(fsync=True):
+                self._store_requests(conversation, peer, [task_id])
+        self._retry_now()
+        return conversation.key
 
     def waits_for(self, key: bytes) -> list[bytes]:
         """Return the public keys of the nodes that have not yet deleted the conversation `key`."""

@@ -301,10 +301,10 @@ class UnreadPost(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The result of deleting a conversation on this node.
+    """The result of deleting a conversation or a task on this node.
 
     Attributes:
-        is_done: whether the agent's node has also deleted it. If not, `why` gives the reason.
+        is_done: whether the other node has also deleted it. If not, `why` gives the reason.
         kept: describes the records that remain on both nodes.
     """
 
@@ -689,6 +689,17 @@ async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotte
     Unfinished tasks are cancelled. An offline node deletes its copy when it reconnects.
     """
     return await tasks.kept.forget(target, context_id)
+
+
+@operations.changes(timeout_s=PATIENT_S, erases=True)
+async def erase(
+    tasks: "TaskService", task_id: TaskId, *, context_id: str | None = None
+) -> Forgotten:
+    """Erase a finished task's messages and files, on both nodes if this node sent it.
+
+    A task of a conversation is refused unless `context_id` names that, which deletes all of it.
+    """
+    return await tasks.remover.remove(task_id, context_id)
 
 
 @operations.reads(for_clients=True)

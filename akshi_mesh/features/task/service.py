@@ -51,6 +51,7 @@ from akshi_mesh.features.task.operations import (
 )
 from akshi_mesh.features.task.posts.exchange import attach as attach_posts
 from akshi_mesh.features.task.posts.store import SCHEMA as POSTS_SCHEMA
+from akshi_mesh.features.task.removal import TaskRemover
 from akshi_mesh.features.task.steps import StepAdapter, as_shown
 from akshi_mesh.features.task.talk import ConversationAdapter
 from akshi_mesh.features.task.waits import WaitReporter
@@ -125,6 +126,7 @@ class TaskService:
     delegations: Delegations = field(init=False)  # set by `build`
     bulk: BulkTasks = field(init=False)  # set by `build`
     kept: OwnConversations = field(init=False)  # set by `build`
+    remover: TaskRemover = field(init=False)  # set by `build`
     confirmations: TaskConfirmations = field(init=False)  # set by `build`
 
     def __post_init__(self) -> None:
@@ -768,6 +770,7 @@ def build(
     node.mesh.tasks.receiver.devices.former.fill(node.trust.former_devices)
     service.bulk = BulkTasks(node, submit=service.submit, info=service.shown, approvals=questions)
     service.kept = _own_conversations(node, service.find)
+    service.remover = TaskRemover(service.kept, service.task_id, node.receipts.find)
     service.confirmations = _confirmations(node)
     _set_ports(node, service)
     node.client_removed.insert(0, service.release)

@@ -47,6 +47,18 @@ async def test_peer_can_erase_only_its_own_conversation():
     assert count(bob, "conversation_messages") == 2
 
 
+async def test_only_its_sender_erases_the_history_of_a_task_from_an_api_client():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id = ann.submit(bob, "a secret", chain=(str(ann.key.did), f"{ann.key.did}/app"))
+    pass_time(1, ann, bob)
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    for peer, left in ((Node("cat", ann.clock).me, 2), (ann.me, 0)):
+        assert await eraser_of(bob).erase_received(peer, "echo", task_id.hex(), [task_id])
+        assert count(bob, "conversation_messages") == left
+
+
 async def test_erasing_deletes_confirmations_on_both_nodes():
     ann, bob, task_id = working("steps confirmations")
     step = WorkStep(0, "edit", "Fact stored:", "completed", output="a secret")
