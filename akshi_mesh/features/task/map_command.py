@@ -96,30 +96,19 @@ def map_inputs(
     """
     from akshi_mesh.client import connect
 
-    if "/" not in target:
-        why = f"target {target!r}: expected NODE/AGENT, self/AGENT or @TAG/AGENT"
-        raise UsageError(why, hint="akshi-node agents list")
+    _check_target(target)
     state = _state_path(file, path, restart=restart)
     session.node()  # waits for a node that is starting
     resume = {"restart": None, "cancel": None}
     try:
         with ExitStack() as stack:
             report = stack.enter_context(closing(_Report(path)))
-            inputs: InputFile | list[Path]
-            if cancel:
-                inputs = []
-            elif str(file) != "-" and file.is_dir():
-                if file_format or encoding or keep_quotes:
-                    why = "--format, --encoding and --keep-quotes do not apply to a folder"
-                    hint = same_command(file_format=None, encoding=None, keep_quotes=None)
-                    raise UsageError(why, hint=hint)
-                inputs = _files_in(file, path)
-            else:
-                inputs = _open_inputs(stack, file, file_format, encoding, path.parent)
-                if keep_quotes and inputs.format == "jsonl":
-                    why = "--keep-quotes does not apply to JSON Lines"
-                    raise UsageError(why, hint=same_command(keep_quotes=None))
-                inputs.keep_quotes = keep_quotes
+            inputs: InputFile | list[Path] = []
+            if not cancel:
+                inputs = _open_inputs(
+                    stack, file, path, file_format, encoding, keep_quotes=keep_quotes
+                )
+            if not isinstance(inputs, list):
                 inputs.input_schema = partial(_input_schema, session, target)
             results = stack.enter_context(connect(home=session.home.path)).map(
                 target,
@@ -147,6 +136,12 @@ def map_inputs(
         raise
     if not report.summarize(session):
         raise report.error(same_command(**resume, retry_failed=True))
+
+
+def _check_target(target: str) -> None:
+    if "/" not in target:
+        why = f"target {target!r}: expected NODE/AGENT, self/AGENT or @TAG/AGENT"
+        raise UsageError(why, hint="akshi-node agents list")
 
 
 def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
@@ -207,29 +202,44 @@ def _input_schema(session: Session, target: str) -> dict[str, Any] | None:
 
 
 def _open_inputs(
-    stack: ExitStack, file: Path, file_format: str | None, encoding: str | None, folder: Path
-) -> "InputFile":
+    stack: ExitStack,
+    file: Path,
+    results: Path,
+    file_format: str | None,
+    encoding: str | None,
+    *,
+    keep_quotes: bool,
+) -> "InputFile | list[Path]":
     import shutil
     import tempfile
 
     from akshi_mesh.client.batch.inputs import InputFile
 
     is_stdin = str(file) == "-"
+    if not is_stdin and file.is_dir():
+        if file_format or encoding or keep_quotes:
+            why = "--format, --encoding and --keep-quotes do not apply to a folder"
+            hint = same_command(file_format=None, encoding=None, keep_quotes=None)
+            raise UsageError(why, hint=hint)
+        return _files_in(file, results)
     name = "standard input" if is_stdin else str(file)
     file_format = file_format or FORMATS.get(file.suffix.lower())
     if file_format is None:
         hint = "export it as CSV or JSON Lines, or add --format lines, jsonl or csv"
         raise UsageError(f"could not tell the format of {file} from its extension", hint=hint)
+    if keep_quotes and file_format == "jsonl":
+        why = "--keep-quotes does not apply to JSON Lines"
+        raise UsageError(why, hint=same_command(keep_quotes=None))
     try:
         source: IO[bytes] = sys.stdin.buffer if is_stdin else stack.enter_context(file.open("rb"))
     except OSError as failure:
         raise UsageError(f"could not read {file}: {failure.strerror}") from failure
     if is_stdin or not source.seekable():
-        copy = stack.enter_context(tempfile.TemporaryFile(dir=folder))  # noqa: SIM115 - on `stack`
+        copy = stack.enter_context(tempfile.TemporaryFile(dir=results.parent))  # noqa: SIM115 - on `stack`
         shutil.copyfileobj(source, copy)
         copy.seek(0)
         source = copy
-    return InputFile(source, name, file_format, encoding, output.note)
+    return InputFile(source, name, file_format, encoding, output.note, keep_quotes=keep_quotes)
 
 
 class _Report:
