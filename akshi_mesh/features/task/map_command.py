@@ -197,7 +197,9 @@ def _input_schema(session: Session, target: str) -> dict[str, Any] | None:
     for listing in listings:
         for listed in listing.agents:
             if listed.address.endswith(f"/{agent}"):
-                return listed.input_schema if listed.is_typed else {}
+                # A node learns that an agent is typed only when the agent starts.
+                is_ready = listed.health is not None and listed.health.state == "ready"
+                return {} if is_ready and not listed.is_typed else listed.input_schema
     return None
 
 

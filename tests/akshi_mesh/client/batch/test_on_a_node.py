@@ -148,6 +148,7 @@ def test_large_csv_row_keeps_its_mark(node):
 
 
 def test_ignored_column_is_reported_if_a_field_gets_its_default(node):
+    node.must("task", "send", "self/triage", '{"subject": "starts the agent"}')
     done = run(node, "Subject,Users?\nrefund,12\n", "--format", "csv", target="self/triage")
     assert "ignores the columns Users?, and uses its default for users" in done.err
     assert done.code == 0
@@ -168,6 +169,7 @@ def test_line_loses_its_quotes_with_a_note_unless_they_are_kept(node):
     assert written()[0]["data"] == "C:\new\table.txt"
     assert run(node, QUOTED, "--keep-quotes", "--restart", target="self/echo").err == ""
     assert written()[0]["data"] == QUOTED
+    node.must("task", "send", "self/clerk", "starts the agent")
     assert run(node, QUOTED, "--restart").err == ""
     assert run(node, QUOTED, "--keep-quotes", "--restart", "--format", "jsonl").code == 2
 
