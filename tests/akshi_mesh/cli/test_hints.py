@@ -527,6 +527,7 @@ ELSEWHERE = {  # other tests run these as printed
     "backup --take-over": "tests/akshi_mesh/features/backups/test_standing_down.py",
     "service remove": "tests/akshi_mesh/features/service/test_commands.py",
     "stop --home X": "tests/akshi_mesh/features/backups/test_backup.py",
+    "task remove X --conversation X": "tests/promises/test_forgetting.py",
     "task remove X --conversation X --yes": "tests/promises/test_forgetting.py",
     "agents add assistant --instructions TEXT": "tests/promises/test_builtin_assistant.py",
     "agents allow X a2a:X": "tests/promises/test_builtin_assistant.py",
