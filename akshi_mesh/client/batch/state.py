@@ -20,7 +20,7 @@ import apsw
 from akshi_mesh.client.batch.api import MapResult
 from akshi_mesh.errors import UsageError
 
-FORMAT: Final = 1
+FORMAT: Final = 2  # format 1 has the same tables, but no files or literal texts among its inputs
 APPLICATION_ID: Final = int.from_bytes(b"AKmp")
 _SCHEMA: Final = f"""
     PRAGMA application_id = {APPLICATION_ID};
@@ -100,6 +100,7 @@ class BatchState:
         if (found := self._database.pragma("user_version")) > FORMAT:
             why = f"{self._path} has format {found}, but this release reads only up to {FORMAT}"
             raise UsageError(why, hint="resume the batch with the release that began it")
+        self._format: int = found
         self.counts.update(
             status for (status,) in self._database.execute("SELECT status FROM attempts")
         )
@@ -129,6 +130,9 @@ class BatchState:
 
     def put_input(self, index: int, part: bytes) -> None:
         """Add or correct an input."""
+        if self._format < FORMAT:
+            self._run(f"PRAGMA user_version = {FORMAT}")
+            self._format = FORMAT
         self._run("REPLACE INTO inputs VALUES (?, ?)", index, part)
         self._run("INSERT OR IGNORE INTO attempts (number) VALUES (?)", index)
         self.counts["pending"] += self._database.changes()

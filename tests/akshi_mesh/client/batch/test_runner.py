@@ -324,16 +324,25 @@ def test_state_file_is_private_and_locked_while_the_batch_runs(node):
     assert node.state.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.parametrize(("restart", "number"), [(False, 1), (True, 2)])
+def test_state_file_keeps_format_1_until_it_gets_a_new_input(node, restart, number):
+    node.map([1])
+    with closing(apsw.Connection(str(node.state))) as database:
+        database.pragma("user_version", 1)
+        node.map([1], restart=restart)
+        assert database.pragma("user_version") == number
+
+
 @pytest.mark.parametrize("pragma", ["user_version", "application_id", None])
 def test_newer_or_foreign_state_file_is_left_untouched(node, pragma):
     node.map(["a"])
     with closing(apsw.Connection(str(node.state))) as database:
-        assert database.pragma("user_version") == 1
-        database.pragma(pragma or "user_version", 2)
+        assert database.pragma("user_version") == 2
+        database.pragma(pragma or "user_version", 3)
     if pragma is None:
         node.state.write_text("my notes\n")
     before = node.state.read_bytes()
-    with pytest.raises(UsageError, match="format 2" if pragma == "user_version" else "state file"):
+    with pytest.raises(UsageError, match="format 3" if pragma == "user_version" else "state file"):
         node.map(["a"], restart=True)
     assert node.state.read_bytes() == before
 
