@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from sync.journal.entry import EPOCH_BYTES, ERASURES, EntryPlace, LogName, is_erasures
+from sync.journal.entry import EntryPlace, is_erasures
 from sync.journal.messages import AskApplied, Effect, ErasuresApplied
 from sync.journal.sharing import JournalLink
 from sync.journal.store import JournalStore
@@ -38,18 +38,14 @@ class ErasureConfirmations:
     def note_sharing(self, link: JournalLink) -> None:
         """Remember that the peer gets this node's entries, and so may have to erase some."""
         for journal in link.journals - link.only_theirs - link.recorded:
-            sql = "INSERT OR IGNORE INTO journal_confirmations VALUES (?, ?, 0, 0)"
-            self.store.database.execute(sql, (self._empty_log(journal), link.peer))
+            sql = "INSERT OR IGNORE INTO journal_peers VALUES (?, ?)"
+            self.store.database.execute(sql, (journal, link.peer))
             link.recorded.add(journal)
 
     def ever_shared(self, journal: str) -> set[bytes]:
         """Return the peers that have synced `journal` with this node, in any run."""
-        sql = "SELECT peer FROM journal_confirmations WHERE log = ?"
-        return {peer for (peer,) in self.store.database.rows(sql, (self._empty_log(journal),))}
-
-    def _empty_log(self, journal: str) -> bytes:
-        """Return the ID of an erasure log that no run writes. A peer confirms it by syncing."""
-        return LogName(journal + ERASURES, self.me, bytes(EPOCH_BYTES)).id
+        sql = "SELECT peer FROM journal_peers WHERE journal = ?"
+        return {peer for (peer,) in self.store.database.rows(sql, (journal,))}
 
     def ask(self, link: JournalLink) -> list[Effect]:
         """Ask about the erasure logs that the peer has not fully confirmed."""

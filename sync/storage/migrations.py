@@ -347,6 +347,10 @@ def _erasures_and_batches(database: "Database") -> None:
         _add_columns(database, "journal_logs", f"{name} INTEGER NOT NULL DEFAULT 0")
 
 
+def _journal_peers(_database: "Database") -> None:
+    """Format 19: the schema creates `journal_peers`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -387,6 +391,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _release_0_9,
     _journal_applications,
     _erasures_and_batches,
+    _journal_peers,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

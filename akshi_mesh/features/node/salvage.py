@@ -33,12 +33,13 @@ _PLAIN_TABLES: Final = (
     "journal_staged",
     "journal_committed",
     "journal_removals",
+    "journal_peers",
 )
 # Earlier releases did not have these tables, and journals can be verified without them.
 _OPTIONAL_TABLES = (
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
     *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
-    *("journal_tombstones", "journal_confirmations"),
+    *("journal_tombstones", "journal_confirmations", "journal_peers"),
 )
 
 

@@ -51,6 +51,9 @@ ERASURES_SCHEMA: Final = (
         log BLOB NOT NULL, peer BLOB NOT NULL, size INTEGER NOT NULL, applied INTEGER NOT NULL,
         PRIMARY KEY (log, peer)
     ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS journal_peers (  -- whoever has synced a journal may keep a copy
+        journal TEXT NOT NULL, peer BLOB NOT NULL, PRIMARY KEY (journal, peer)
+    ) STRICT, WITHOUT ROWID""",
 )
 _IN_RANGE: Final = "WHERE log = ?1 AND seq >= ?2 AND seq < ?3"
 ENTRIES_AND_TOMBSTONES: Final = (

@@ -32,7 +32,7 @@ WITHOUT_TEXT = """
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     consumer_handled consumer_pending consumers consumers_lost erased_ids
-    erasures journal_confirmations journal_tombstones
+    erasures journal_confirmations journal_peers journal_tombstones
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
     clients_without_links
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights
