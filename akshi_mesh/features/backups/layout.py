@@ -18,7 +18,7 @@ class Layout(Enum):
 
     LINKED = ""  # as a hard link; where that fails, the part is shared
     SHARED = "Format 2: the copies share files, so move this folder only as a whole.\n"
-    SEPARATE = "Separate copies: each one can be moved alone.\n"  # as a hard link, or else a file
+    SEPARATE = "Format 3: each copy can be moved alone.\n"  # as a hard link, or else a file
 
     @classmethod
     def of(cls, root: Path) -> "Layout":
@@ -28,7 +28,7 @@ class Layout(Enum):
         text = marker.read_bytes()
         if b"Format 2" in text:
             return cls.SHARED
-        return cls.SEPARATE if b"Separate copies" in text else cls.LINKED
+        return cls.SEPARATE if b"Format 3" in text else cls.LINKED
 
     def save(self, root: Path) -> None:
         (root / MARKER).write_text(_TITLE + self.value)
