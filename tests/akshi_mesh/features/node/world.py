@@ -121,6 +121,7 @@ class FixedNode:
             "warnings": [],
             "last_crash": None,
             "last_copy": None,
+            "kept_database": None,
             "pools": [],
         }
 
