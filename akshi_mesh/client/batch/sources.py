@@ -22,7 +22,7 @@ from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 
 
-class AttachedFile(NamedTuple):
+class FileAttachment(NamedTuple):
     """A file that is an input. The state file has only its name and hash, not its content."""
 
     path: Path
@@ -30,7 +30,7 @@ class AttachedFile(NamedTuple):
     blob: BlobRef
 
     @classmethod
-    def read(cls, path: Path) -> "AttachedFile":
+    def read(cls, path: Path) -> "FileAttachment":
         """Hash a file. Raises UsageError or OSError if it cannot be attached."""
         size_bytes = checked_size(path)
         if not path.is_file():  # a pipe could not be read again for the upload
@@ -61,7 +61,7 @@ class InputSource:
     """
 
     def __init__(self, inputs: Iterable[object], waits: Waits) -> None:
-        self.files: dict[int, AttachedFile] = {}  # by index
+        self.files: dict[int, FileAttachment] = {}  # by index
         self._waits = waits
         self._inputs = inputs
         self._lines = array("Q")
@@ -79,7 +79,7 @@ class InputSource:
             return bytes(value)
         try:
             if isinstance(value, Path):
-                self.files[index] = await self._waits.run(partial(AttachedFile.read, value))
+                self.files[index] = await self._waits.run(partial(FileAttachment.read, value))
                 return encode_part(self.files[index].part)
             data = guest_json.read(guest_json.write(to_json(value)), chars_max=BLOB_BYTES_MAX)
             return encode_part(literal_part(data) if isinstance(value, str) else {"data": data})
