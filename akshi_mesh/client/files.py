@@ -89,7 +89,8 @@ def _read(path: Path) -> tuple[bytes, str]:
     except OSError as failure:
         raise _unreadable(path, failure) from failure
     _within_limit(path, len(content))  # a pipe has no size until it is read
-    return content, mimetypes.guess_type(path)[0] or "application/octet-stream"
+    media_type, compression = mimetypes.guess_type(path)  # for a.csv.gz: text/csv and gzip
+    return content, media_type if media_type and not compression else "application/octet-stream"
 
 
 def _within_limit(path: Path, size_bytes: int) -> int:

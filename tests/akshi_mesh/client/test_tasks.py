@@ -226,6 +226,12 @@ def test_files_travel_beside_a_message_of_any_size(node, tmp_path):
     assert '"size": 5' in "".join(node.stream("west/hasher", "hash", **options))
 
 
+def test_compressed_file_does_not_get_the_media_type_of_its_content(node, tmp_path):
+    (path := tmp_path / "sales.csv.gz").write_bytes(b"\x1f\x8b")
+    (file,) = node.send("north/plain", files=[path]).files()
+    assert file.media_type == "application/octet-stream"
+
+
 def test_result_file_name_cannot_leave_a_folder(node):
     names = ["../../a", "/etc/b", "C:\\c", "..", "d/.."]
     parts = [{"raw": "", "filename": name} for name in names]
