@@ -26,6 +26,7 @@ class ResultReader:
     """
 
     def __init__(self, returns: object) -> None:
+        self.returns = returns
         self._shape = None if returns is None else convert.shape_of(returns)
 
     def read(self, task: Mapping[str, Any], parts: list[dict[str, Any]]) -> Any:

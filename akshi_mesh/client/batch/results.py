@@ -56,6 +56,8 @@ async def answer(
 
 def with_value(result: MapResult, reader: ResultReader) -> MapResult:
     """Return a completed `result` with its `value`, or as a failure that keeps the answer."""
+    if reader.returns is str and "text" in result and "data" not in result:
+        return {**result, "value": result["text"]}
     part = {"data": result["data"]} if "data" in result else {"text": result.get("text", "")}
     try:
         return {**result, "value": reader.read(result, [part])}

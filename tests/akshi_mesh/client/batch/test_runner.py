@@ -400,6 +400,11 @@ def test_result_of_another_type_fails_alone_and_runs_again_only_on_request(node)
     assert (node.runs["1"], node.runs["2.5"]) == (1, 2)
 
 
+def test_text_answer_is_the_value_for_str(node):
+    texts = ["hello", "12", '"quoted"']
+    assert [result.get("value") for result in node.map(texts, returns=str)] == texts
+
+
 def test_unsupported_result_type_sends_nothing(node):
     with pytest.raises(TypeError, match="not supported"):
         node.map(["a"], returns=complex)
