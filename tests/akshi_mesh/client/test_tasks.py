@@ -168,6 +168,12 @@ def test_request_all_reports_each_nodes_own_error(node):
     assert set(map(type, request_all("sales", QUERY, returns=Digest))) == {client.InvalidResult}
 
 
+def test_request_all_reports_that_unsent_tasks_did_not_run(node):
+    too_large = {"note": "x" * 100_000}
+    refused = node.request_all("@near/sales", QUERY, wait_s=world.WAIT_S, metadata=too_large)
+    assert [error.may_have_run for error in refused.values()] == [False, False]
+
+
 def test_request_all_shares_one_upload(node, tmp_path):
     (path := tmp_path / "a.bin").write_bytes(bytes(100_000))
     answers = node.request_all(

@@ -4,7 +4,7 @@ import pytest
 
 from sync.tasks.running import MAY_REPEAT
 from sync.tasks.states import TaskState
-from tests.sync.task_nodes import Clock, Node, deliver, linked, ready, unlinked
+from tests.sync.task_nodes import Clock, Node, deliver, linked, pass_time, ready, unlinked
 
 
 def test_result_lost_by_the_sender_is_resent() -> None:
@@ -60,3 +60,22 @@ def test_task_lost_in_a_restore_is_held_on_request_and_later_tasks_run(holds: bo
 
     assert bob.begun == ([later] if holds else [lost, later])
     assert bob.store.running.load() == ({lost: MAY_REPEAT} if holds else {})
+
+
+def test_task_that_a_restored_node_refuses_may_have_run() -> None:
+    clock = Clock()
+    ann, bob = Node("ann", clock), Node("bob", clock)
+    image = bob.db.image()
+    linked(ann, bob)
+    started = ann.submit(bob)
+    pass_time(1.0, ann, bob)  # for the receipt
+    unlinked(ann, bob)
+    bob.db.restore(image)
+    bob.restart()
+    bob.policy.refusals["echo"] = "no right a2a:echo"
+    linked(ann, bob)
+    later = ann.submit(bob)
+    deliver(ann, bob)
+
+    views = [ann.tasks.views.get(task_id) for task_id in (started, later)]
+    assert [(view.is_ended, view.never_ran) for view in views] == [(True, False), (True, True)]

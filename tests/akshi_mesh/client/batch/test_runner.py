@@ -419,6 +419,14 @@ def photos(tmp_path):
     return paths
 
 
+def test_relative_files_are_found_after_a_change_of_directory(node, photos, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    results = node.results([path.relative_to(tmp_path) for path in photos], jobs=1)
+    first = next(results)
+    monkeypatch.chdir(tmp_path.parent)
+    assert shown([first, *results]) == [path.name for path in photos]
+
+
 @pytest.mark.parametrize(("size_bytes", "most_open"), [(1, 4), (400_000, 2)])
 def test_files_narrow_the_window_after_a_resume(node, photos, monkeypatch, size_bytes, most_open):
     monkeypatch.setattr(runner, "OPEN_BYTES_MAX", 1 << 20)
