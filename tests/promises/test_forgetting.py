@@ -157,6 +157,18 @@ def test_task_of_a_conversation_goes_only_with_the_whole_conversation(nodes):
         wait_until(lambda node=node: not tables_with(node, "redder"), "the deletion")
 
 
+@pytest.mark.parametrize("target", ["bob/clerk", "self/clerk"])
+def test_task_that_was_continued_under_its_id_goes_only_with_the_later_turns(nodes, target):
+    ann, bob = nodes
+    first = ann.must("task", "send", target, "a reviver", "--json").objects[-1]
+    send(ann, "a repaper", first["context_id"], target=target)
+    refused = ann.type("task", "remove", first["id"], "--yes")
+    assert refused.code == 3
+    ann.must(*refused.err.partition("akshi-node ")[2].split(), "--yes")
+    for word in ("reviver", "repaper"):
+        wait_until(lambda word=word: not tables_with(ann, word) + tables_with(bob, word), word)
+
+
 def test_unfinished_task_is_refused_and_its_withdrawn_request_is_erased_with_it(nodes):
     ann, bob = nodes
     call = ann.process.client.call

@@ -16,7 +16,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.task.conversations import ANSWER_S, AUDIT_KEEPS, OwnConversations
 from akshi_mesh.features.task.operations import Forgotten
 from sync.tasks.conversations import Conversation, sent_conversation
-from sync.tasks.pools import node_of
+from sync.tasks.pools import node_of, tag_of
 
 CHECK_S: Final = 0.05
 
@@ -60,6 +60,10 @@ class TaskRemover:
             )
         for holder in holders if is_turn and task.is_sent else ():
             if holder.key == sent_conversation(holder.peer, task.agent, name, None).key:
+                if not is_named:  # the sender's copy of the conversation starts after this task
+                    self._require_finished(task.id)
+                    with self._forgetting.mesh.transaction(fsync=True):
+                        self._table.dropped.add_task(task.id, task.peer, "")
                 return await self.kept.forget(f"{node_of(holder.peer)}/{task.agent}", name)
         for task_id in task_ids:
             self._require_finished(task_id)
@@ -94,7 +98,10 @@ class TaskRemover:
     async def _conversations_with(self, task: _Task) -> list[Conversation]:
         holders = []
         for candidate in self._table.candidates(task.agent, task.context_id or task.id.hex()):
-            if self._table.has_task(candidate.key, task.id):
+            # Later turns can use a task's ID as their context, whose history may lack that task.
+            is_same_peer = candidate.peer == task.peer or tag_of(candidate.peer)
+            continues = is_same_peer and candidate.context_id == task.id.hex()
+            if continues or self._table.has_task(candidate.key, task.id):
                 holders.append(candidate)
             await trio.lowlevel.checkpoint()
         return holders
