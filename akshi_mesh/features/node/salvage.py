@@ -34,6 +34,7 @@ _PLAIN_TABLES: Final = (
     "journal_committed",
     "journal_removals",
     "journal_peers",
+    "journal_relayed",
 )
 # Earlier releases did not have these tables, and journals can be verified without them.
 _OPTIONAL_TABLES = (

@@ -114,6 +114,14 @@ def test_repair_row_by_row_keeps_labels_and_unsigned_entries(store):
     store.mesh.assert_has(store.node, [*TEXTS, "unsigned", "new"])
 
 
+def test_repair_row_by_row_remembers_which_logs_were_only_relayed(store):
+    """Otherwise, the node would start to forward the erasures of an author that it has removed."""
+    store.node.store.set_relayed_quota(store.places[0].log, b"relay")
+    store.flip("tasks_sent", offset=0)
+    store.repair()
+    assert store.node.store.has_relayed_log("notes", store.node.id)
+
+
 def test_garbled_log_does_not_cost_the_others(store):
     store.mesh.append(store.node, journal="other")
     store.node.database.close()
