@@ -349,7 +349,10 @@ def test_erasure_withdraws_and_purges_the_request_and_the_batch_runs_again(base)
         base.must("journal", "erase", "poster-in", entry_id, "--yes")
         assert "withdrawn" in base.type("approvals", "approve", request, "--yes").err
         assert "erased" in base.must("approvals", "show", request).out
-        base.must("approvals", "approve", request_for(base, "kept"), "--yes")
+        request = request_for(base, "kept")
+        (later,) = append(base, "poster", "later")
+        base.process.client.erase("poster-in", later)  # outside the batch, so the request stays
+        base.must("approvals", "approve", request, "--yes")
         wait_until(lambda: info(base, "poster").backlog == 0, "an empty backlog")
         assert bodies == ["kept"]
     assert "poster" not in repr(base.events("consumer.stopped"))

@@ -178,6 +178,13 @@ def test_recovery_leaves_out_an_entry_that_was_erased_since(store):
     assert b"hunter2" not in store.path.read_bytes()
 
 
+def test_recovery_ignores_an_erasure_by_another_node_than_the_authors(store):
+    sql = "INSERT INTO erasures (log, seq, journal, eraser) VALUES (?, ?, 'notes', ?)"
+    store.set_aside().execute(sql, (*store.places[1], b"s" * 32))
+    store.recover()
+    store.mesh.assert_has(store.node, TEXTS)
+
+
 @pytest.mark.parametrize("knows_the_log", [False, True])
 def test_recovery_leaves_out_removed_entries(store, knows_the_log):
     if knows_the_log:
