@@ -392,7 +392,7 @@ def forget(
     device: Device = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Delete a finished task or one of your conversations on both nodes.
+    """Delete a finished task or a conversation on both nodes.
 
     Its messages and files are deleted permanently, and its unfinished tasks are cancelled. An
     offline node deletes its copy when it reconnects. A task that another node sent is only erased

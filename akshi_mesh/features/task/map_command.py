@@ -81,7 +81,7 @@ def map_inputs(
     restart: Annotated[bool, Option(help="Discard the results, and run all inputs again.")] = False,
     cancel: Annotated[bool, Option(help="Cancel the open tasks, and send nothing.")] = False,
 ) -> None:
-    """Run an agent on each line or CSV row of a file, or on each file in a folder.
+    """Run an agent on each line, CSV row or file of a folder.
 
     The agent gets a line of text in `task.text`, and a CSV row or a JSON line in `task.data`, or as
     its argument if it has `@akshi.typed`. It gets a folder's file in `task.files`.
