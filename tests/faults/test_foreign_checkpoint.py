@@ -72,7 +72,8 @@ def test_repair_and_recovery_keep_every_entry_and_a_consumers_progress():
         assert "600 entries kept" in report
         assert re.search(r"^warn +table consumer_handled", report, re.MULTILINE)
         assert not re.search(r"^lost", report, re.MULTILINE)
-        node.must("fsck")
+        hint = re.search(r"fsck --recover \S+", node.must("fsck").err)
+        assert " 0 entries added" in node.must(*hint[0].split()).out
         node.start()
         assert entries(node) == TEXTS[:600]
         append(node, TEXTS[600:601])

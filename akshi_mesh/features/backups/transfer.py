@@ -101,7 +101,10 @@ class OutgoingCopy:
     def store_in(self, folder: Path, device: bytes) -> None:
         """Write the copy to the owner's folder. This blocks. Raises OperatorError or OSError."""
         if not (folder / MARKER).is_file():
-            raise Refused(f"its file {MARKER} is missing; is the disk mounted?")
+            raise Refused(
+                f"its file {MARKER} is missing; is the disk mounted? To set up a new folder, run: "
+                "akshi-node backup --automatic --to FOLDER"
+            )
         incoming = IncomingCopy(
             folder, device, self._offers, label=self._label, is_owners_folder=True
         )

@@ -103,9 +103,9 @@ class ConsumerReports:
             return f"skipped {self._suspects(consumer)}"
         if consumer.halt == "changed":
             return f"retrying {self._suspects(consumer)}; the task's outside changes may repeat"
-        return (
-            "entries may be handled again, because of the restore" if consumer.is_restored else ""
-        )
+        if consumer.is_restored:
+            return "entries may be handled again, because of the restore or repair"
+        return ""
 
     def _backlog(self, consumer: Consumer) -> str:
         return f"backlog {self._consumers.handled.backlog(consumer.name):,}"

@@ -482,6 +482,12 @@ def fsck(
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
+    if not (repair or recover):
+        for aside in sorted(session.home.path.glob("node.db.damaged-*[0-9]")):
+            output.note(
+                f"a repair set {aside.name} aside; if journal entries are missing, stop the node "
+                f"and run: akshi-node fsck --recover {shlex.quote(str(aside))}"
+            )
 
 
 def _recover(path: Path, aside: Path, checked: "CheckReport", network: str) -> "list[Finding]":
