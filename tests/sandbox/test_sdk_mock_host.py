@@ -265,3 +265,16 @@ def test_documented_migration_runs_each_step_once(akshi, testing):
     scope["migrate"]()
     scope["migrate"]()
     assert akshi.database.query("SELECT count(note) FROM orders").rows == [[0]]
+
+
+@pytest.mark.parametrize("size", [0, 300_000])
+def test_files_are_attached(akshi, testing, tmp_path, size):
+    (path := tmp_path / "a.png").write_bytes(bytes(size))
+
+    def answer(task):
+        (file,) = task.files
+        assert (file["filename"], file["mediaType"]) == ("a.png", "image/png")
+        return str(len(akshi.files.read(file)))
+
+    assert testing.request(akshi.agent(answer), None, files=[path]) == size
+    assert testing.ask(akshi.agent(answer), files=str(path)) == str(size)

@@ -13,8 +13,9 @@ from uuid import UUID
 
 import pytest
 import typing_extensions
+import yaml
 
-from sandbox.sdk.python.akshi_schema.convert import Mismatch, from_json, to_json
+from sandbox.sdk.python.akshi_schema.convert import Mismatch, from_json, shape_of, to_json
 from tests.sandbox.sdk_guest import guest  # noqa: F401
 
 T = TypeVar("T")
@@ -156,6 +157,29 @@ def test_tag_outweighs_the_number_of_keys():
 
 def test_dict_alternative_does_not_keep_a_class_from_gaining_a_field():
     assert from_json(Paid | dict[str, str], DECLINED) == Paid(order=1)
+
+
+def test_later_dict_takes_only_what_a_pydantic_model_refuses():
+    from pydantic import create_model
+
+    paid = create_model("Paid", order=int)
+    assert from_json(paid | dict, DECLINED) == paid(order=1)
+    assert from_json(list[paid] | list[dict], [DECLINED]) == [paid(order=1)]
+    assert from_json(paid | dict, {"order": "none"}) == {"order": "none"}
+    assert from_json(dict | paid, DECLINED) == DECLINED
+
+
+@pytest.mark.parametrize("kind", [Any, dict])
+def test_unconvertible_field_of_a_subclass_is_refused_where_it_would_be_sent(agent, kind):
+    report = record("Report", paid=Paid, detail=kind)
+    scored = record("Scored", Paid, score=float)(order=1, score=float("nan"))
+    with pytest.raises(Refused, match="nan cannot be converted"):
+        agent.returns(report, report(paid=scored, detail=scored))
+
+
+def test_schema_has_only_plain_values():
+    schema = shape_of(Box[Paid]).schema
+    assert yaml.safe_load(yaml.safe_dump(schema)) == schema
 
 
 def test_deeply_nested_unions_are_resolved(agent):

@@ -292,3 +292,26 @@ def test_request_with_an_unsupported_result_type_sends_nothing(akshi, testing):
     with pytest.raises(TypeError):
         akshi.a2a.request("a/b", 1, returns=bytes)
     assert host.calls == []
+
+
+Options = make_dataclass("Options", [("width", int, 256)])
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [(None, None), (Query | None, None), (Options, Options()), (str, "")]
+)
+def test_task_with_only_a_file_gives_an_empty_input(akshi, run, kind, value):
+    @akshi.typed
+    def answer(given: kind, task) -> bool:
+        return given == value
+
+    assert run(answer, {"raw": "AA=="}) == [{"data": True}]
+
+
+def test_agent_that_cannot_take_only_a_file_names_the_signature_that_can(akshi, run):
+    def needs_input(query: Query, task) -> None: ...
+
+    def cannot_see_files(options: Options) -> None: ...
+
+    for answer in (needs_input, cannot_see_files):
+        assert "_: None, task: akshi.Task" in run(akshi.typed(answer), {"raw": "AA=="})

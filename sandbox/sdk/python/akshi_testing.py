@@ -21,9 +21,10 @@ import importlib.abc
 import importlib.util
 import inspect
 import json
+import mimetypes
 import secrets
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from enum import Enum
 from functools import partial, wraps
@@ -373,6 +374,7 @@ def ask(
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
     entries_of: str | None = None,
+    files: Iterable[Path | str] = (),
 ) -> str:
     """Send a message to an agent, and return the text of its answer.
 
@@ -388,6 +390,7 @@ def ask(
         metadata: The message's metadata.
         entries_of: A journal whose unhandled entries the agent gets in `task.entries`, as a
             consumer does. Add them with `Host.append`. A failed task leaves them unhandled.
+        files: The paths of files for `task.files`, relative to the working directory.
 
     Raises:
         Failed: The agent failed the task.
@@ -401,7 +404,8 @@ def ask(
     if entries_of is not None:
         batch = _HOST._journals().unhandled(entries_of)
         metadata = {**(metadata or {}), "entries_of": entries_of}
-    fields = {"parts": [{"text": text}], "contextId": context_id, "metadata": metadata}
+    parts = [{"text": text}, *_file_parts(files)]
+    fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
     return _text(_run_task(agent, sender, fields, batch))
 
 
@@ -415,6 +419,7 @@ def request(
     history: Sequence[str] = (),
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
+    files: Iterable[Path | str] = (),
 ) -> Any:
     """Send `data` to an agent as JSON, and return its JSON result as plain values.
 
@@ -433,12 +438,20 @@ def request(
         _HOST.begin(history, replies)
     _HOST._blobs = []
     try:
-        parts = json.loads(akshi._written([{"data": to_json(data)}]))
+        parts = json.loads(akshi._written([{"data": to_json(data)}, *_file_parts(files)]))
         fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
         result = akshi._loaded(_run_task(agent, sender, fields, []))
         return shape_of(returns or Any).read_parts(result, RESULT)
     finally:
         _HOST._blobs = None
+
+
+def _file_parts(files: Iterable[Path | str]) -> Iterator[dict[str, str]]:
+    for path in map(Path, [files] if isinstance(files, str | Path) else files):
+        guessed, compression = mimetypes.guess_type(path)
+        media_type = guessed if guessed and not compression else "application/octet-stream"
+        raw = base64.b64encode(path.read_bytes()).decode()
+        yield {"raw": raw, "filename": path.name, "mediaType": media_type}
 
 
 def _run_task(

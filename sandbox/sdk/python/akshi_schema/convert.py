@@ -114,7 +114,9 @@ def shape_of(kind: Any, *, is_output: bool = False) -> Shape:
     Raises:
         TypeError: The type is not supported.
     """
-    return _ShapeBuilder(is_output).build(kind)
+    shape = _ShapeBuilder(is_output).build(kind)
+    shape.schema = json.loads(json.dumps(shape.schema))  # each `Title` becomes a plain string
+    return shape
 
 
 def from_json(kind: Any, value: Any) -> Any:
@@ -319,8 +321,15 @@ def _union(options: list[Shape], definitions: Json) -> Shape:
         if containers < 2 or not mode.skips_unknown or not isinstance(value, dict | list):
             return unranked
         known: dict[object, Fit] = {}
-        pairs = [(option, fit_of(value, option.schema, definitions, known)) for option in options]
-        return sorted(pairs, key=lambda pair: pair[1].rank, reverse=True)
+        pairs: list[tuple[Shape, Fit]] = []
+        fallbacks: list[tuple[Shape, Fit]] = []
+        follows_model = False
+        for option in options:
+            fit = fit_of(value, option.schema, definitions, known)
+            # A pydantic model has its own rule for unknown keys, so a later dict cannot outrank it.
+            (fallbacks if follows_model and not fit.kinds else pairs).append((option, fit))
+            follows_model |= not all(map(is_record, fit.kinds))
+        return sorted(pairs, key=lambda pair: pair[1].rank, reverse=True) + fallbacks
 
     def convert(value: Any, mode: Mode) -> Any:
         failures: list[tuple[Shape, Fit, Mismatch]] = []

@@ -41,6 +41,10 @@ class Instance(Json):
     classes: tuple[type, ...]
 
 
+class _Unconvertible(TypeError):
+    """Stands for a field of an `Instance` that has no JSON form. Converting it again raises it."""
+
+
 class Row(Json):
     """The cells of a CSV row, with a function that converts them for one record's schema."""
 
@@ -75,14 +79,17 @@ def _fields_to_json(value: Any, declared: Collection[type]) -> Json:
     for field in fields(value):
         try:
             members[field.name] = to_json(getattr(value, field.name), declared)
-        except TypeError:  # harmless in a field that a subclass added, which is not sent
+        except TypeError as error:  # harmless in a field that a subclass added, unless it is sent
             bases = [base for base in members.classes if base in declared]
             if not bases or any(own.name == field.name for base in bases for own in fields(base)):
                 raise
+            members[field.name] = _Unconvertible(error)
     return members if declared else dict(members)
 
 
 def _object_to_json(value: Any) -> Any:
+    if isinstance(value, _Unconvertible):
+        raise value
     if isinstance(value, date | time):
         text = value.isoformat()
         return None if text == "NaT" else text  # the missing time of pandas is a datetime

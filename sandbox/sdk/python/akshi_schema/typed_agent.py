@@ -10,11 +10,12 @@ from typing import Any, get_type_hints
 # The unused names could be imported from here in release 0.9.
 from akshi_schema.cells import read_row, row_to_json  # noqa: F401
 from akshi_schema.convert import INPUT, OUTPUT, RESULT, shape_of, unreachable_in  # noqa: F401
-from akshi_schema.plain import Mismatch, data_in, to_json
+from akshi_schema.plain import Json, Mismatch, data_in, to_json
 from akshi_values import BadInput, GiveUp, Parts, Task
 
 COMPONENT_MARK = "akshi:typed-agent:1"  # the node asks a component that contains this for schemas
 _ADD_TAG = 'give each class its own tag, such as kind: Literal["a"] = "a"'
+_FOR_FILES = "to read task.files, declare answer(_: None, task: akshi.Task)"
 _WARNINGS_MAX = 4
 
 
@@ -81,7 +82,12 @@ class TypedSignature:
         except Mismatch:
             with suppress(Mismatch):  # a string, a date or a choice needs no quotes
                 return self._input.read(task.text, INPUT)
-            raise
+            if task.text.strip() or not task.files:
+                raise
+        for empty in (None, Json()) if self._takes_task else ():
+            with suppress(Mismatch):
+                return self._input.read(empty, INPUT)
+        raise Mismatch(("", f"expected {self._input.expected}, but got only files; {_FOR_FILES}"))
 
     def _read_json(self, task: Task) -> Any:
         mode = INPUT.fresh()
@@ -94,6 +100,9 @@ class TypedSignature:
     def parts(self, result: object) -> Parts:
         """Return the function's result as a data part, with only the declared fields."""
         try:
-            return [{"data": self._output.read(to_json(result, self._output.classes), OUTPUT)}]
+            data = self._output.read(to_json(result, self._output.classes), OUTPUT)
+            if any(map(type.__subclasses__, self._output.classes)):
+                to_json(data)  # raises if `Any` let an unconvertible field of a subclass through
         except (Mismatch, TypeError) as error:
             raise GiveUp(f"the agent's result does not match its return type: {error}") from error
+        return [{"data": data}]

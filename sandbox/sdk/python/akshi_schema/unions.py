@@ -46,6 +46,7 @@ class Fit:
 
     def __init__(self) -> None:
         self.classes: list[tuple[int, int]] = []  # negated depth and MRO index of each instance
+        self.kinds: set[type] = set()  # the records and pydantic models that read the value
         self.keys: set[tuple[int, str]] = set()
         self.wrong_choices: set[tuple[int, str]] = set()
 
@@ -76,11 +77,15 @@ def _fit(value: Any, schema: Json, definitions: Json, known: dict[object, Fit]) 
     kind: Any = getattr(schema.get("title"), "kind", None)
     if kind and "type" not in schema:
         fits = (fit_of(value, own, own.get("$defs", {}), known) for own in _model_schemas(kind))
-        return max(fits, key=lambda fit: fit.rank)
+        fit = max(fits, key=lambda fit: fit.rank)
+        fit.kinds.add(kind)
+        return fit
     fit = Fit()
     expected = "object" if isinstance(value, dict) else "array"
     if schema.get("type", expected) != expected or "enum" in schema:
         return fit
+    if kind:
+        fit.kinds.add(kind)
     if isinstance(value, Instance) and kind in value.classes:
         fit.classes.append((0, -value.classes.index(kind)))
     for key, item in value.items() if isinstance(value, dict) else enumerate(value):
@@ -94,6 +99,7 @@ def _fit(value: Any, schema: Json, definitions: Json, known: dict[object, Fit]) 
         if isinstance(item, dict | list):
             inner = fit_of(item, member, definitions, known)
             fit.classes += [(depth - 1, index) for depth, index in inner.classes]
+            fit.kinds |= inner.kinds
             fit.keys |= inner.keys
             fit.wrong_choices |= inner.wrong_choices
     return fit
