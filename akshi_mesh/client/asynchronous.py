@@ -3,7 +3,7 @@
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from akshi_mesh.api.connection import Place, Suspending
 from akshi_mesh.api.operation import Operation
@@ -22,6 +22,11 @@ from akshi_mesh.client.tasks import (
     request_value,
 )
 from akshi_mesh.errors import Error
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from akshi_mesh.client.values import ValueT
 
 
 class AsyncClient(AsyncJournalMixin):
@@ -112,12 +117,27 @@ class AsyncClient(AsyncJournalMixin):
 
     @overload
     async def request(
-        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
-    ) -> ResultT: ...
+        self,
+        agent: str,
+        data: object,
+        *,
+        returns: "type[ValueT] | None" = None,
+        **options: Unpack[RequestOptions],
+    ) -> "ValueT": ...
 
     @overload
     async def request(
-        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+        self,
+        agent: str,
+        data: object,
+        *,
+        returns: "TypeForm[ValueT]",
+        **options: Unpack[RequestOptions],
+    ) -> "ValueT": ...
+
+    @overload
+    async def request(
+        self, agent: str, data: object, *, returns: object, **options: Unpack[RequestOptions]
     ) -> Any: ...
 
     async def request(
@@ -148,9 +168,9 @@ class AsyncClient(AsyncJournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: type[ResultT],
+        returns: "type[ValueT] | None" = None,
         **options: Unpack[MessageOptions],
-    ) -> dict[str, ResultT | Error]: ...
+    ) -> "dict[str, ValueT | Error]": ...
 
     @overload
     async def request_all(
@@ -159,9 +179,20 @@ class AsyncClient(AsyncJournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: object = None,
+        returns: "TypeForm[ValueT]",
         **options: Unpack[MessageOptions],
-    ) -> dict[str, Any]: ...
+    ) -> "dict[str, ValueT | Error]": ...
+
+    @overload
+    async def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any | Error]: ...
 
     async def request_all(
         self,

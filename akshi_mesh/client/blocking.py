@@ -25,6 +25,9 @@ from akshi_mesh.client.tasks import (
 from akshi_mesh.errors import Error
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from akshi_mesh.client.values import ValueT
     from akshi_mesh.process.home import Home  # it cannot be imported on Windows
 
 
@@ -94,12 +97,27 @@ class Client(JournalMixin):
 
     @overload
     def request(
-        self, agent: str, data: object, *, returns: type[ResultT], **options: Unpack[RequestOptions]
-    ) -> ResultT: ...
+        self,
+        agent: str,
+        data: object,
+        *,
+        returns: "type[ValueT] | None" = None,
+        **options: Unpack[RequestOptions],
+    ) -> "ValueT": ...
 
     @overload
     def request(
-        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
+        self,
+        agent: str,
+        data: object,
+        *,
+        returns: "TypeForm[ValueT]",
+        **options: Unpack[RequestOptions],
+    ) -> "ValueT": ...
+
+    @overload
+    def request(
+        self, agent: str, data: object, *, returns: object, **options: Unpack[RequestOptions]
     ) -> Any: ...
 
     def request(
@@ -115,9 +133,9 @@ class Client(JournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: type[ResultT],
+        returns: "type[ValueT] | None" = None,
         **options: Unpack[MessageOptions],
-    ) -> dict[str, ResultT | Error]: ...
+    ) -> "dict[str, ValueT | Error]": ...
 
     @overload
     def request_all(
@@ -126,9 +144,20 @@ class Client(JournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: object = None,
+        returns: "TypeForm[ValueT]",
         **options: Unpack[MessageOptions],
-    ) -> dict[str, Any]: ...
+    ) -> "dict[str, ValueT | Error]": ...
+
+    @overload
+    def request_all(
+        self,
+        agent: str,
+        data: object,
+        *,
+        wait_s: float,
+        returns: object,
+        **options: Unpack[MessageOptions],
+    ) -> dict[str, Any | Error]: ...
 
     def request_all(
         self,

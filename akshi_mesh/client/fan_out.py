@@ -5,10 +5,11 @@ import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from akshi_mesh.api.connection import Blocking
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, Unavailable
 from akshi_mesh.client.errors import InputRequired, NotCompleted, TaskTimeout
 from akshi_mesh.client.requests import RequestSender
-from akshi_mesh.client.tasks import MessageOptions, TaskSession, check_options
+from akshi_mesh.client.tasks import MessageOptions, TaskSession, before_sending, check_options
 from akshi_mesh.errors import Error, Unreachable, UsageError
 from sync.tasks.states import TaskState
 
@@ -32,14 +33,16 @@ async def request_each(
     from akshi_mesh.client.values import ResultReader
 
     check_options("request_all", options, MessageOptions.__optional_keys__)
-    if not 0 < wait_s < math.inf:
-        raise UsageError(f"wait_s must be a positive number of seconds, not {wait_s}")
-    reader = ResultReader(returns)
-    preparation = TaskSession(requests, math.inf, None)
-    recipients = await preparation.recipients(target)
-    for note in recipients["notes"]:
-        warnings.warn(f"{target}: {note}", RuntimeWarning, stacklevel=3)
-    content = await preparation.data_content(data, options.get("files", ()))
+    caller_level = 4 if isinstance(requests.waits, Blocking) else 3  # `run_blocking` adds a frame
+    with before_sending(options):
+        if not 0 < wait_s < math.inf:
+            raise UsageError(f"wait_s must be a positive number of seconds, not {wait_s}")
+        reader = ResultReader(returns)
+        preparation = TaskSession(requests, math.inf, None)
+        recipients = await preparation.recipients(target)
+        for note in recipients["notes"]:
+            warnings.warn(f"{target}: {note}", RuntimeWarning, stacklevel=caller_level)
+        content = await preparation.data_content(data, options.get("files", ()))
 
     session = TaskSession(requests, wait_s, None)
     answers: dict[str, Any] = dict.fromkeys(recipients["targets"])
@@ -79,13 +82,13 @@ async def _send(
     session: TaskSession, agent: str, content: dict[str, Any], options: MessageOptions
 ) -> "TaskInfo | Error":
     """Send one of the tasks, and return it, or else the reason why it was not sent."""
-    error: Error = Unreachable(f"the task could not be sent within {session.wait_s:g} s")
     if left_s := session.left_s():
         expiring = {**options, "expires_s": left_s + EXPIRY_MARGIN_S}
         try:
             return await session.send(agent, content, expiring, wait_s=0.0)
         except (BadRequest, Denied, NotFound) as refusal:
-            error = refusal
+            return refusal
+    error = Unreachable(f"the task could not be sent within {session.wait_s:g} s")
     error.may_have_run = False
     return error
 
@@ -101,6 +104,7 @@ async def _completed_or_canceled(session: TaskSession, task: "TaskInfo") -> "Tas
         # The cancellation replaces the reason why the task was waiting, which is more useful.
         canceled = {**task, "why": timeout.task["why"], "hint": timeout.hint}
         raise TaskTimeout(canceled, session.wait_s, is_canceled=True) from None
-    except InputRequired:
+    except InputRequired as asked:
         await session.cancel(task["id"])
+        asked.hint = "the task was canceled; to answer this node, use request(..., on_question=...)"
         raise

@@ -4,11 +4,20 @@ import math
 from typing import TYPE_CHECKING, Any, overload
 
 from akshi_mesh.client.files import Files, ResultFile, download_files
-from akshi_mesh.client.requests import RequestSender, ResultT, run_blocking
-from akshi_mesh.client.tasks import OnQuestion, RequestOptions, TaskSession, session_for
+from akshi_mesh.client.requests import RequestSender, run_blocking
+from akshi_mesh.client.tasks import (
+    OnQuestion,
+    RequestOptions,
+    TaskSession,
+    before_sending,
+    session_for,
+)
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from akshi_mesh.client.values import ValueT
     from akshi_mesh.features.task.operations import TaskInfo
 
 
@@ -47,18 +56,23 @@ class AsyncTaskHandle:
     async def result(
         self,
         *,
-        returns: type[ResultT],
+        returns: "type[ValueT] | None" = None,
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> ResultT: ...
+    ) -> "ValueT": ...
 
     @overload
     async def result(
         self,
         *,
-        returns: object = None,
+        returns: "TypeForm[ValueT]",
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
+    ) -> "ValueT": ...
+
+    @overload
+    async def result(
+        self, *, returns: object, wait_s: float | None = None, on_question: OnQuestion | None = None
     ) -> Any: ...
 
     async def result(
@@ -132,18 +146,23 @@ class TaskHandle:
     def result(
         self,
         *,
-        returns: type[ResultT],
+        returns: "type[ValueT] | None" = None,
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> ResultT: ...
+    ) -> "ValueT": ...
 
     @overload
     def result(
         self,
         *,
-        returns: object = None,
+        returns: "TypeForm[ValueT]",
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
+    ) -> "ValueT": ...
+
+    @overload
+    def result(
+        self, *, returns: object, wait_s: float | None = None, on_question: OnQuestion | None = None
     ) -> Any: ...
 
     def result(
@@ -177,6 +196,7 @@ async def send_task(
     requests: RequestSender, agent: str, message: object, options: RequestOptions
 ) -> AsyncTaskHandle:
     session = session_for("send", requests, options)
-    content = await session.content(message, options.get("files", ()))
+    with before_sending(options):
+        content = await session.content(message, options.get("files", ()))
     task = await session.send(agent, content, options, wait_s=0.0)
     return AsyncTaskHandle(requests, task["id"], session.wait_s, session.on_question)

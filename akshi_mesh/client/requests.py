@@ -232,10 +232,12 @@ class RequestSender:
         """Return `refusal`, adding an upgrade hint if the node is too old for the request."""
         # Released nodes send no error code for this, so these texts are part of the protocol.
         unknown = {f"{operation.name} takes no {name!r}" for name in sent}
-        if str(refusal) not in {*unknown, f"no such operation: {operation.name}"}:
+        unknown.add(f"no such operation: {operation.name}")
+        if str(refusal) not in unknown and "after 'now': it is not a position" not in str(refusal):
             return refusal
-        is_local = isinstance(self._place, LocalNode)
-        hint = RESTART if is_local else f"upgrade the node; {run_on('its machine')} {RESTART}"
+        hint = f"upgrade the node; {run_on('its machine')} {RESTART}"
+        if isinstance(self._place, LocalNode):  # the client may be installed separately
+            hint = f"upgrade the node if you have not yet, then run: {RESTART}"
         return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
 
     async def read(self, connection: "NodeConnection") -> bytes:

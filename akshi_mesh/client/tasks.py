@@ -3,17 +3,19 @@
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 
+from akshi_mesh.api.errors import BadRequest, BadToken, Denied, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Operation
 from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted, TaskTimeout
 from akshi_mesh.client.files import Files, upload_files
 from akshi_mesh.client.parts import is_invalid_input, parts_of
 from akshi_mesh.client.requests import RequestSender, ResultT, expecting_a_node
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import Error, UsageError
 from identity.blobs import fits_inline, kind_of
 from sync.tasks.states import TaskState
 
@@ -63,7 +65,8 @@ class TaskSession:
         self._end_s = time.monotonic() + wait_s
 
     async def ask(self, agent: str, text: str, files: Files, **options: Any) -> str:
-        content = await self._text_content(text, files)
+        with before_sending(options):
+            content = await self._text_content(text, files)
         return await self._answer(await self.send(agent, content, options))
 
     async def reply_and_wait(self, task_id: str, text: str, question_id: str | None) -> str:
@@ -73,7 +76,9 @@ class TaskSession:
     async def stream(
         self, agent: str, text: str, files: Files, **options: Any
     ) -> AsyncIterator[str]:
-        task = await self.send(agent, await self._text_content(text, files), options, wait_s=0.0)
+        with before_sending(options):
+            content = await self._text_content(text, files)
+        task = await self.send(agent, content, options, wait_s=0.0)
         shown = ""
         while not task["final"]:
             task = await self._wait(task, shown=len(shown))
@@ -114,10 +119,26 @@ class TaskSession:
     ) -> "TaskInfo":
         expires_s = options.get("expires_s")
         if expires_s is not None and not 0 < expires_s < math.inf:
-            raise UsageError(f"expires_s must be a positive number of seconds, not {expires_s}")
+            with before_sending(options):
+                raise UsageError(f"expires_s must be a positive number of seconds, not {expires_s}")
         passed = content | {key: options[key] for key in _OPTIONS_FOR_NODE if options.get(key)}
         passed.setdefault("message_id", os.urandom(16).hex())
-        return await self._call(self._operations.send, agent, **passed, wait_s=self.left_s(wait_s))
+        arguments = self._operations.send.bind(agent, **passed, wait_s=self.left_s(wait_s))
+        may_be_stored = bool(options.get("message_id"))
+
+        async def attempt() -> "TaskInfo":
+            nonlocal may_be_stored
+            try:
+                return cast("TaskInfo", await self._requests.call(self._operations.send, arguments))
+            except (BadRequest, BadToken, Denied, NotFound) as refusal:
+                # A task can be deleted while the node waits for it. Only the text says so.
+                was_deleted = isinstance(refusal, NotFound) and str(refusal).startswith("task ")
+                refusal.may_have_run = may_be_stored or was_deleted
+                raise
+            finally:
+                may_be_stored = True
+
+        return await self._requests.with_retries(attempt)
 
     async def reply(
         self, task_id: str, content: dict[str, Any], question_id: str | None
@@ -181,6 +202,16 @@ class TaskSession:
         return result
 
 
+@contextmanager
+def before_sending(options: Mapping[str, object]) -> Iterator[None]:
+    """Mark an error's task as not run, unless an earlier call may have sent the same message ID."""
+    try:
+        yield
+    except Error as error:
+        error.may_have_run = bool(options.get("message_id"))
+        raise
+
+
 def check_options(method: str, options: Mapping[str, object], known: frozenset[str]) -> None:
     if unknown := options.keys() - known:
         raise TypeError(f"{method}() got an unexpected keyword argument {min(unknown)!r}")
@@ -198,6 +229,7 @@ async def request_value(
 
     reader = ResultReader(returns)
     session = session_for("request", requests, options)
-    content = await session.data_content(data, options.get("files", ()))
+    with before_sending(options):
+        content = await session.data_content(data, options.get("files", ()))
     task = await session.completed(await session.send(agent, content, options))
     return reader.read(task, await requests.loaded_parts(task))

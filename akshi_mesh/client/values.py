@@ -4,18 +4,25 @@ Every command loads the client, so import this module only in the functions that
 """
 
 from collections.abc import Mapping
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.client.errors import InvalidResult
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema import convert
+    from typing_extensions import TypeVar
+
+    # The default applies without `returns`, and in a type checker that does not know `TypeForm`.
+    ValueT = TypeVar("ValueT", default=Any)
 else:
     from sandbox.sdk.python.akshi_schema import convert
 
 
 def to_json(data: object) -> Any:
     """Return `data` as plain JSON values. Raises TypeError for an unsupported type."""
+    if isinstance(data, PurePath):
+        raise TypeError("a path cannot be converted to JSON; to attach the file, pass files=[path]")
     return convert.to_json(data)
 
 

@@ -63,7 +63,8 @@ def test_unknown_argument_or_operation_suggests_restart(node):
     node.answer = 404, "no such operation: workspace_list"
     with pytest.raises(NotFound, match=r"^the node runs an older release: ") as second:
         node.client.call(workspaces.list_)
-    assert first.value.hint == second.value.hint == "akshi-node restart"
+    assert first.value.hint == second.value.hint
+    assert first.value.hint == "upgrade the node if you have not yet, then run: akshi-node restart"
 
 
 @pytest.mark.parametrize("release", ["0.2.0", None])

@@ -28,6 +28,12 @@ async def check(node: Client, other: AsyncClient, start: StartTestnet) -> None:
     assert_type(await other.task("id").result(returns=list[int]), list[int])
     assert_type(node.request_all("@a/b", 1, returns=int, wait_s=1), dict[str, int | Error])
     assert_type(await akshi.a2a.request_async("a/b", 1, returns=int), int)
+    assert_type(node.request("a/b", 1, returns=int | str), int | str)
+    assert_type(await other.request("a/b", 1, returns=int | str), int | str)
+    assert_type(node.task("id").result(returns=int | None), int | None)
+    assert_type(await other.task("id").result(returns=int | str), int | str)
+    assert_type(node.request_all("@a/b", 1, returns=int | str, wait_s=1)["a"], int | str | Error)
+    print(node.request("a/b", 1)["any"], node.request("a/b", 1, returns=None)["any"])
     # Strict mode reports an `ignore` that is not needed, so these must be errors.
     start(3, confg="runtime.toml")  # type: ignore[call-arg]
     node.request_all("@a/b", 1)  # type: ignore[call-overload]

@@ -8,7 +8,7 @@ from akshi_mesh.errors import CommandFailed
 JOBS: Final = 64  # keeps a small pool busy, and bounds the inputs that a bad release can fail
 JOBS_MAX: Final = 2_000  # one request waits for all open tasks
 CLEANUP_MS: Final = 600_000  # how often a receiver deletes expired tasks
-RESTART_HINT: Final = "choose another output, or add --restart to run every input again"
+RESTART_HINT: Final = "choose another `state`, or add restart=True to run every input again"
 
 
 class MapResult(TypedDict):
@@ -90,7 +90,7 @@ class BatchStopped(CommandFailed):
     def __init__(self, count: int, result: MapResult) -> None:
         super().__init__(
             f"the batch stopped after {count} failures in a row; {describe_failure(result)}",
-            hint="fix the cause and repeat it with --retry-failed, or add --keep-going",
+            hint="fix the cause and repeat it with retry_failed=True, or add keep_going=True",
         )
         self.result = result
 

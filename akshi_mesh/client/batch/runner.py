@@ -81,7 +81,8 @@ class BatchRunner:
         if self.expires_s is not None and not 1 <= self.expires_s <= 30 * 86_400:
             raise UsageError("a task's lifetime must be from 1 second to 30 days")
         if sum((self.restart, self.retry_failed, self.cancel)) > 1:
-            raise UsageError("specify only one of --restart, --retry-failed and --cancel")
+            hint = "specify only one of restart=True, retry_failed=True and cancel=True"
+            raise UsageError("the batch's options conflict", hint=hint)
         # The outcomes of earlier runs that this run sends again.
         self._repeated = set() if self.cancel else {"unsent"}
         if self.retry_failed:
@@ -151,7 +152,7 @@ class BatchRunner:
         stored = self._state.binding
         if stored is None and (self.cancel or self.retry_failed):
             why = f"no batch was found at {self.path}"
-            raise UsageError(why, hint="name the same output as in the first run")
+            raise UsageError(why, hint="name the same `state` as in the first run")
         self._binding = stored or given
         if stored is None or self.restart:
             await self._begin(given)
@@ -215,8 +216,8 @@ class BatchRunner:
                 is_pending = statuses == ["pending"]
                 if not ((self.retry_failed and is_pending) or is_same_input(part, stored)):
                     why = f"{self._source.describe(index)} has changed since the batch began"
-                    hint = f"only a failed input may change, with --retry-failed; or {RESTART_HINT}"
-                    raise UsageError(why, hint=hint)
+                    hint = "only a failed input may change, with retry_failed=True"
+                    raise UsageError(why, hint=f"{hint}; or {RESTART_HINT}")
                 if is_pending:
                     self._state.put_input(index, part)
             await self._checkpoint(index)

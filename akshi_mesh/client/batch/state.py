@@ -73,11 +73,18 @@ class InputAttempt:
     is_inherited: bool = True  # an earlier run began it
 
 
+class StateFolderMissing(UsageError, FileNotFoundError):
+    """The state file's folder does not exist. Programs for 0.9 catch `FileNotFoundError`."""
+
+
 class BatchState:
     """An open state file. `counts` has the number of inputs with each status."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        if not path.parent.exists():
+            why = f"could not create the state file {path}: no such folder"
+            raise StateFolderMissing(why, hint="create the folder first")
         # Never open an existing file here: closing it would drop this process's lock on it.
         with suppress(FileExistsError):
             path.touch(mode=0o600, exist_ok=False)

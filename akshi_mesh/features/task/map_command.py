@@ -15,6 +15,7 @@ from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import same_command
+from akshi_mesh.client import connect
 from akshi_mesh.client.batch.api import (
     JOBS,
     JOBS_MAX,
@@ -94,8 +95,6 @@ def map_inputs(
 
     Example: akshi-node task map self/reader questions.txt --output answers.jsonl
     """
-    from akshi_mesh.client import connect
-
     _check_target(target)
     state = _state_path(file, path, restart=restart)
     session.node()  # waits for a node that is starting
@@ -131,11 +130,20 @@ def map_inputs(
             output.note("the open tasks continue, unless you repeat the command with --cancel")
             output.hint(f"to resume: {same_command(**resume, retry_failed=None)}")
         raise
-    except BatchStopped:
-        report.summarize(session)
+    except (BatchStopped, UsageError) as error:
+        error.hint = _with_flags(error.hint)
+        if isinstance(error, BatchStopped):
+            report.summarize(session)
         raise
     if not report.summarize(session):
         raise report.error(same_command(**resume, retry_failed=True))
+
+
+def _with_flags(hint: str) -> str:
+    """Replace the keywords of Python's `map` in a hint with this command's options."""
+    for keyword in ("restart", "retry_failed", "keep_going", "cancel"):
+        hint = hint.replace(f"{keyword}=True", f"--{keyword.replace('_', '-')}")
+    return hint.replace("`state`", "output")
 
 
 def _check_target(target: str) -> None:
@@ -152,7 +160,8 @@ def _state_path(file: Path, path: Path, *, restart: bool) -> Path:
     if path.exists() and file.exists() and path.samefile(file):
         raise UsageError(f"--output {path} is the input file", hint="choose another output")
     if path.exists() and not restart and not (state.exists() and state.stat().st_size):
-        raise UsageError(f"{path} exists without its state file, {state}", hint=RESTART_HINT)
+        why = f"{path} exists without its state file, {state}"
+        raise UsageError(why, hint=_with_flags(RESTART_HINT))
     return state
 
 

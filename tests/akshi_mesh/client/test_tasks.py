@@ -162,6 +162,7 @@ def test_request_all_reports_each_nodes_own_error(node):
     asking, without_agent = request_all("plain", None, metadata={"do": "ask"})
     assert (type(asking), asking.may_have_run) == (client.InputRequired, True)
     assert (type(without_agent), without_agent.may_have_run) == (client.NotCompleted, False)
+    assert "canceled" in asking.hint
     task = node.task(asking.task["id"])
     world.wait_until(lambda: task.state() is TaskState.CANCELED, "the cancellation")
     assert set(map(type, request_all("sales", {}))) == {client.InvalidInput}
@@ -172,6 +173,12 @@ def test_request_all_reports_that_unsent_tasks_did_not_run(node):
     too_large = {"note": "x" * 100_000}
     refused = node.request_all("@near/sales", QUERY, wait_s=world.WAIT_S, metadata=too_large)
     assert [error.may_have_run for error in refused.values()] == [False, False]
+
+
+def test_task_for_an_unknown_peer_did_not_run(node):
+    with pytest.raises(client.BadRequest) as refused:
+        node.request("nobody/sales", QUERY)
+    assert not refused.value.may_have_run
 
 
 def test_request_all_shares_one_upload(node, tmp_path):
@@ -192,15 +199,17 @@ def test_request_all_shares_one_upload(node, tmp_path):
     ],
 )
 def test_request_all_needs_a_matching_tag_and_a_deadline(node, target, wait_s, why):
-    with pytest.raises(client.UsageError, match=why):
+    with pytest.raises(client.UsageError, match=why) as refused:
         node.request_all(target, QUERY, wait_s=wait_s)
+    assert not refused.value.may_have_run
 
 
 def test_token_reaches_only_its_own_nodes_and_tasks(mesh, node):
     with with_token(mesh, "a2a:north/sales") as app:
-        with pytest.warns(RuntimeWarning, match="left out"):
+        with pytest.warns(RuntimeWarning, match="left out") as warned:
             answers = app.request_all("@clinics/sales", QUERY, returns=Units, wait_s=world.WAIT_S)
         assert answers == {"north": Units(26)}
+        assert warned[0].filename == __file__
         owners = app.task(node.send("north/sales", QUERY).id)
         for use in (owners.result, owners.cancel):
             with pytest.raises(client.NotFound):

@@ -13,6 +13,7 @@ import pytest
 from akshi_mesh.client import BatchStopped, NoNode
 from akshi_mesh.client.batch import runner
 from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.task import map_command
 from sync.tasks.events import SHARE_OF_AGENTS, TaskLimits
 from tests.akshi_mesh.client.batch.model_node import Killed, ModelNode
 
@@ -479,3 +480,12 @@ def test_string_that_names_a_file_stays_text(node, photos):
 def test_missing_time_that_release_0_9_sent_as_text_is_not_a_change(node):
     interrupt(node, [{"at": "NaT"}] * 2, jobs=1)
     assert shown(node.map([{"at": None}] * 2)) == ['{"at": "NaT"}', '{"at": null}']
+
+
+def test_hints_name_keywords_in_python_and_flags_in_the_command(node):
+    node.map(["a"])
+    with pytest.raises(UsageError) as refused:
+        node.map(["b"])
+    assert "retry_failed=True; or choose another `state`, or add restart=True" in refused.value.hint
+    flags = "--retry-failed; or choose another output, or add --restart"
+    assert flags in map_command._with_flags(refused.value.hint)
