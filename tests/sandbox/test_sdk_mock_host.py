@@ -273,6 +273,7 @@ def test_files_are_attached(akshi, testing, tmp_path, size):
 
     def answer(task):
         (file,) = task.files
+        assert not file.get("raw"), "a large file must be a blob to fit through a jail"
         assert (file["filename"], file["mediaType"]) == ("a.png", "image/png")
         return str(len(akshi.files.read(file)))
 

@@ -112,7 +112,7 @@ class Host:
         self.calls: list[tuple[str, tuple[object, ...]]] = []
         self._stored: set[str] = set()  # the interfaces that `_storage` serves
         self._storage: Any = None
-        self._blobs: list[bytearray] | None = None  # only during `request`
+        self._blobs: list[bytearray] | None = None  # only during `request`, or `ask` with files
         self.begin()
 
     def append(
@@ -406,7 +406,12 @@ def ask(
         metadata = {**(metadata or {}), "entries_of": entries_of}
     parts = [{"text": text}, *_file_parts(files)]
     fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
-    return _text(_run_task(agent, sender, fields, batch))
+    if not files:
+        return _text(_run_task(agent, sender, fields, batch))
+    akshi = _import_sdk()
+    with _serving_blobs():
+        fields["parts"] = json.loads(akshi._written(parts))
+        return _text(akshi._loaded(_run_task(agent, sender, fields, batch)))
 
 
 def request(
@@ -433,15 +438,21 @@ def request(
     akshi = _import_sdk()
     from akshi_schema.convert import RESULT, shape_of, to_json
 
-    _enter_test()
     if isinstance(_HOST, Host):
         _HOST.begin(history, replies)
-    _HOST._blobs = []
-    try:
+    with _serving_blobs():
         parts = json.loads(akshi._written([{"data": to_json(data)}, *_file_parts(files)]))
         fields = {"parts": parts, "contextId": context_id, "metadata": metadata}
         result = akshi._loaded(_run_task(agent, sender, fields, []))
         return shape_of(returns or Any).read_parts(result, RESULT)
+
+
+@contextmanager
+def _serving_blobs() -> Iterator[None]:
+    _enter_test()
+    _HOST._blobs = []
+    try:
+        yield
     finally:
         _HOST._blobs = None
 
