@@ -344,6 +344,8 @@ ELSEWHERE = {  # other tests run these as printed
     "agents rollback X --everywhere": "tests/stories/test_deploy.py",
     "agents remove X --everywhere": "tests/stories/test_deploy.py",
     "backup --automatic": "tests/akshi_mesh/features/backups/test_copies.py",
+    "backup --automatic --to FOLDER": "tests/akshi_mesh/features/backups/test_copies.py",
+    "fsck --recover X": "tests/faults/test_foreign_checkpoint.py",
     "backup --accept-missing": "tests/akshi_mesh/features/backups/test_faults.py",
     "restore X --files-to FOLDER": "tests/akshi_mesh/features/backups/test_faults.py",
     "backup --list": "tests/akshi_mesh/features/backups/device_pair.py",

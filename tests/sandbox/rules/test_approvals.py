@@ -312,6 +312,13 @@ def test_largest_possible_approval_fits_the_record_limit() -> None:
     assert Approval.decode(row.encode()) == row
 
 
+def test_purged_request_keeps_none_of_its_values_and_still_decodes() -> None:
+    row = asked(request=b"secret", summary="POST secret", target="https://a.org/secret")
+    purged = row.withdrawn("erased", now_ms=START_MS).without_content().encode()
+    assert b"secret" not in purged
+    assert Approval.decode(purged).is_cut
+
+
 def test_shortened_request_of_an_earlier_release_cannot_be_approved() -> None:
     cut = replace(asked(request=b"x" * 5_000), shown=b"x" * 4_096)
     row = Approval.decode(cut.encode())
