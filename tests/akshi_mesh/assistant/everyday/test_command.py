@@ -56,6 +56,7 @@ def files_in(directory):
 
 
 def test_model_that_does_well_is_good_enough_and_nothing_remains(home, model, monkeypatch):
+    assert world.typed(home, "spend", "show").code == 0  # its first use creates empty tables
     before = files_in(home.parent)
     monkeypatch.setattr(tempfile, "tempdir", str(home.parent))
     result = world.typed(home, "models", "test", "--assistant", "--yes", "--json")
