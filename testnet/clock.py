@@ -21,14 +21,25 @@ class ShiftedClock:
     def __init__(self, node: NodeProcess) -> None:
         self._path = node.home.path.with_name(f".{node.name}.clock")
         self._path.write_bytes(_OFFSETS.pack(0, 0))
+        self._error_ns = 0
         node.command = (*_COMMAND, str(self._path))
 
     def shift(self, seconds: float) -> None:
+        """Let time pass, as if the machine had slept. A negative value sets the wall clock back."""
         shift_ns = round(seconds * 1e9)
+        self._move(shift_ns, max(0, shift_ns))
+
+    def set_error(self, seconds: float) -> None:
+        """Make the wall clock wrong by `seconds`, without letting time pass. Zero corrects it."""
+        error_ns = round(seconds * 1e9)
+        self._move(error_ns - self._error_ns, 0)
+        self._error_ns = error_ns
+
+    def _move(self, step_ns: int, sleep_ns: int) -> None:
         with self._path.open("r+b") as file:  # truncating a mapped file would crash the node
             wall_ns, slept_ns = _OFFSETS.unpack(file.read())
             file.seek(0)
-            file.write(_OFFSETS.pack(wall_ns + shift_ns, slept_ns + max(0, shift_ns)))
+            file.write(_OFFSETS.pack(wall_ns + step_ns, slept_ns + sleep_ns))
 
 
 def run_node() -> None:

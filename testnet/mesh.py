@@ -209,11 +209,18 @@ class LocalMesh:
         To a node, a forward shift looks like a sleep of its machine: schedules become due, and
         tasks expire. Timeouts, and the clocks of native agents, do not move.
         """
+        for node in self.nodes if name is None else [self[name]]:
+            self._require_clock(node.name).shift(seconds)
+
+    def set_clock_error(self, seconds: float, name: str) -> None:
+        """Give one node a wrong date, without letting time pass. Zero corrects the date."""
+        self._require_clock(self[name].name).set_error(seconds)
+
+    def _require_clock(self, name: str) -> ShiftedClock:
         if not self._clocks:
             why = "this testnet runs on the machine's clock"
             raise UsageError(why, hint="start it with own_clocks=True")
-        for node in self.nodes if name is None else [self[name]]:
-            self._clocks[node.name].shift(seconds)
+        return self._clocks[name]
 
     def _require_proxies(self) -> LinkProxies:
         if self._proxies is None:
