@@ -121,7 +121,7 @@ class AsyncClient(AsyncJournalMixin):
         agent: str,
         data: object,
         *,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         **options: Unpack[RequestOptions],
     ) -> "ValueT": ...
 
@@ -137,7 +137,7 @@ class AsyncClient(AsyncJournalMixin):
 
     @overload
     async def request(
-        self, agent: str, data: object, *, returns: object, **options: Unpack[RequestOptions]
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
     ) -> Any: ...
 
     async def request(
@@ -168,7 +168,7 @@ class AsyncClient(AsyncJournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         **options: Unpack[MessageOptions],
     ) -> "dict[str, ValueT | Error]": ...
 
@@ -190,7 +190,7 @@ class AsyncClient(AsyncJournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: object,
+        returns: object = None,
         **options: Unpack[MessageOptions],
     ) -> dict[str, Any | Error]: ...
 

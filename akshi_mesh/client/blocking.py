@@ -101,7 +101,7 @@ class Client(JournalMixin):
         agent: str,
         data: object,
         *,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         **options: Unpack[RequestOptions],
     ) -> "ValueT": ...
 
@@ -117,7 +117,7 @@ class Client(JournalMixin):
 
     @overload
     def request(
-        self, agent: str, data: object, *, returns: object, **options: Unpack[RequestOptions]
+        self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
     ) -> Any: ...
 
     def request(
@@ -133,7 +133,7 @@ class Client(JournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         **options: Unpack[MessageOptions],
     ) -> "dict[str, ValueT | Error]": ...
 
@@ -155,7 +155,7 @@ class Client(JournalMixin):
         data: object,
         *,
         wait_s: float,
-        returns: object,
+        returns: object = None,
         **options: Unpack[MessageOptions],
     ) -> dict[str, Any | Error]: ...
 

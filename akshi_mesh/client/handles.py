@@ -56,7 +56,7 @@ class AsyncTaskHandle:
     async def result(
         self,
         *,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
     ) -> "ValueT": ...
@@ -72,7 +72,11 @@ class AsyncTaskHandle:
 
     @overload
     async def result(
-        self, *, returns: object, wait_s: float | None = None, on_question: OnQuestion | None = None
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
     ) -> Any: ...
 
     async def result(
@@ -146,7 +150,7 @@ class TaskHandle:
     def result(
         self,
         *,
-        returns: "type[ValueT] | None" = None,
+        returns: "type[ValueT] | None",
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
     ) -> "ValueT": ...
@@ -162,7 +166,11 @@ class TaskHandle:
 
     @overload
     def result(
-        self, *, returns: object, wait_s: float | None = None, on_question: OnQuestion | None = None
+        self,
+        *,
+        returns: object = None,
+        wait_s: float | None = None,
+        on_question: OnQuestion | None = None,
     ) -> Any: ...
 
     def result(

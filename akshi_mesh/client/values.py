@@ -13,7 +13,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema import convert
     from typing_extensions import TypeVar
 
-    # The default applies without `returns`, and in a type checker that does not know `TypeForm`.
+    # The default applies to `returns=None`, and in a type checker that does not know `TypeForm`.
     ValueT = TypeVar("ValueT", default=Any)
 else:
     from sandbox.sdk.python.akshi_schema import convert

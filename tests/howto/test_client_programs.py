@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 
 PAGES = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")]
 EXACT_TYPES = """
+from concurrent.futures import ThreadPoolExecutor
 from typing import assert_type
 
 import akshi
@@ -34,6 +35,9 @@ async def check(node: Client, other: AsyncClient, start: StartTestnet) -> None:
     assert_type(await other.task("id").result(returns=int | str), int | str)
     assert_type(node.request_all("@a/b", 1, returns=int | str, wait_s=1)["a"], int | str | Error)
     print(node.request("a/b", 1)["any"], node.request("a/b", 1, returns=None)["any"])
+    requested = ThreadPoolExecutor().submit(node.request, "a/b", 1)
+    awaited = ThreadPoolExecutor().submit(node.task("id").result)
+    print(requested.result()["any"], awaited.result()["any"])
     # Strict mode reports an `ignore` that is not needed, so these must be errors.
     start(3, confg="runtime.toml")  # type: ignore[call-arg]
     node.request_all("@a/b", 1)  # type: ignore[call-overload]

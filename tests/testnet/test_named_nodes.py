@@ -75,3 +75,8 @@ def test_shifted_clock_runs_schedules_and_survives_a_restart(akshi_testnet, tmp_
     mesh.shift_clock(-3600, "shop")
     mesh.restart("shop")
     assert (hours_ahead("acme"), hours_ahead("shop")) == (13, 12)
+
+    mesh.set_clock_error(-5 * 3600, "acme")
+    assert (hours_ahead("acme"), hours_ahead("shop")) == (8, 12)
+    mesh.set_clock_error(0, "acme")
+    assert hours_ahead("acme") == 13
