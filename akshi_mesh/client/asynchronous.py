@@ -229,7 +229,7 @@ class AsyncClient(AsyncJournalMixin):
         """Store a task on the node, and return its handle without waiting for the result.
 
         A string is sent as text, and any other value as data, as in `request`. The node delivers
-        the task even if your process exits. The options are those of `ask`; `wait_s` and
+        the task even if your process exits. It takes the same options as `ask`; `wait_s` and
         `on_question` apply when you wait for the handle's result.
         """
         return await send_task(self._requests, agent, message, options)

@@ -36,7 +36,7 @@ def refuse_mixed_versions() -> None:
 
 
 def require_full_package(feature: str) -> None:
-    """Raise ImportError if only the slim distribution is installed, which lacks `feature`."""
+    """Raise ImportError naming `feature` if only the slim distribution is installed."""
     if not os.path.exists(os.path.join(_PACKAGE, "node.py")):
         raise ImportError(
             f"{feature} needs the full package, but only akshi-mesh-client is installed: "

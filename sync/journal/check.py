@@ -78,7 +78,7 @@ class JournalCheck:
     """The results for all logs that were checked."""
 
     logs: tuple[LogCheck, ...]
-    unreadable: int = 0  # further logs, which a salvage could not even identify
+    unreadable: int = 0  # additional logs, which a salvage could not even identify
 
     @property
     def is_sound(self) -> bool:
@@ -148,7 +148,7 @@ def salvage_journals(
     skipped: Collection[str] = (),
     obeys_erasures: bool = False,
 ) -> JournalCheck:
-    """Copy the verifiable entries that `fresh` lacks from a corrupt database, in a transaction.
+    """Copy missing, verifiable entries from a corrupt database to `fresh`, in a transaction.
 
     This leaves out the journals `skipped` and, with `obeys_erasures`, whatever `fresh` knows to be
     erased. Otherwise, an erasure that waited for the owner still does.
@@ -202,7 +202,7 @@ def _copy_log(
     *,
     obeys_erasures: bool,
 ) -> None:
-    """Add what `target` lacks of the first `size` entries of `log`."""
+    """Copy the first `size` entries of `log` to `target`, where they are missing."""
     damaged = source.database
     copy = target.log(log.id) or target.create(log.name, log.previous, None)
     old_size = copy.size

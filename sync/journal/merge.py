@@ -24,7 +24,7 @@ def without_erased(store: JournalStore, log: Log, batch: Batch) -> Batch:
 def merge_batch(
     store: JournalStore, log: Log, base: Frontier, batch: Batch, checkpoint: Checkpoint
 ) -> Log:
-    """Store the entries of `batch` that `log` lacks and has not removed.
+    """Store the entries of `batch` that are missing from `log`, unless it removed them.
 
     `base` is the frontier before the batch, and `log` must reach that far.
 

@@ -139,7 +139,7 @@ class Admission:
         return self._policy.may_erase(journal, node, is_member=is_vouched)
 
     def holds_for_owner(self, journal: str, node: bytes) -> bool:
-        """Return whether `journal` has erasures, and those of `node` need the owner's approval."""
+        """Return whether `journal` has erasures, and an erasure by `node` needs approval."""
         base = base_journal(journal)
         return (
             is_erasures(journal)

@@ -66,7 +66,7 @@ class DroppedTurns:
         )
 
     def add_task(self, task_id: bytes, peer: bytes, agent: str) -> None:
-        """Mark one task for erasure. The arguments are those of `DroppedTurn`."""
+        """Mark one task for erasure. See `DroppedTurn` for the arguments."""
         sql = "REPLACE INTO dropped_turns VALUES (x'', ?, ?, ?, 1)"
         self._db.execute(sql, (task_id, peer, agent))
         self.on_due()

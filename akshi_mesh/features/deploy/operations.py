@@ -32,7 +32,7 @@ class DeployTarget:
         is_unable: the agent is `running`, but its model, secret, directory or server is missing;
             `why` says which.
         older_sdk: the node's release if it is older than this node's. A Python agent gets the SDK
-            of the node that runs it, which may lack something that the agent uses.
+            of the node that runs it, which may be missing something that the agent uses.
     """
 
     node: str

@@ -21,7 +21,7 @@ from sync.storage.database import Database
 
 
 def recover_entries(path: Path, aside: Path, *, network: str) -> list[Finding]:
-    """Add the verified, unerased entries of `aside` that the sound database at `path` lacks.
+    """Copy missing entries from `aside` to the database at `path`, if valid and not erased.
 
     The caller must hold the home's lock.
 

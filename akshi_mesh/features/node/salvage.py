@@ -25,7 +25,7 @@ from sync.errors import DatabaseDamaged
 from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journals, salvage_journals
 from sync.storage.database import Database
 
-GARBLED: Final = (*UNREADABLE, apsw.Error)  # failures of the disk are other `StoreError`s
+GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
 _SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
 # `salvage_journals` rebuilds the other journal tables, which describe the stored logs.
 _PLAIN_TABLES: Final = (

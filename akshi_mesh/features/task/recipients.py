@@ -11,7 +11,7 @@ from akshi_mesh.features.task.operations import Recipients
 from identity.keys import Did
 from sandbox.capabilities.a2a import AgentAddress
 
-RECIPIENTS_MAX: Final = 1_000  # a node has at most 1,024 links, and a file as many tasks
+RECIPIENTS_MAX: Final = 1_000  # below the limits of 1,024 links, and 1,024 tasks per file
 
 
 async def find_recipients(

@@ -1,7 +1,7 @@
 """Erase one finished task for `task remove ID`. Spec: docs/spec/tasks.md.
 
-A task without a context ID is a conversation named after its own ID, so peers need no other message
-than that of `forgetting.py`. A task of a longer conversation is only erased together with it,
+A task without a context ID is a conversation named after its own ID, so peers only need the message
+that `forgetting.py` sends. A task in a longer conversation is only erased together with it,
 because later turns, summaries and the workspace may repeat its content.
 """
 
@@ -31,7 +31,7 @@ class _Task(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class TaskRemover:
-    """Serves the owner, for the tasks that this node has sent or received."""
+    """Serves the owner, for the tasks that this node sent or received."""
 
     kept: OwnConversations
     task_id: Callable[[str], bytes]  # see `TaskService.task_id`
@@ -98,7 +98,7 @@ class TaskRemover:
     async def _conversations_with(self, task: _Task) -> list[Conversation]:
         holders = []
         for candidate in self._table.candidates(task.agent, task.context_id or task.id.hex()):
-            # Later turns can use a task's ID as their context, whose history may lack that task.
+            # Later turns can use a task's ID as their context, whose history may omit that task.
             is_same_peer = candidate.peer == task.peer or tag_of(candidate.peer)
             continues = is_same_peer and candidate.context_id == task.id.hex()
             if continues or self._table.has_task(candidate.key, task.id):

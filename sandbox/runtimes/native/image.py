@@ -133,7 +133,7 @@ class NativeImage:
                 program, directory, readable=self.readable, disk_bytes=self.disk_bytes
             )
             program = workspace_jail.read_only(program) if is_read_only else program
-        else:  # a workspace's limits leave room for a thread on each CPU
+        else:  # a workspace's limits allow one thread per CPU
             program = program._replace(env=(*program.env, *thread_counts(memory_bytes).items()))
         program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
         if self.tier == 2:

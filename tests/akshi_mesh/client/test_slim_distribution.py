@@ -51,7 +51,7 @@ def python(wheel, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def env():
-    """The variables with which a client finds a running node of the full package."""
+    """The variables that point a client to a running node of the full package."""
     with world.directory() as parent:
         (parent / "plain.py").write_text(PLAIN)
         agents = world.agent("echo", "echo") + world.agent("plain", parent / "plain.py")
@@ -118,7 +118,7 @@ def test_only_mixed_versions_fail_at_import(wheel, is_full_last, tmp_path):
     run(python, "-c", "import akshi_mesh", cwd=tmp_path)
     full.rename(site / "akshi_mesh-0.9.0.dist-info")
     if is_full_last:
-        (site / "akshi_mesh/__init__.py").write_text("")  # that of 0.9 checks nothing
+        (site / "akshi_mesh/__init__.py").write_text("")  # in 0.9, this file checks nothing
     module = "akshi_mesh.client" if is_full_last else "akshi_mesh"
     error = run(python, "-c", f"import {module}", cwd=tmp_path, code=1)
     assert f"akshi-mesh 0.9.0 and akshi-mesh-client {RELEASE}" in error

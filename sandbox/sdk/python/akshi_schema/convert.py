@@ -146,7 +146,7 @@ class _ShapeBuilder:
 
     def __init__(self, is_output: bool, *, has_all_titles: bool = False) -> None:
         self._is_output = is_output
-        self._has_all_titles = has_all_titles  # also for enums, dates and the like
+        self._has_all_titles = has_all_titles  # including enums, dates and the like
         self._started: set[type] = set()
         self.records: dict[type, Shape] = {}
         self.cyclic: dict[type, str] = {}  # with their names in `$defs`
@@ -225,7 +225,7 @@ class _ShapeBuilder:
         kind = get_origin(kind) or kind
         declared = {field.name: field for field in fields(kind)} if is_dataclass(kind) else {}
         for name, final in declared.items():
-            if hints[name] is Final:  # the type is that of the default
+            if hints[name] is Final:  # the default determines the type
                 hints[name] = Any if final.default is MISSING else type(final.default)
         for name, hint in hints.items():
             keywords = {}

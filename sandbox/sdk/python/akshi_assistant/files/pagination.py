@@ -38,7 +38,7 @@ def document_part(
 def text_part(text: str, part: int, part_chars: int = PART_CHARS, *, first_part: int = 1) -> str:
     """Return part number `part` of `text`, and tell the model if another part follows.
 
-    `first_part` is the number of the part with which `text` starts. Raises NotCalled if `part` is
+    `first_part` is the number of the first part in `text`. Raises NotCalled if `part` is
     out of range.
     """
     start = (part - first_part) * part_chars
