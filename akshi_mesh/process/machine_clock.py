@@ -74,6 +74,14 @@ def resume_from(stored_ms: int) -> None:
     _SETTLED.resume_from(min(CLOCK.ms(), stored_ms or CLOCK.ms()))
 
 
+def boot_id() -> str:
+    """Return an ID of this boot of the machine, or a new random one if the system has none."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return os.urandom(16).hex()
+
+
 def local_zone_name() -> str:
     """Return the name of the machine's time zone, or "" if it is unknown."""
     setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")

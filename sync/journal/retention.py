@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
+from sync.hook import Hook
 from sync.journal.entry import due_until, time_at
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
 from sync.journal.store import JournalStore
@@ -29,6 +30,8 @@ class JournalRetention:
         self.unsynced = UnsyncedEntries(store.database)
         self._handled = HandledTable(store.database)
         self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
+        # Called before `trim` removes entries by their timestamps, with the arguments of `remove`.
+        self.on_too_old: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
 
     def trim(
         self,
@@ -36,6 +39,7 @@ class JournalRetention:
         keep: Keep,
         *,
         now_ms: int,
+        last_expired: int | None = None,
         spare_unsynced: bool = False,
         on_loss: Callable[[int], None] | None = None,
     ) -> int:
@@ -43,32 +47,60 @@ class JournalRetention:
 
         Entries that no peer has confirmed stay if `spare_unsynced` is set. Otherwise, `on_loss` is
         called with their number. Entries that a consumer has yet to handle always stay.
+
+        If `last_expired` is given, the order of arrival replaces the timestamps, and an age limit
+        removes the arrivals up to that number.
         """
         self.spared.discard(journal)
-        ends = self._over(journal, keep, now_ms, spare_unsynced=spare_unsynced)
+        ends = self._over(journal, keep, now_ms, last_expired, spare_unsynced=spare_unsynced)
+        by_arrival = last_expired is not None
+        is_too_old = bool(keep.age_ms) and not by_arrival
         if not spare_unsynced:
-            return self._remove(ends, on_loss)
-        count = self._remove(self._synced_part(ends))
+            return self._remove(ends, on_loss, is_too_old=is_too_old)
+        count = self._remove(self._synced_part(ends), is_too_old=is_too_old)
         if count or keep.age_ms:
             return count
         # The oldest entries have to stay. That must not stop the limit from applying to other logs.
         spared_bytes = self.unsynced.log_bytes(journal, overhead_bytes=ENTRY_OVERHEAD_BYTES)
         if not spared_bytes:
             return 0
-        ends = self._too_many(journal, keep.size_bytes + spared_bytes, if_synced=True)
+        ends = self._too_many(
+            journal, keep.size_bytes + spared_bytes, by_arrival=by_arrival, if_synced=True
+        )
         return self._remove(self._handled_part(ends))
 
-    def is_over(self, journal: str, keep: Keep, *, now_ms: int) -> bool:
+    def is_over(
+        self, journal: str, keep: Keep, *, now_ms: int, last_expired: int | None = None
+    ) -> bool:
         """Return whether any entry exceeds the limit `keep`."""
-        return any(self._over(journal, keep, now_ms, spare_unsynced=False))
+        return any(self._over(journal, keep, now_ms, last_expired, spare_unsynced=False))
 
     def _over(
-        self, journal: str, keep: Keep, now_ms: int, *, spare_unsynced: bool
+        self,
+        journal: str,
+        keep: Keep,
+        now_ms: int,
+        last_expired: int | None,
+        *,
+        spare_unsynced: bool,
     ) -> Iterator[tuple[Log, int]]:
-        if keep.age_ms:
+        if not keep.age_ms:
+            ends = self._too_many(journal, keep.size_bytes, by_arrival=last_expired is not None)
+        elif last_expired is None:
             ends = self._too_old(journal, now_ms - keep.age_ms, now_ms, if_synced=spare_unsynced)
-            return self._handled_part(ends)
-        return self._handled_part(self._too_many(journal, keep.size_bytes))
+        else:
+            ends = self._arrived_by(journal, last_expired, if_synced=spare_unsynced)
+        return self._handled_part(ends)
+
+    def _arrived_by(self, journal: str, last: int, *, if_synced: bool) -> Iterator[tuple[Log, int]]:
+        """Yield (log, index of the first entry to keep) for the arrivals up to number `last`."""
+        arrivals = self._store.arrivals
+        for limit in (REMOVED_MAX, -1):  # scanning all expired arrivals is the last resort
+            keys = arrivals.logs_up_to(journal, last, limit, if_synced=if_synced)
+            for log in filter(None, map(self._store.log, keys)):
+                end = min(arrivals.prefix_up_to(log.row, last, REMOVED_MAX), log.size)
+                if end > log.removed:
+                    yield log, end
 
     def _handled_part(self, ends: Iterator[tuple[Log, int]]) -> Iterator[tuple[Log, int]]:
         spared_logs = 0
@@ -138,7 +170,7 @@ class JournalRetention:
             yield from self._store.logs_starting_outside(journal, before, due, if_synced=if_synced)
 
     def _too_many(
-        self, journal: str, size_bytes: int, *, if_synced: bool = False
+        self, journal: str, size_bytes: int, *, by_arrival: bool, if_synced: bool = False
     ) -> Iterator[tuple[Log, int]]:
         """Select the oldest entries to remove so that `journal` shrinks toward `size_bytes`.
 
@@ -148,9 +180,10 @@ class JournalRetention:
         if surplus <= 0:
             return
         ends: dict[bytes, int] = {}
-        for key, seq, length in self._store.entries.oldest(
-            journal, REMOVED_MAX, if_synced=if_synced
-        ):
+        # Hidden entries are not in the feed, and must not push out all the others.
+        has_order = by_arrival and not self._store.forks.hide_any(journal)
+        table = self._store.arrivals if has_order else self._store.entries
+        for key, seq, length in table.oldest(journal, REMOVED_MAX, if_synced=if_synced):
             ends[key] = max(seq + 1, ends.get(key, 0))
             surplus -= length + ENTRY_OVERHEAD_BYTES
             if surplus <= 0:
@@ -161,10 +194,16 @@ class JournalRetention:
             yield log, end
 
     def _remove(
-        self, ends: Iterator[tuple[Log, int]], on_loss: Callable[[int], None] | None = None
+        self,
+        ends: Iterator[tuple[Log, int]],
+        on_loss: Callable[[int], None] | None = None,
+        *,
+        is_too_old: bool = False,
     ) -> int:
         total = 0
         for log, end in islice(ends, LOGS_MAX):
+            if is_too_old:
+                self.on_too_old(log, end, REMOVED_MAX - total)
             count, length = self._store.remove(log, min(end, log.size), REMOVED_MAX - total)
             self._quotas.release(log.name, length + count * ENTRY_OVERHEAD_BYTES)
             lost = self.unsynced.note_removal(log)

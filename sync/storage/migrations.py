@@ -351,6 +351,10 @@ def _journal_peers(_database: "Database") -> None:
     """Format 19: the schema creates `journal_peers`."""
 
 
+def _journal_marks(_database: "Database") -> None:
+    """Format 20: the schema creates `journal_marks`, `journal_late` and `journal_known_gaps`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -392,6 +396,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _journal_applications,
     _erasures_and_batches,
     _journal_peers,
+    _journal_marks,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

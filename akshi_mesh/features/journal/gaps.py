@@ -23,7 +23,8 @@ from sync.journal.view import JournalView
 from sync.storage.database import Database
 
 LOSS_SHOWN_MS: Final = 30 * DAY_MS  # long enough for a monthly look at an unattended node
-_SPARE: Final = "set keep_unsynced = true in [[journals]] on this node, then: akshi-node reload"
+_SET: Final = "set {} in [[journals]] on this node, then: akshi-node reload"
+_SPARE: Final = _SET.format("keep_unsynced = true")
 
 
 @dataclass(eq=False, repr=False)
@@ -74,9 +75,10 @@ class JournalGaps:
             yield {"text": text, "hint": f"akshi-node journal refetch {journal}"}
 
     def warnings(self, config: JournalConfig) -> Iterator[JournalGap]:
-        """Describe what a journal's `keep` has done, or will do, to entries that no peer has."""
+        """Describe what a journal's `keep` has done, or will do, to entries that are still new."""
         journal = config.name
         yield from self._lost(journal)
+        yield from self._late(config)
         if config.keep is None or self.engine.peers.accepting(journal):
             return
         count = self.engine.retention.unsynced.count(journal)
@@ -140,6 +142,14 @@ class JournalGaps:
             )
             text = f"keep deleted {lost} of {journal!r} that no peer had confirmed"
             yield {"text": text, "hint": _SPARE if may_recur else ""}
+
+    def _late(self, config: JournalConfig) -> Iterator[JournalGap]:
+        sql = "SELECT entries FROM journal_late WHERE journal = ? AND at_ms > ?"
+        count = self.database.value(sql, (config.name, self.trust.now_ms() - LOSS_SHOWN_MS))
+        if count and config.keep and config.keep_from != "arrival":
+            entries = f"{plural(count, 'entry')} of {config.name!r}"
+            text = f"keep deleted {entries} that arrived already too old (a clock may be wrong)"
+            yield {"text": text, "hint": _SET.format('keep_from = "arrival"')}
 
     def _absent_from(self, journal: str) -> tuple[int, int]:
         """Return `JournalView.absent`, which scans the logs, without repeating it for each peer."""

@@ -12,11 +12,13 @@ import structlog
 import trio
 
 from akshi_mesh.config.model import JournalConfig
-from akshi_mesh.process.machine_clock import now
+from akshi_mesh.process.machine_clock import boot_id, now, now_with_sleep
 from sandbox.pacing.ticks import wait_tick
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
+from sync.journal.arrival_times import ArrivalTimes
 from sync.journal.retention import LOGS_MAX
+from sync.journal.tables.rows import Log
 from sync.journal.view import JournalView
 
 log = structlog.get_logger()
@@ -53,6 +55,23 @@ class JournalTrimmer:
 
     def __post_init__(self) -> None:
         self._db = self.mesh.journals.store.database
+        self._times = ArrivalTimes(
+            self._db, clock=now_with_sleep, boot=boot_id(), age_ms_of=self._age_ms_of
+        )
+        self.mesh.journals.store.arrivals.note_time.fill(self._times.note)
+        self.mesh.journals.retention.on_too_old.fill(self._count_late)
+
+    def _age_ms_of(self, journal: str) -> int:
+        keep = next((config.keep for config in self.journals() if config.name == journal), None)
+        return keep.age_ms if keep else 0
+
+    def _count_late(self, trimmed: Log, end: int, count_max: int) -> None:
+        if count := self._times.count_late(trimmed, end, count_max):
+            self._db.execute(
+                "INSERT INTO journal_late VALUES (?1, ?2, ?3)"
+                " ON CONFLICT DO UPDATE SET entries = entries + ?2, at_ms = ?3",
+                (trimmed.name.journal, count, now().wall_ms),
+            )
 
     def removals(self, journal: str) -> Removals:
         sql = "SELECT lost, lost_ms, is_dropped FROM journal_removals WHERE journal = ?"
@@ -65,6 +84,7 @@ class JournalTrimmer:
         task_status.started()
         while True:
             try:
+                self._times.update(self.view.journals())
                 for name in self.view.journals():  # `keep` may be set later
                     await self._store_confirmations(name)
                 for journal in self.journals():
@@ -80,12 +100,15 @@ class JournalTrimmer:
         engine = self.mesh.journals
         name = journal.name
         now_ms = self.settled_ms()
-        trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms)
+        last = None
+        if journal.keep_from == "arrival":
+            last = self._times.last_expired(name, journal.keep.age_ms, settled_ms=now_ms)
+        trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms, last_expired=last)
         if journal.keep_unsynced or engine.peers.accepting(name):
             await self._repeat(journal, partial(trim, spare_unsynced=True))
             if journal.keep_unsynced or not engine.retention.unsynced.count(name):
                 return
-            if not engine.retention.is_over(name, journal.keep, now_ms=now_ms):
+            if not engine.retention.is_over(name, journal.keep, now_ms=now_ms, last_expired=last):
                 return
             await self._await_confirmation(name)
         is_shared = cache(partial(self.is_shared, name))

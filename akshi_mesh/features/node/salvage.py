@@ -33,6 +33,8 @@ _PLAIN_TABLES: Final = (
     "journal_staged",
     "journal_committed",
     "journal_removals",
+    "journal_late",
+    "journal_known_gaps",
     "journal_peers",
     "journal_relayed",
 )
@@ -40,6 +42,7 @@ _PLAIN_TABLES: Final = (
 _OPTIONAL_TABLES = (
     *("journal_handed_over", "journal_members", "journal_removals", "journal_relayed"),
     *("journal_arrivals", "journal_feed_runs", "journal_withdrawals"),
+    *("journal_marks", "journal_late", "journal_known_gaps"),
     *("journal_tombstones", "journal_confirmations", "journal_peers"),
 )
 

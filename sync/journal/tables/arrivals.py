@@ -23,12 +23,19 @@ class ArrivalTable:
     Attributes:
         run: The random ID of this run of the node. Without a node, one is chosen on first use.
         on_arrival: Called with the name of a journal whose feed has grown, before the commit.
+        note_time: Filled with `ArrivalTimes.note` while a node runs.
     """
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self.run = b""
         self.on_arrival: Hook[[str], None] = Hook(lambda _journal: None)
+        self.note_time: Hook[[str, int, bool], None] = Hook(self._note_unknown_time)
+
+    def _note_unknown_time(self, name: str, after: int, is_new_run: bool) -> None:
+        if is_new_run:
+            sql = "INSERT INTO journal_marks (journal, after) VALUES (?, ?)"
+            self._db.execute(sql, (name, after))
 
     def add(self, name: str, spans: Sequence[Span]) -> None:
         """Record that the stored entries in `spans` have become visible in the journal `name`."""
@@ -59,6 +66,7 @@ class ArrivalTable:
                 " SELECT ?, value ->> 0, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?)",
                 (journal, json.dumps(rows)),
             )
+        self.note_time(name, head, run != last_run)
         self.on_arrival(name)
 
     def _without_holes(self, spans: Sequence[Span]) -> Iterator[Span]:
@@ -98,6 +106,38 @@ class ArrivalTable:
         _, head, _ = self._head(name)
         sql = "INSERT OR REPLACE INTO journal_withdrawals SELECT value, ? FROM json_each(?)"
         self._db.execute(sql, (head, json.dumps(logs)))
+
+    def logs_up_to(self, name: str, number: int, limit: int, *, if_synced: bool) -> list[bytes]:
+        """Return the IDs of the logs in the first `limit` ranges, up to the arrival `number`."""
+        rows = self._db.rows(
+            "SELECT DISTINCT key FROM (SELECT log FROM journal_arrivals WHERE journal = ?1"
+            " AND last <= coalesce((SELECT min(last) FROM journal_arrivals WHERE journal = ?1"
+            " AND last > ?2), ?2) ORDER BY last LIMIT ?3) CROSS JOIN journal_logs ON id = log"
+            " WHERE NOT (?4 AND coalesce(unsynced_from, size) <= removed)",
+            (self._head(name)[0], number, limit, if_synced),
+        )
+        return [key for (key,) in rows]
+
+    def prefix_up_to(self, log: int, number: int, limit: int) -> int:
+        """Return the end of a log's first `limit` ranges, as far as they arrived by `number`."""
+        end = 0
+        sql = "SELECT last, start, stop FROM journal_arrivals WHERE log = ? ORDER BY start LIMIT ?"
+        for last, start, stop in self._db.rows(sql, (log, limit)):
+            if last > number:
+                first_newer = stop - (last - number)
+                return first_newer if first_newer > start else end
+            end = stop
+        return end
+
+    def oldest(self, name: str, limit: int, *, if_synced: bool) -> list[tuple[bytes, int, int]]:
+        """Return the same as `EntryTable.oldest`, but in the order of arrival."""
+        return self._db.rows(
+            "SELECT key, seq, length(data) FROM journal_arrivals a CROSS JOIN journal_logs l"
+            " ON l.id = a.log CROSS JOIN journal_entries e ON e.log = a.log AND seq >= start"
+            " AND seq < min(stop, size) WHERE a.journal = ?"
+            " AND NOT (? AND unsynced_from IS NOT NULL) ORDER BY last, seq LIMIT ?",
+            (self._head(name)[0], if_synced, limit),
+        )
 
     def remove_before(self, log: int, seq: int) -> None:
         """Forget the arrivals of the entries before `seq`, which were removed."""

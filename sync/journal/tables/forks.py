@@ -55,6 +55,14 @@ class ForkTable:
         sql = "SELECT 1 FROM journal_forks WHERE log = ? AND NOT accepted"
         return log.frozen_at is not None and self._db.value(sql, (log.row,)) is not None
 
+    def hide_any(self, journal: str) -> bool:
+        """Return whether a fork hides stored entries that count toward the journal's size."""
+        sql = (
+            "SELECT 1 FROM journal_logs WHERE author IN (SELECT author FROM journal_forks)"
+            f" AND journal = {JOURNAL_ID} AND size > max(visible, removed)"
+        )
+        return self._db.value(sql, (journal,)) is not None
+
     def accept(self, author: bytes) -> None:
         """Tolerate the conflicting histories (forks) that `author` is known to have signed.
 

@@ -68,6 +68,11 @@ JOURNALS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS journal_withdrawals (
         log INTEGER PRIMARY KEY, last INTEGER NOT NULL
     ) STRICT""",
+    """CREATE TABLE IF NOT EXISTS journal_marks (  -- see `arrival_times.py`
+        id INTEGER PRIMARY KEY, journal TEXT NOT NULL, after INTEGER NOT NULL,
+        span_ms INTEGER, boot TEXT, boot_ms INTEGER, wall_ms INTEGER  -- null if unknown
+    ) STRICT""",
+    "CREATE INDEX IF NOT EXISTS journal_marks_order ON journal_marks (journal, after)",
     """CREATE TABLE IF NOT EXISTS journal_checkpoints (
         log INTEGER NOT NULL, size INTEGER NOT NULL, total_bytes INTEGER NOT NULL,
         data BLOB NOT NULL, PRIMARY KEY (log, size)

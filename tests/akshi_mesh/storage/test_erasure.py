@@ -33,6 +33,7 @@ WITHOUT_TEXT = """
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
     consumer_handled consumer_pending consumers consumers_lost erased_ids
     erasures journal_confirmations journal_peers journal_tombstones
+    journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
     clients_without_links
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights

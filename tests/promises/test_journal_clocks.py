@@ -1,0 +1,57 @@
+"""A wrong clock loses no journal entry, or else the node says so."""
+
+import pytest
+
+from akshi_mesh.features.journal import operations as journal
+from testnet.clock import ShiftedClock
+from tests.promises import world
+from tests.promises.world import Node
+
+pytestmark = pytest.mark.slow("processes")
+
+DAY_S = 86_400
+CONFIG = """
+[[journals]]
+name = "safe"
+keep = "7d"
+keep_from = "arrival"
+keep_unsynced = true
+
+[[journals]]
+name = "plain"
+keep = "7d"
+keep_unsynced = true
+"""
+
+
+def texts(node: Node, name: str) -> list[str]:
+    return [entry["text"] for entry in node.process.client.call(journal.read, name)["entries"]]
+
+
+def status(node: Node) -> str:
+    said = node.must("status")
+    return said.out + said.err
+
+
+def test_entry_with_old_date_is_kept_from_arrival_or_its_deletion_is_reported() -> None:
+    with world.directory() as path:
+        base, board = (world.node(path, name, CONFIG) for name in ("base", "board"))
+        clocks = [ShiftedClock(node.process) for node in (base, board)]
+        clocks[1].set_error(-30 * DAY_S)
+        with world.running(base, board):
+            for name in ("safe", "plain"):
+                board.must("journal", "append", name, "reading")
+            clocks[1].set_error(0)
+            base.trust(board, "journal:safe", "journal:plain", address=False)
+            board.trust(base, "journal:safe", "journal:plain")
+            world.wait_until(lambda: "up to date" in board.must("peers").out, "the confirmation")
+            board.start()
+            for clock in clocks:
+                clock.shift(6 * DAY_S)
+            for node in (base, board):
+                world.wait_until(lambda node=node: "keep_from" in status(node), "the report")
+                assert "1 entry of 'plain'" in status(node)
+                assert (texts(node, "safe"), texts(node, "plain")) == (["reading"], [])
+            for clock in clocks:
+                clock.shift(2 * DAY_S)
+            world.wait_until(lambda: not texts(base, "safe") + texts(board, "safe"), "the expiry")
