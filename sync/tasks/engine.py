@@ -285,6 +285,26 @@ class TaskEngine:
         """
         return self._sender.cancel(task_id, now)
 
+    def renew(self, task_id: bytes, now: Moment, *, is_held: bool) -> bool:
+        """Extend a task that this node sent to itself, if downtime or a clock jump expired it.
+
+        A task that `is_held` for the owner gets the longest life. Return False if the task expired
+        before it was accepted, so that it can never run.
+        """
+        sent = self._store.sent.get(task_id)
+        if sent is None or sent.ended_ms is not None:
+            return True
+        is_stuck = self._clock.settled_ms(now) < sent.expires_ms <= self._clock.ms(now)
+        if self._store.received.get(task_id) is None:
+            return not is_stuck
+        limits = self._limits
+        if is_stuck or (is_held and sent.expires_ms <= now.wall_ms + limits.life_ms):
+            expires_ms = now.wall_ms + (limits.life_ms_max if is_held else limits.life_ms)
+            self._store.sent.set_expiry(task_id, expires_ms)
+            self._store.received.set_expiry(task_id, expires_ms)
+            self._sweep_at = now.mono_s  # the sweep starts it
+        return True
+
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
         """Reject a batch of the tasks in `queue`, with the reason `why`.
 

@@ -605,6 +605,9 @@ class ReceivedTable:
         )
         return at
 
+    def set_expiry(self, task_id: bytes, expires_ms: int) -> None:
+        self._update(task_id, "expires_ms = ?", expires_ms)
+
     def set_cancel(self, task_id: bytes, why: str) -> None:
         self._update(task_id, "cancel = 1, reason = ?", why)
 

@@ -145,7 +145,7 @@ class ConsumerRunner:
             if not consumer.batch:
                 return self._consumers.recheck(consumer)
             if self._is_running(consumer):
-                return consumer
+                return self._renew(consumer)
             task = self._runs.task(consumer.task)
             is_canceled = task is not None and task.state is TaskState.CANCELED
             if not consumer.halt:
@@ -154,6 +154,16 @@ class ConsumerRunner:
         pause_s = RETRIES.pause_s(consumer.failures)
         self._pace_of(consumer).retry_at_s = self._runs.clock().mono_s + pause_s
         return consumer
+
+    def _renew(self, consumer: Consumer) -> Consumer:
+        """Let the consumer's task outlive downtime. Unlike a new task, a replay repeats no call."""
+        tasks = self._mesh.tasks
+        now = self._runs.clock()
+        is_held = bool(self.reports.why_held(consumer))
+        if consumer.task is None or tasks.renew(consumer.task, now, is_held=is_held):
+            return consumer
+        self._mesh.after_commit(tasks.cancel(consumer.task, now))
+        return self._consumers.save(replace(consumer, batch=()))
 
     def _is_running(self, consumer: Consumer) -> bool:
         # A task that its sender has given up can still complete, so both sides must have ended.
@@ -164,7 +174,7 @@ class ConsumerRunner:
     def _poll(self, consumer: Consumer) -> float:
         self._announce(consumer)
         if consumer.batch:
-            return math.inf if self._runs.is_open(consumer.task) else RECHECK_S
+            return RECHECK_S
         self._runs.deliver_ended(self.exists)
         if consumer.is_restored or consumer.halt == "changed":
             return math.inf
@@ -201,7 +211,7 @@ class ConsumerRunner:
         if batch.has_agent_entries:
             pace.agents_at_s = now_s + JOURNAL_PAUSE_S
         # The task may already have been rejected, and then no event follows.
-        return math.inf if self._runs.is_open(task_id) else 0.0
+        return RECHECK_S if self._runs.is_open(task_id) else 0.0
 
     def _announce(self, consumer: Consumer) -> None:
         """Notify the owner once of each obstacle, and again after a restart."""
