@@ -8,9 +8,10 @@ checked against node.db.
 import json
 import re
 import threading
+from collections import defaultdict
 from collections.abc import Callable
 from functools import cache, partial
-from itertools import chain
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -24,7 +25,8 @@ from sync.search import forget_index
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
 
 ResultT = TypeVar("ResultT")
-FILE_NAME: Final = "search-tags-1.db"  # `fsck --repair` deletes search-*.db
+FILE_NAME: Final = "search-tags-2.db"  # `fsck --repair` deletes search-*.db
+_FORMER_FILE_NAME: Final = "search-tags-1.db"
 # These bound one call to about 50 ms.
 ADDED_MAX: Final = 4_096
 ADDED_BYTES_MAX: Final = 4 << 20
@@ -39,6 +41,11 @@ _SCHEMA: Final = (
         journal INTEGER NOT NULL, tag TEXT NOT NULL, time INTEGER NOT NULL, log INTEGER NOT NULL,
         seq INTEGER NOT NULL, PRIMARY KEY (journal, tag, time, log, seq)
     ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX IF NOT EXISTS tags_in_log ON tags (log, tag, seq)",
+    # The range of each log's timestamps.
+    """CREATE TABLE IF NOT EXISTS times (
+        log INTEGER PRIMARY KEY, low INTEGER NOT NULL, high INTEGER NOT NULL
+    ) STRICT""",
     # What had been removed from each log at the last `erase`.
     """CREATE TABLE IF NOT EXISTS removed (
         log INTEGER PRIMARY KEY, stop INTEGER NOT NULL, bytes INTEGER NOT NULL
@@ -83,6 +90,8 @@ class TagIndex:
 
     def erase(self, source: Database) -> bool:
         """Delete the tags of removed and erased entries. Return False to be called again."""
+        if self._path.name == FILE_NAME:
+            forget_index(self._path.with_name(_FORMER_FILE_NAME))
         return not self._path.exists() or self._use(partial(_erase, source=source))
 
     def _use(self, work: Callable[[Database], ResultT]) -> ResultT:
@@ -129,6 +138,13 @@ def _catch_up(index: Database, source: Database, journal: str) -> bool:
             part = rows[first : first + _ROWS_A_STATEMENT]
             values = ",".join(["(?,?,?,?,?)"] * len(part))
             index.execute(f"INSERT OR IGNORE INTO tags VALUES {values}", [*chain(*part)])  # noqa: S608
+        for log, arrivals in groupby(page.arrivals, lambda arrival: arrival.log):
+            times = [arrival.time for arrival in arrivals]
+            index.execute(
+                "INSERT INTO times VALUES (?1, ?2, ?3)"
+                " ON CONFLICT DO UPDATE SET low = min(low, ?2), high = max(high, ?3)",
+                (log, min(times), max(times)),
+            )
     if index.log_bytes > WAL_BYTES_KEPT:
         index.checkpoint(is_idle=True)
     return not page.has_more
@@ -159,6 +175,47 @@ def _erase(index: Database, source: Database) -> bool:
     return index.empty_log()
 
 
+class _LogOrder:
+    """The order of one author's logs, each of which names the entries that precede it."""
+
+    def __init__(self, index: Database, source: Database, journal: str, author: bytes) -> None:
+        logs = source.rows(
+            "SELECT id, epoch, previous_epoch, previous_size FROM journal_logs"
+            " WHERE author = ? AND journal = (SELECT id FROM journal_names WHERE name = ?)",
+            (author, journal),
+        )
+        ids = {epoch: log for log, epoch, _, _ in logs}
+        self._previous = {log: (ids[epoch], size) for log, _, epoch, size in logs if epoch in ids}
+        successors = defaultdict(list)
+        for log, (previous, _) in self._previous.items():
+            successors[previous].append(log)
+        sql = "SELECT log, low, high FROM json_each(?) CROSS JOIN times ON log = value"
+        times = {row[0]: row[1:] for row in index.rows(sql, (json.dumps([*ids.values()]),))}
+        self.backdated: list[int] = []  # the logs whose timestamps contradict their order
+        # Starting at the first logs leaves out any cycle that a malicious author has made.
+        pending = [(log, -1) for log in ids.values() if log not in self._previous]
+        while pending:
+            log, newest = pending.pop()
+            if log in times:
+                low, high = times[log]
+                if low <= newest:
+                    self.backdated.append(log)
+                newest = max(newest, high)
+            pending += [(successor, newest) for successor in successors[log]]
+
+    def preceding(self, logs: list[int]) -> dict[int, int]:
+        """Map each log to the number of its entries that precede any of `logs`."""
+        sizes: dict[int, int] = {}
+        pending = list(logs)
+        while pending:
+            if link := self._previous.get(pending.pop()):
+                previous, size = link
+                if previous not in sizes:
+                    pending.append(previous)
+                sizes[previous] = max(size, sizes.get(previous, 0))
+        return sizes
+
+
 class _TagQuery:
     """Looks up tags of one journal in an index that is up to date."""
 
@@ -169,18 +226,19 @@ class _TagQuery:
         self._now_ms = now_ms
         sql = "SELECT removed, visible FROM journal_logs WHERE id = ?"
         self._shown = cache(lambda log: range(*source.rows(sql, (log,))[0]))
+        self._order = cache(partial(_LogOrder, index, source, journal))
+        self._lookups = 0
 
     def page(self, pattern: str, first: str, limit: int) -> ViewedPage:
         prefix = pattern.partition("*")[0]
         entries: list[ViewedEntry] = []
         tag = self._tag_from(max(first, prefix))
-        examined = 0
         while tag is not None and tag.startswith(prefix):
-            if len(entries) >= limit or examined == TAGS_MAX:
+            if len(entries) >= limit or self._lookups >= TAGS_MAX:
                 return ViewedPage(entries, f"tag-{tag.encode().hex()}")
             if matches(pattern, tag) and (last := self._last_of(tag)):
                 entries.append(last)
-            examined += 1
+            self._lookups += 1
             tag = self._tag_from(f"{tag}\0")
         return ViewedPage(entries, None)
 
@@ -190,7 +248,10 @@ class _TagQuery:
         return tag
 
     def _last_of(self, tag: str) -> ViewedEntry | None:
-        tied: dict[int, ViewedEntry] = {}  # each log's last entry with the newest time
+        """Return the newest entry with `tag` that no later entry of its author has replaced."""
+        last_in: dict[int, ViewedEntry | None] = {}
+        replaced: dict[bytes, dict[int, int]] = {}
+        tied: list[ViewedEntry] = []
         newest = 0
         for time, log, seq in self._index.execute(
             "SELECT time, log, seq FROM tags WHERE journal = ? AND tag = ? AND time <= ?"
@@ -199,10 +260,29 @@ class _TagQuery:
         ):
             if time < newest:
                 break
-            if log in tied or seq not in self._shown(log):
+            if log not in last_in:
+                last_in[log] = self._last_in(log, tag)
+            seen = last_in[log]
+            if seen is None or seen.cursor.seq != seq or seen.entry.time != time:
                 continue
-            seen = self._view.at(log, seq, now_ms=self._now_ms)
-            if seen is not None and (seen.entry.tag, seen.entry.time) == (tag, time):
-                tied[log] = seen
+            if seen.author not in replaced:
+                order = self._order(seen.author)
+                later = [other for other in order.backdated if self._last_in(other, tag)]
+                replaced[seen.author] = order.preceding(later)
+            if seq >= replaced[seen.author].get(log, 0):
+                tied.append(seen)
                 newest = time
-        return max(tied.values(), key=lambda seen: seen.place, default=None)
+        return max(tied, key=lambda seen: seen.place, default=None)
+
+    def _last_in(self, log: int, tag: str) -> ViewedEntry | None:
+        self._lookups += 1
+        shown = self._shown(log)
+        for (seq,) in self._index.execute(
+            "SELECT seq FROM tags WHERE log = ? AND tag = ? AND seq >= ? AND seq < ? AND time <= ?"
+            " ORDER BY seq DESC",
+            (log, tag, shown.start, shown.stop, due_until(self._now_ms)),
+        ):
+            seen = self._view.at(log, seq, now_ms=self._now_ms)
+            if seen is not None and seen.entry.tag == tag:
+                return seen
+        return None

@@ -126,12 +126,21 @@ class JournalStore:
         return bool(self._db.value(sql, (journal, author)))
 
     def last_head(self, journal: str, author: bytes) -> Previous | None:
-        """Return the epoch, size and Merkle root of the author's latest nonempty log, or None."""
+        """Return the epoch, size and Merkle root of the author's latest nonempty log, or None.
+
+        That is the last log written here, unless more have arrived since, as after a restore.
+        Time decides only among logs without a successor, because the clock may have been wrong.
+        """
+        logs = (
+            "journal_logs INDEXED BY journal_logs_author WHERE author = ?1 AND size > 0"
+            " AND journal = (SELECT id FROM journal_names WHERE name = ?2)"
+        )
         row = self._db.row(
-            "SELECT l.epoch, l.size, l.root FROM journal_logs l"
-            " JOIN journal_names n ON n.id = l.journal"
-            " WHERE l.author = ? AND n.name = ? AND l.size > 0"
-            " ORDER BY l.last_time DESC, l.id DESC LIMIT 1",
+            f"WITH recent AS (SELECT * FROM {logs} AND id >= coalesce("
+            f"(SELECT id FROM {logs} AND run IS NOT NULL ORDER BY id DESC), 0))"
+            " SELECT epoch, size, root FROM recent ORDER BY"
+            " (epoch IN (SELECT previous_epoch FROM recent)) IS TRUE,"
+            " last_time DESC, id DESC LIMIT 1",
             (author, journal),
         )
         return None if row is None else Previous(*row)

@@ -217,7 +217,7 @@ def test_feed_matches_model():
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_latest_is_last_entry_of_each_tag_in_merged_order(seed, monkeypatch):
+def test_latest_is_the_newest_of_the_last_entries_of_unordered_logs(seed, monkeypatch):
     monkeypatch.setattr(tag_index, "ADDED_MAX", 3)
     monkeypatch.setattr(tag_index, "TAGS_MAX", 2)
     world = World(seed)
@@ -225,6 +225,9 @@ def test_latest_is_last_entry_of_each_tag_in_merged_order(seed, monkeypatch):
         for _ in range(3):
             world.step()
         merged = JournalView(world.database).read("notes", limit=1_000, now_ms=NOW_MS)
+        in_log_order = sorted(merged, key=lambda seen: seen.cursor.seq)
+        ends = {(seen.cursor.log, seen.entry.tag): seen for seen in in_log_order}
+        merged = [seen for seen in merged if seen in ends.values()]
         last = dict(sorted({seen.entry.tag: seen for seen in merged}.items()))
         assert world.latest(world.index) == list(last.values())
         assert world.latest(world.index, "n*2") == [last[tag] for tag in last if tag == "north/2"]
