@@ -183,6 +183,9 @@ class CallMemory(Protocol):
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
         """Store a call's result in the open transaction, at most once per call number."""
 
+    def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
+        """Record, in the open transaction, whether an irreversible call's outcome is unknown."""
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Replace the stored result of the task's host call `number`, in the open transaction."""
 

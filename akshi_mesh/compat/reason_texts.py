@@ -18,6 +18,7 @@ from sandbox.rules import destinations
 from sandbox.rules.approvals import WHY_BYTES_MAX, Approval, ApprovalState, bounded
 from sandbox.rules.objections import Objection
 from sandbox.rules.remedies import BUDGET, MissingTrust
+from sync.tasks.messages import INTERRUPTED_CALL
 from sync.tasks.states import WaitReason
 
 _ALWAYS: Final = "always: "
@@ -216,3 +217,8 @@ def pool_end_in(why: str) -> PoolEnd | None:
 def is_subtask_wait(why: str) -> bool:
     """Return whether `why`, a status text from release 0.3, says that a subtask needs approval."""
     return why.startswith(WaitReason.SUBTASK)
+
+
+def is_interrupted_call(reason: str) -> bool:
+    """Return whether a task failed on an interrupted call. Release 0.9 reports it only as text."""
+    return INTERRUPTED_CALL in reason

@@ -27,6 +27,7 @@ READ_CHARS_MAX: Final = 11 << 20
 # The first byte of a stored result is its kind: "o" for success, "f" for a fault, "w" for a mark.
 # `prompt_records` adds two kinds of success.
 _MARK: Final = b"w"
+_UNKNOWN: Final = b"funknown "  # the start of a stored fault with this code
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +158,8 @@ class AnswerMemory:
             self._mark_act()
         if self._transaction is None and self.is_closed:
             return
+        if answer == BEGUN and request.call.is_irreversible:
+            self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=True)
         answer = self._needed(answer)
         self._unstored.append((request.number, request.hash, answer))
         self.size_bytes += len(answer)
@@ -180,6 +183,9 @@ class AnswerMemory:
         if (has_overlapped := self._has_overlapped.get(request.number)) is not None:
             answer = prompt_records.tagged(answer, has_overlapped=has_overlapped())
         self._store.conclude(self._task_id, request.number, self._needed(answer))
+        if request.call.is_irreversible:
+            is_in_doubt = answer.startswith(_UNKNOWN)
+            self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=is_in_doubt)
 
     def store_oldest_batch(self) -> bool:
         """Write the oldest STORED_AT_ONCE buffered host call results to the database.

@@ -355,6 +355,10 @@ def _journal_marks(_database: "Database") -> None:
     """Format 20: the schema creates `journal_marks`, `journal_late` and `journal_known_gaps`."""
 
 
+def _task_proofs(_database: "Database") -> None:
+    """Format 21: the schema creates `tasks_unsent` and `task_calls_in_doubt`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -397,6 +401,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _erasures_and_batches,
     _journal_peers,
     _journal_marks,
+    _task_proofs,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

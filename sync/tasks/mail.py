@@ -22,7 +22,6 @@ from sync.tasks.rows import Outgoing, SentTask
 from sync.tasks.store import TaskStore
 
 # This text is stored and compared, so it must not be reworded.
-NEVER_SENT: Final = "withdrawn before it was sent"
 ACCEPTED_EARLIER: Final = "; the task was accepted earlier, so it may have run"
 MAY_BE_DONE: Final = "no answer came before its expiry; it may have been done"
 ABANDONED: Final = "its node is no longer trusted; it may have been done"
@@ -86,21 +85,12 @@ class OutgoingMail:
         self._full: set[bytes] = set()  # peers whose window is full
         self._too_large: dict[bytes, int] = {}  # a row over the broker's message size limit
         self._lines: dict[bytes, dict[bytes, Receipt]] = {}
-        # The last outbox row from before this process started and, per peer, the last row that may
-        # have been sent over a link.
-        self._earlier: int | None = None
-        self._linked_through: dict[bytes, int] = {}
 
-    def load(self, last_number: int) -> None:
-        """Rebuild the in-memory state from the database.
-
-        `last_number` is the highest row number in the outbox.
-        """
+    def load(self) -> None:
+        """Rebuild the in-memory state from the database."""
         self._peers = {peer for (peer,) in self._db.rows("SELECT DISTINCT peer FROM tasks_posted")}
         self._after.clear()
         self._lines.clear()
-        if self._earlier is None:
-            self._earlier = last_number
 
     def serves(self, peer: bytes) -> bool:
         """Return whether envelopes for `peer` currently go to its mailbox on a broker."""
@@ -152,9 +142,8 @@ class OutgoingMail:
                 waiting.update((line.id, line) for line in lines)
             self.notify(peer)
 
-    def link_down(self, peer: bytes, last_number: int) -> None:
+    def link_down(self, peer: bytes) -> None:
         """Rescan the outbox for envelopes to send through the broker, after `peer` disconnected."""
-        self._linked_through[peer] = last_number
         self._again.pop(peer, None)
         self._after.pop(peer, None)
         self.notify(peer)
@@ -278,17 +267,7 @@ class OutgoingMail:
         sql = "SELECT 1 FROM tasks_posted WHERE peer = ? AND number = ?"
         if task.peer in self._peers and self._db.value(sql, (task.peer, task.outbox)):
             return True
-        return self.is_used and self._had_link(task.peer, task.outbox)
-
-    def is_unsent(self, task: SentTask) -> bool:
-        """Return whether a task has certainly not left this node, by link or by mail."""
-        if task.outbox is None or task.peer == self._me or task.pool or self.is_used:
-            return False
-        return not (self.may_have_arrived(task) or self._had_link(task.peer, task.outbox))
-
-    def _had_link(self, peer: bytes, number: int) -> bool:
-        """Return whether `peer` may have been linked since the outbox row `number` was added."""
-        return number <= self._linked_through.get(peer, self._earlier or 0) or self._is_linked(peer)
+        return self.is_used and task.id not in self._store.unsent
 
     # --- internals ------------------------------------------------------------------------------
 
@@ -352,6 +331,8 @@ class OutgoingMail:
         return len(rows) == _READ_ROWS
 
     def _add(self, row: Outgoing) -> None:
+        if row.kind is Kind.TASK:
+            self._store.unsent.discard(row.task_id)
         self._peers.add(row.peer)
         self._db.execute(
             "INSERT INTO tasks_posted (peer, number, id, size_bytes) VALUES (?, ?, ?, ?)",

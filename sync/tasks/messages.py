@@ -53,6 +53,7 @@ _TRACEPARENT = re.compile(
     r'(,"metadata":\{|,)"traceparent":"(00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})"\}\}\Z'
 )
 _TRACEPARENT_CHARACTERS = 86
+INTERRUPTED_CALL = "an earlier attempt was interrupted during this call"  # from the gate
 # The artifact ID used when an agent returns a plain Message.
 MESSAGE_ARTIFACT = "message"
 _ARTIFACT_NAME = "akshi.artifact"  # a metadata key that names a result part's artifact
@@ -546,8 +547,15 @@ def text_parts(text: str) -> str:
     return _compact([{"text": text}])
 
 
-def result_task(task_id: str, context_id: str | None, outcome: Outcome, wall_ms: int) -> str:
-    """Return the A2A Task that reports `outcome`."""
+def result_task(
+    task_id: str,
+    context_id: str | None,
+    outcome: Outcome,
+    wall_ms: int,
+    *,
+    is_in_doubt: bool = False,
+) -> str:
+    """Return the A2A Task that reports `outcome`, and whether an action's outcome is unknown."""
     context = context_id or task_id
     head = f'{{"id":"{task_id}","contextId":{json.dumps(context)},"status":{{"state":'
     match outcome:
@@ -564,9 +572,12 @@ def result_task(task_id: str, context_id: str | None, outcome: Outcome, wall_ms:
         case Rejected(code, why):
             state = TaskState.REJECTED
     message = _agent_message(why, task_id, context)
+    doubt = ""
+    if is_in_doubt or INTERRUPTED_CALL in why:  # without the key, the sender relies on that text
+        doubt = f',"inDoubt":{json.dumps(is_in_doubt)}'
     return (
         f'{head}"{state}","message":{message},"timestamp":"{timestamp(wall_ms)}"}},'
-        f'"metadata":{{"code":{json.dumps(code)}}}}}'
+        f'"metadata":{{"code":{json.dumps(code)}{doubt}}}}}'
     )
 
 

@@ -70,11 +70,13 @@ class Outbox:
         self.delivery.forget_all()
         self.receipts.forget_all()
         self._next_number = self._store.outbox.last_number() + 1
-        self.mail.load(self._next_number - 1)
+        self.mail.load()
+        if self._next_number > 1:  # a killed process may not have flushed `UnsentTasks.discard`
+            self._store.database.require_flush()
 
     def link_down(self, peer: bytes) -> None:
         self.delivery.link_down(peer)
-        self.mail.link_down(peer, self._next_number - 1)
+        self.mail.link_down(peer)
 
     def put(
         self,
@@ -115,12 +117,23 @@ class Outbox:
         self.need_link(peer)
         if about is not None:
             self._store.count(peer, owed=1, owed_bytes=len(data))
+        is_new_task = task_id == envelope_id  # a pool task was stored earlier
+        if is_new_task and self.delivery.is_up(peer):
+            self.delivery.mark_first(peer, envelope_id)
+        elif is_new_task:
+            self._store.unsent.add(task_id)
         if self.delivery.is_next(peer):
+            self._note_leaving(row)
             self.delivery.sending(peer, row.number, row.id, now.mono_s)
             return row, [SendEnvelope(peer, data, row.id)]
         self.delivery.more(peer)
         self.mail.added(row)
         return row, self.pump(peer, now)
+
+    def _note_leaving(self, row: Outgoing) -> None:
+        may_be_unsent = row.kind is Kind.TASK and not self.delivery.is_first(row.peer, row.id)
+        if may_be_unsent and self._store.unsent.discard(row.task_id):
+            self.delivery.mark_first(row.peer, row.id)
 
     def send_once(
         self, kind: Kind, body: bytes, *, peer: bytes, now: Moment, about: bytes
@@ -154,6 +167,7 @@ class Outbox:
             for row in rows:
                 self.delivery.read(peer, row.number)
                 if self.delivery.number(peer, row.id) is None:
+                    self._note_leaving(row)
                     self.delivery.sending(peer, row.number, row.id, now.mono_s)
                     effects.append(SendEnvelope(peer, row.data, row.id))
             if len(rows) < limit:
@@ -240,6 +254,7 @@ class _Link:
     more: bool = True  # whether there may be more rows
     full: bool = False  # the link's queue is full; reset when it drains, or after a second
     refused: set[bytes] = field(default_factory=set)
+    first: set[bytes] = field(default_factory=set)  # see `Delivery.is_first`
     reason: str = ""  # the last reason that the peer gave
 
 
@@ -360,6 +375,13 @@ class Delivery:
         attempt = self._attempt(peer, id_)
         return None if attempt is None else attempt.number
 
+    def mark_first(self, peer: bytes, id_: bytes) -> None:
+        self._links[peer].first.add(id_)
+
+    def is_first(self, peer: bytes, id_: bytes) -> bool:
+        """Return whether an unacknowledged task has used no earlier link and no mailbox."""
+        return peer in self._links and id_ in self._links[peer].first
+
     def attempts(self, peer: bytes, id_: bytes) -> int:
         """Return how many times the envelope was sent over this link."""
         attempt = self._attempt(peer, id_)
@@ -390,7 +412,10 @@ class Delivery:
     def answered(self, peer: bytes, id_: bytes) -> None:
         """Stop retrying an envelope, and stop counting it toward `peer`'s in-flight limit."""
         link = self._links.get(peer)
-        if link is not None and (attempt := link.attempts.pop(id_, None)) is not None:
+        if link is None:
+            return
+        link.first.discard(id_)
+        if (attempt := link.attempts.pop(id_, None)) is not None:
             link.in_flight -= attempt.in_flight
             link.refused.discard(id_)
 

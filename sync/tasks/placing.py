@@ -63,6 +63,7 @@ class Placing:
         is_behind = home is None and self.orders.has_conversation(conversation)
         order = Order(task.id, task.peer, task.agent, conversation, until_ms, home, is_behind)
         self.orders.add(order, body)
+        self._store.unsent.add(task.id)
         self.on_change()
 
     def _member_of_first(self, task: SentTask) -> bytes | None:

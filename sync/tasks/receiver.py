@@ -767,7 +767,12 @@ class TaskReceiver:
         self._held_tasks.discard(task.id)
         outcome = sendable(outcome)
         reason = "" if isinstance(outcome, Completed) else outcome.why
-        result = messages.result_task(task.id.hex(), task.context_id, outcome, now.wall_ms)
+        is_in_doubt = not isinstance(outcome, Completed) and self._store.running.is_in_doubt(
+            task.id
+        )
+        result = messages.result_task(
+            task.id.hex(), task.context_id, outcome, now.wall_ms, is_in_doubt=is_in_doubt
+        )
         if label is not None and bits_in(task.message) is not None:
             result = with_bits(result, label)
         self.asking.ended(task, result, now)

@@ -57,6 +57,13 @@ SCHEMA: Final = (
     ) STRICT
     """,
     "CREATE TABLE IF NOT EXISTS tasks_restores (restored_ms INTEGER PRIMARY KEY) STRICT",
+    """
+    CREATE TABLE IF NOT EXISTS task_calls_in_doubt (
+        task_id BLOB NOT NULL,
+        number INTEGER NOT NULL,
+        PRIMARY KEY (task_id, number)
+    ) STRICT, WITHOUT ROWID
+    """,
 )
 # Host calls per task, after which `TooManyCalls` fails it. The sandbox enforces the same limit.
 CALLS_MAX: Final = 100_000
@@ -228,8 +235,11 @@ class RunningTasks:
         self._db.execute(
             "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
         )
-        if self._db.changes() >= DELETED_AT_ONCE:
+        deleted = self._db.changes()
+        if deleted >= DELETED_AT_ONCE:
             self._to_free.add(task_id)
+        if deleted:
+            self._db.execute("DELETE FROM task_calls_in_doubt WHERE task_id = ?", (task_id,))
 
     def drop_recording(self, task_id: bytes, *, containing: bytes = b"") -> None:
         """Delete a task's recording, if it has the bytes `containing`."""
@@ -346,6 +356,22 @@ class RunningTasks:
             "UPDATE task_calls SET answer = ? WHERE task_id = ? AND number = ?",
             (answer, task_id, number),
         )
+
+    def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
+        """Record whether an irreversible call has started and has no known outcome."""
+        sql = "DELETE FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
+        if is_in_doubt:
+            sql = "INSERT OR IGNORE INTO task_calls_in_doubt VALUES (?, ?)"
+        self._db.execute(sql, (task_id, number))
+
+    def is_in_doubt(self, task_id: bytes) -> bool:
+        """Return whether an irreversible call or an ended subtask has no known outcome."""
+        sql = (
+            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
+            " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
+            " (result ->> '$.metadata.inDoubt' OR result ->> '$.metadata.code' = 'unknown') LIMIT 1"
+        )
+        return bool(self._db.value(sql, (task_id,)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

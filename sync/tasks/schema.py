@@ -13,7 +13,17 @@ none. A task writes 5 pages on each side when it is submitted, 4 on each side wh
 3 when the result is acknowledged. Tasks that share a commit write fewer.
 """
 
-from sync.tasks import conversations, dropped_turns, marks, moving, parked, pools, running, steps
+from sync.tasks import (
+    conversations,
+    dropped_turns,
+    marks,
+    moving,
+    parked,
+    pools,
+    running,
+    steps,
+    unsent,
+)
 
 SCHEMA = (
     """
@@ -172,4 +182,5 @@ SCHEMA = (
     *moving.SCHEMA,
     *steps.SCHEMA,
     *marks.SCHEMA,
+    *unsent.SCHEMA,
 )

@@ -21,7 +21,7 @@ from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE, NEVER_SENT
+from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -303,8 +303,8 @@ class TaskSender:
         until_ms = self._sealed_expiry_ms(task) + self._limits.result_grace_ms
         if SENDER_TRANSITIONS[task.phase][SenderEvent.CANCELLED].is_ended:
             outcome = Cancelled("withdrawn before the peer acknowledged it")
-            if self._outbox.mail.is_unsent(task):
-                outcome = Cancelled(NEVER_SENT)
+            if task_id in self._store.unsent:
+                outcome = Cancelled("withdrawn before it was sent")
             self._end(task, SenderEvent.CANCELLED, outcome, now)
         return [Changed(task_id), *self._offer_cancel(task.peer, task_id, until_ms, now)]
 
@@ -331,6 +331,7 @@ class TaskSender:
             return []
         if task.status is DeliveryStatus.ACKNOWLEDGED:
             self._outbox.observer.result_missed(task)
+        self._store.unsent.discard(task_id)  # the proof would contradict this outcome
         return self._end(task, SenderEvent.TIMED_OUT, Failed("unknown", ABANDONED), now)
 
     def acknowledged(self, outgoing: Outgoing, line: Receipt, now: Moment) -> list[Effect]:
@@ -343,6 +344,10 @@ class TaskSender:
             return []
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"
+        is_refusal = line.disposition in {Disposition.REFUSED, Disposition.CONFLICT}
+        # After an earlier link, the peer may have run the task and forgotten it in a restore.
+        if is_refusal and self._outbox.delivery.is_first(outgoing.peer, outgoing.id):
+            self._store.unsent.add(task.id)
         match line.disposition:
             case Disposition.ACCEPTED | Disposition.DUPLICATE | Disposition.DONE:
                 phase = self._transition(task, SenderEvent.ACCEPTED)
@@ -472,6 +477,8 @@ class TaskSender:
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
             if task.is_placing:
                 outcome = Failed("expired", "expired before a pool member accepted it")
+            elif task.id in self._store.unsent:
+                outcome = Failed("expired", "expired before it was sent")
             elif self._outbox.mail.may_have_arrived(task):
                 outcome = Failed("unknown", MAY_BE_DONE)
             until_ms = self._sealed_expiry_ms(task)

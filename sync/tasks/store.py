@@ -18,7 +18,7 @@ from functools import cache
 from typing import Any, Generic
 
 from sync.sql import SqlConnection
-from sync.tasks import conversations, parked, pools, progress, running, steps
+from sync.tasks import conversations, parked, pools, progress, running, steps, unsent
 from sync.tasks.dialogue import BUILTIN, NODE_KEY
 from sync.tasks.marks import LAST_NUMBER
 from sync.tasks.rows import (
@@ -82,6 +82,7 @@ class TaskStore:
         self.sent = SentTable(database, on_end=self.parked.wake)
         self.received = ReceivedTable(database, self.parked)
         self.outbox = OutboxTable(database)
+        self.unsent = unsent.UnsentTasks(database)
         self.running = running.RunningTasks(database)
         # Questions about tasks that this node sent, and questions that its own agents asked.
         self.questions = conversations.QuestionTable(database, conversations.Side.SENDER)

@@ -10,7 +10,7 @@ from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
 from sync.tasks.label_bits import without_bits
 from sync.tasks.lists import Page, TaskLists, Wanted
-from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE, NEVER_SENT
+from sync.tasks.mail import ABANDONED, MAY_BE_DONE
 from sync.tasks.messages import Disposition
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.previews import IncomingPreviews
@@ -50,15 +50,7 @@ class TaskView(NamedTuple):
     pool: bytes | None = None  # the pool's key, which is also `peer` until it is assigned
     is_cancel_asked: bool = False  # only for sent tasks
     origin_task: bytes | None = None  # the parent task, if an agent of this node sent it
-
-    @property
-    def never_ran(self) -> bool:
-        """Whether a sent task is known to have ended without reaching its agent."""
-        if self.pool is not None:  # it may have moved on from a member that started it
-            return False
-        if self.delivery is DeliveryStatus.REFUSED:
-            return not self.reason.endswith(ACCEPTED_EARLIER)
-        return self.reason == NEVER_SENT and self.role == "sent" and not self.is_by_peer
+    never_ran: bool = False  # a sent task is known to have ended without reaching its agent
 
     @property
     def is_placing(self) -> bool:
@@ -137,7 +129,7 @@ class TaskViews:
         `role` selects the "sent" or "received" record. If both exist, the default is the sent one.
         """
         if role != "received" and (sent := self._store.sent.get(task_id)) is not None:
-            return _view_sent(sent)
+            return _view_sent(sent, self._store)
         if role != "sent" and (received := self._store.received.get(task_id)) is not None:
             return self._view_received(received)
         raise UnknownTask(task_id)
@@ -250,7 +242,7 @@ class TaskViews:
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:
         """Return a task's subtasks, oldest first, without their output."""
-        return [_view_sent(task) for task in self.lists.made_by(task_id, limit)]
+        return [_view_sent(task, self._store) for task in self.lists.made_by(task_id, limit)]
 
     def list(
         self,
@@ -269,7 +261,9 @@ class TaskViews:
         limit = max(0, min(limit, LIST_ROWS_MAX))
         if role == "sent":
             sent = self.lists.sent(wanted, limit, below)
-            return Page([_view_sent(task) for task in sent.tasks], sent.below, sent.numbers)
+            return Page(
+                [_view_sent(task, self._store) for task in sent.tasks], sent.below, sent.numbers
+            )
         received = self.lists.received(wanted, limit, below, besides=besides)
         views = [self._view_received(task) for task in received.tasks]
         return Page(views, received.below, received.numbers)
@@ -333,7 +327,7 @@ class TaskViews:
         )
 
 
-def _view_sent(task: SentTask) -> TaskView:
+def _view_sent(task: SentTask, store: TaskStore) -> TaskView:
     state = task.state
     reason = task.reason
     if task.result is not None and not reason and state is not TaskState.COMPLETED:
@@ -361,4 +355,5 @@ def _view_sent(task: SentTask) -> TaskView:
         pool=task.pool,
         is_cancel_asked=task.cancel,
         origin_task=task.origin_task,
+        never_ran=task.ended_ms is not None and not task.answered and task.id in store.unsent,
     )

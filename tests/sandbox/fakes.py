@@ -103,6 +103,9 @@ class FakeNode:
         assert (task_id, number) not in self.state.calls, "remembered twice"
         self.state.calls[task_id, number] = RememberedAnswer(request_hash, answer)
 
+    def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
+        assert self._depth, "recorded outside of a transaction"
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         assert self._depth, "concluded outside of a transaction"
         begun = self.state.calls[task_id, number]

@@ -88,9 +88,12 @@ class BatchStopped(CommandFailed):
     """Too many inputs failed in a row. The `result` attribute is the last one's `MapResult`."""
 
     def __init__(self, count: int, result: MapResult) -> None:
+        retry = "retry_failed=True"
+        if result.get("code") == "unknown":
+            retry += " and at_least_once=True, which may run inputs twice"
         super().__init__(
             f"the batch stopped after {count} failures in a row; {describe_failure(result)}",
-            hint="fix the cause and repeat it with retry_failed=True, or add keep_going=True",
+            hint=f"fix the cause and repeat it with {retry}, or add keep_going=True",
         )
         self.result = result
 

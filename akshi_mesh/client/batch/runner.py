@@ -190,7 +190,7 @@ class BatchRunner:
             self._open |= {attempt.index: attempt for attempt in opened}
             await self._send([attempt for attempt in opened if not attempt.task_id], is_lookup=True)
             # A late result can replace an outcome, so reread a task before it is repeated.
-            reread = {"open", "unsent", "failed", "unknown"} if self.retry_failed else {"open"}
+            reread = {"open", "failed", "unknown"} if self.retry_failed else {"open"}
             unread = [attempt for attempt in page if attempt.task_id and attempt.status in reread]
             while unread and len(rest := await self._collect(unread, 0.0)) < len(unread):
                 unread = rest
@@ -397,7 +397,7 @@ class BatchRunner:
             attempt = rest.pop(task["id"])
             if attempt.status == "open" and ended["outcome"] != "unsent":
                 self._state.add_unexpired(task["peer"], forgotten_ms(task["expires_ms"]))
-            self._end(attempt, *await self._outcome(attempt.index, ended))
+            self._end(attempt, *await self._outcome(attempt.index, ended), code=ended["code"])
         if explain or not rest:
             self._waiting = (found["for_person"], found["why"], found["hint"])
         if explain:
@@ -409,6 +409,8 @@ class BatchRunner:
         if ended["outcome"] != "completed":
             status = ended["outcome"]
             code = "unknown" if status == "unknown" else ended["code"]
+            if (status, code) == ("unsent", "cancelled") and not task["peer"].startswith("@"):
+                status = "failed"  # only `retry_failed` undoes the cancellation
             why = task["why"] or task["text"] or code
             return status, results.failure(index, task["id"], code, why, task["state"])
         folder = self.path.with_name(f"{self.path.name.removesuffix('.state')}.files")
@@ -423,7 +425,9 @@ class BatchRunner:
         result = results.failure(attempt.index, attempt.task_id, code, why)
         self._end(attempt, "unknown" if code == "unknown" else "unsent", result)
 
-    def _end(self, attempt: InputAttempt, status: str, result: MapResult) -> None:
+    def _end(
+        self, attempt: InputAttempt, status: str, result: MapResult, *, code: str = ""
+    ) -> None:
         """Record an attempt's result, and decide whether to retry it or to stop the batch."""
         self._open.pop(attempt.index, None)
         if status == "completed":
@@ -432,7 +436,10 @@ class BatchRunner:
             self._failures += 1
             if self._failures == FAILURES_MAX:
                 self._stop = BatchStopped(FAILURES_MAX, self._source.with_origin(result))
-        may_retry = status == "failed" and result["code"] not in {"invalid-input", "cancelled"}
+        # An unknown outcome keeps the code of the failure that the agent's node reported, if any.
+        is_reported = status == "unknown" and code not in {"", "unknown", "expired"}
+        is_safe = status == "failed" or (is_reported and self.at_least_once)
+        may_retry = is_safe and code not in {"invalid-input", "cancelled"}
         if attempt.is_inherited and status in self._repeated:
             attempt.retries = 0
             status = "pending"

@@ -74,6 +74,9 @@ class _NoMemory:
     def remember(self, task_id: bytes, number: int, request_hash: bytes, answer: bytes) -> None:
         """Discard the result."""
 
+    def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
+        """Record nothing."""
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Discard the result."""
 

@@ -9,6 +9,14 @@ if TYPE_CHECKING:
 
 def fill(hooks: "HomeHooks") -> None:
     hooks.on_restore.append(_place_nothing_again)
+    hooks.on_loss.append(_doubt_unsent)
+
+
+def _doubt_unsent(database: "Database", _incomplete: frozenset[str] = frozenset()) -> str:
+    from sync.tasks.unsent import UnsentTasks
+
+    UnsentTasks(database).discard_open()
+    return ""
 
 
 def _place_nothing_again(database: "Database") -> None:
@@ -18,5 +26,6 @@ def _place_nothing_again(database: "Database") -> None:
     from sync.tasks.store import TaskStore
 
     with database.transaction():
+        _doubt_unsent(database)
         end_restored_orders(TaskStore(database), wall_ms())
         invalidate_marks(database)

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.compat.reason_texts import is_interrupted_call
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.task.operations import (
     BULK_MAX,
@@ -29,6 +30,7 @@ from sync.clock import Moment
 from sync.errors import OutboxFull, UnknownTask
 from sync.tasks.dialogue import compact
 from sync.tasks.lists import SentStage, stages_of
+from sync.tasks.mail import ACCEPTED_EARLIER
 from sync.tasks.marks import current_mark, has_all_since
 from sync.tasks.pools import node_of
 from sync.tasks.sender import NewTask, require_movable
@@ -176,16 +178,18 @@ class BulkTasks:
         info = self.info(view)
         if view.state is TaskState.COMPLETED:
             return CollectedTask(task=info, outcome="completed", code="")
-        match info["result"]:
-            case {"metadata": {"code": str(code)}}:
-                pass
-            case _:
-                code = ""
-        if code == "unknown" or not (view.is_by_peer or view.is_placing):
-            return CollectedTask(task=info, outcome="unknown", code=code)
-        return CollectedTask(
-            task=info, outcome="failed" if view.is_by_peer else "unsent", code=code
+        metadata = (info["result"] or {}).get("metadata") or {}
+        code = metadata["code"] if isinstance(metadata.get("code"), str) else ""
+        if not view.is_by_peer:
+            return CollectedTask(
+                task=info, outcome="unsent" if view.never_ran else "unknown", code=code
+            )
+        is_unknown = (
+            code in {"unknown", "interrupted"}
+            or metadata.get("inDoubt", is_interrupted_call(view.reason))
+            or view.reason.endswith(ACCEPTED_EARLIER)
         )
+        return CollectedTask(task=info, outcome="unknown" if is_unknown else "failed", code=code)
 
 
 def _require_bounded(tasks: Sequence[object]) -> None:

@@ -136,12 +136,13 @@ def map_inputs(
             report.summarize(session)
         raise
     if not report.summarize(session):
-        raise report.error(same_command(**resume, retry_failed=True))
+        at_least_once = at_least_once or report.is_rest_unknown
+        raise report.error(same_command(**resume, retry_failed=True, at_least_once=at_least_once))
 
 
 def _with_flags(hint: str) -> str:
     """Replace the keywords of Python's `map` in a hint with this command's options."""
-    for keyword in ("restart", "retry_failed", "keep_going", "cancel"):
+    for keyword in ("restart", "retry_failed", "at_least_once", "keep_going", "cancel"):
         hint = hint.replace(f"{keyword}=True", f"--{keyword.replace('_', '-')}")
     return hint.replace("`state`", "output")
 
@@ -319,6 +320,12 @@ class _Report:
             unknown = output.plural(self._unknown, "input")
             output.note(f"{unknown} may have run; --retry-failed --at-least-once repeats those too")
         return completed == total
+
+    @property
+    def is_rest_unknown(self) -> bool:
+        """Whether every input that has not completed may have run."""
+        assert self.progress is not None, "the batch has run"
+        return self.progress.completed + self._unknown == self.progress.total
 
     def error(self, retry: str) -> CommandFailed:
         why = describe_failure(self._failure) if self._failure else "the batch was cancelled"

@@ -177,6 +177,7 @@ def test_timed_out_task_is_unknown_if_it_may_have_been_delivered(way: str) -> No
         pair.ann.engine.link_up(pair.bob.me)
         pair.ann.engine.link_down(pair.bob.me)
     elif way == "an earlier run":
+        pair.ann.engine.link_up(pair.bob.me)
         pair.restart(pair.ann)
     pair.wait(HOUR_MS)
     result = json.loads(pair.ann.engine.tasks.views.get(task_id).result)

@@ -55,6 +55,10 @@ class CallLog:
             self.running.remember(task_id, number, request_hash, answer)
 
     @refuse_without_storage()
+    def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
+        self.running.set_in_doubt(task_id, number, is_in_doubt=is_in_doubt)
+
+    @refuse_without_storage()
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         with _refuse_over_limit():
             self.running.conclude(task_id, number, answer)

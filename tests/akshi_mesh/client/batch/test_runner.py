@@ -489,3 +489,10 @@ def test_hints_name_keywords_in_python_and_flags_in_the_command(node):
     assert "retry_failed=True; or choose another `state`, or add restart=True" in refused.value.hint
     flags = "--retry-failed; or choose another output, or add --restart"
     assert flags in map_command._with_flags(refused.value.hint)
+
+
+@pytest.mark.parametrize(("at_least_once", "runs"), [(False, 1), (True, 3)])
+def test_failure_with_an_unknown_effect_is_retried_only_at_least_once(node, at_least_once, runs):
+    node.agent = lambda text: ("unknown", "guest-error", 1)
+    assert shown(node.map(["a"], retries=2, at_least_once=at_least_once)) == ["unknown"]
+    assert node.runs == {"a": runs}

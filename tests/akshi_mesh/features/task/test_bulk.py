@@ -99,7 +99,7 @@ def test_outcome_says_whether_a_task_may_have_run(node):
         ("completed", ""),
         ("failed", "guest-error"),
         ("unsent", "cancelled"),
-        ("unknown", "cancelled"),
+        ("unsent", "cancelled"),
     ]
 
 
