@@ -323,6 +323,15 @@ class Agent:
                 self.usage.failed_in_row = 0
         return outcome
 
+    @property
+    def module_cid(self) -> str:
+        return self._agent_context.module_cid
+
+    def calls_left(self) -> dict[str, float]:
+        """Return how many calls each capability with a rate limit may make now."""
+        rates = self._agent_context.rates.items()
+        return {capability.value: bucket.left(trio.current_time()) for capability, bucket in rates}
+
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:
         """Do not release the task's lock on the agent's database and journal until the block exits.

@@ -11,6 +11,7 @@ limits on calls and stored bytes.
 """
 
 import contextlib
+import hashlib
 import math
 from dataclasses import replace
 from functools import partial
@@ -27,7 +28,7 @@ from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
-from sandbox.capabilities.base import Effect, WaitTerms
+from sandbox.capabilities.base import Effect, Unreadable, WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
@@ -78,7 +79,7 @@ from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import RememberedAnswer, TaskRun
-from sandbox.rules.approvals import SHOWN_BYTES_MAX, Decision, Question, TimedOut
+from sandbox.rules.approvals import SHOWN_BYTES_MAX, ApprovalDenied, Decision, Question, TimedOut
 from sandbox.rules.labels import Egress, remedy
 
 log = structlog.get_logger()
@@ -118,6 +119,8 @@ class Attempt:
         self._is_resting = False
         self._is_parked = False
         self.has_staged_sql = False
+        consumers = self._ports.consumers
+        self._report = None if consumers is None else consumers.report_of(task.id)
 
     @property
     def deadline_s(self) -> float:
@@ -200,6 +203,7 @@ class Attempt:
             # Refuse the call even if the audit log is unavailable.
             with contextlib.suppress(AuditUnavailable):
                 self._record(AuditEvent.REFUSED, request, _CALL_LIMIT)
+            self._report_answer(request, _CALL_LIMIT)
             return _CALL_LIMIT
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
@@ -210,8 +214,12 @@ class Attempt:
                 await self.context.worker_lease.take_turn()
             await opened.wait_admitted()
         except ActFailed as cancelled:
+            self._report_answer(request, cancelled.fault)
             return cancelled.fault
+        if self._report is not None and request.function.effect is Effect.OUTSIDE:
+            self._report.unanswered.add(request.number)
         answer = opened.labelled(await self._play_in_span(request))
+        self._report_answer(request, answer, is_replayed=opened.is_replayed)
         self.context.note_answer(call, answer)
         self._trace(request, answer)
         if request.function.capability is not None and not opened.is_replayed:
@@ -230,6 +238,22 @@ class Attempt:
             self._answers.note_read(request.number, answer)
         request.call.answered(opened, answer)
         return answer
+
+    def _report_answer(
+        self, request: Request, answer: Answer, *, is_replayed: bool = False
+    ) -> None:
+        if (report := self._report) is None:
+            return
+        capability = request.function.capability
+        is_outside = request.function.effect is Effect.OUTSIDE
+        report.unanswered.discard(request.number)
+        if capability is not None and not is_replayed:
+            report.used[capability.value] += 1
+        if isinstance(answer, Fault):
+            is_local = not is_outside or isinstance(request.call, Unreadable)
+            report.note_fault(request.number, answer, is_local=is_local)
+        elif is_outside and capability is Capability.HTTP_FETCH:
+            report.note_response(answer)
 
     def waiting(self) -> WaitTerms | None:
         """Return a combined description of what the task's pending host calls are waiting for.
@@ -520,6 +544,12 @@ class Attempt:
                 FaultCode.UNAVAILABLE,
                 "the call needs approval, but approvals are unavailable on this node",
             )
+        if self._report is not None:
+            request = step.request
+            target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"
+            digest = hashlib.sha256(target.encode()).digest()
+            if not self._report.may_ask(request.number, request=request.hash, target=digest):
+                return ApprovalDenied("the call was already denied for this batch of entries")
         self.has_asked = True
         with self.agent_context.share:
             state = self.context.state(step.request)
@@ -583,6 +613,9 @@ class Attempt:
             self._note_effect(has_spent=True)
         else:
             spend.release(task_id=task_id, number=number)
+            return
+        if self._report is not None and (reserved := self.context.calls[number].reserved):
+            self._report.note_payment(reserved=reserved.micro, spent=(spent or reserved).micro)
 
     def _recall(self, number: int) -> RememberedAnswer | None:
         call = self.context.calls[number]

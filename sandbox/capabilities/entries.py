@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, Self
 
+from sandbox.call_report import CallReport
 from sandbox.capabilities.base import CallContext, require_port
 from sandbox.capabilities.journal import checked_result
 from sandbox.capabilities.named_journals import ORIGIN, JournalRead, read_body
@@ -19,6 +20,9 @@ class ConsumerPort(Protocol):
 
     def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool) -> str:
         """Return a `page_response` that omits the first `start` entries. Raises ActFailed."""
+
+    def report_of(self, task_id: bytes) -> CallReport | None:
+        """Return where a task reports its calls, or None if no consumer started it."""
 
     def note_received(self, task_id: bytes) -> None:
         """Record that the task's current attempt has its last page."""

@@ -78,6 +78,11 @@ class TokenBucket:
             self._at_s = now_s
         return 0.0 if self._left >= 1 else (1 - self._left) / self._per_s
 
+    def left(self, now_s: float) -> float:
+        """Return the number of tokens at the time `now_s`."""
+        self.wait_s(now_s)
+        return self._left
+
     def charge(self, amount: float) -> None:
         """Take `amount` tokens, even if that overdraws the bucket."""
         self._left -= amount

@@ -5,7 +5,8 @@
 
 `JournalWriter.commit_staged` calls `commit`, so progress advances in the transaction that completes
 the task. While there are suspects, each batch is the first half of them. A failure is thereby
-narrowed down to one entry, at which the consumer halts.
+narrowed down to one entry, at which the consumer halts, or which it sets aside. A budget or an
+outage makes the consumer wait instead.
 
 The caller starts the tasks, decides when to retry, and opens a transaction for each change.
 """
@@ -16,7 +17,9 @@ from dataclasses import dataclass, fields, replace
 from itertools import islice
 from typing import Any, Final, Literal, NamedTuple
 
+from sync.journal.entry import EntryPlace
 from sync.journal.tables.handled import EntryRange, HandledTable
+from sync.journal.tables.set_aside import SET_ASIDE_MAX, SetAsideTable
 from sync.sql import SqlConnection
 
 # A Python agent can run one SQL statement for each of these within its default limits.
@@ -30,8 +33,10 @@ _IN_RANGE: Final = (
     " AND seq >= ? AND seq < ? ORDER BY seq"
 )
 
-# Why a consumer has stopped at its suspects. Only "failed" is retried without the owner.
-Halt = Literal["", "failed", "spent", "changed"]
+# Why a consumer has stopped. Only "failed", "budget" and "outage" are retried without the owner.
+Halt = Literal["", "failed", "spent", "changed", "denied", "budget", "outage"]
+# Why a task did not commit. If that is "unclear", an entry may or may not be at fault.
+Cause = Literal["entry", "unclear", "canceled", "denied", "budget", "outage"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +72,11 @@ class Consumer:
     batch: Sequence[EntryRange] = ()
     suspects: Sequence[EntryRange] = ()
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the consumer has halted through no fault of an entry."""
+        return self.halt in ("budget", "outage")
+
 
 class NextBatch(NamedTuple):
     """The entries for a task. If it `is_full`, more may wait, even if `ranges` is empty."""
@@ -82,6 +92,8 @@ class JournalConsumers:
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self.handled = HandledTable(database)
+        self.aside = SetAsideTable(database)
+        self.errors: dict[str, str] = {}  # the failure code of each consumer's latest task
         self.received: set[bytes] = set()  # the tasks whose current attempt has got its entries
         self.appending: set[str] = set()  # the consumers whose last batch appended to a journal
         self._tasks: set[bytes] | None = None  # saves a query for each task of other kinds
@@ -120,7 +132,18 @@ class JournalConsumers:
         self._db.execute("DELETE FROM consumers WHERE name = ?", (name,))
         self.handled.forget(name)
 
+    def sizing(self, consumer: Consumer) -> str:
+        sql = "SELECT json FROM consumer_sizing WHERE consumer = ?"
+        return self._db.value(sql, (consumer.name,)) or ""
+
+    def save_sizing(self, consumer: Consumer, text: str) -> None:
+        self._db.execute("REPLACE INTO consumer_sizing VALUES (?, ?)", (consumer.name, text))
+
     # --- batches ----------------------------------------------------------------------------------
+
+    def waiting(self, consumer: Consumer) -> int:
+        """Return the backlog, plus up to one batch of entries that are being retried."""
+        return self.handled.backlog(consumer.name) + len(self.aside.due(consumer.name))
 
     def next_batch(
         self, consumer: Consumer, *, with_agents: bool = True, entries_max: int = ENTRIES_MAX
@@ -128,7 +151,9 @@ class JournalConsumers:
         """Choose the next entries. Unless `with_agents`, pass over new ones that agents wrote."""
         if consumer.suspects:
             half = (count_of(consumer.suspects) + 1) // 2
-            return NextBatch(slice_of(consumer.suspects, 0, half))
+            return NextBatch(slice_of(consumer.suspects, 0, min(half, entries_max)))
+        if due := self.aside.due(consumer.name, entries_max):
+            return NextBatch(due, len(due) == entries_max)
         logs = self.handled.pending(consumer.name, with_agents=with_agents, limit=RANGES_MAX)
         ranges: list[EntryRange] = []
         has_agent_entries = False
@@ -156,17 +181,26 @@ class JournalConsumers:
         """Give `batch` to a task, in the transaction that submits the task."""
         assert not consumer.batch, "one task runs at a time"
         self.received.discard(consumer.task or b"")
+        self.errors.pop(consumer.name, None)
         self.save(replace(consumer, task=task_id, batch=batch, changes=0, has_spent=False))
         self._tasks = None
 
     def read(self, part: EntryRange) -> Iterator[bytes]:
         """Yield the encoded entries of a range, as far as they are still stored."""
-        return (data for (data,) in self._db.execute(f"SELECT data {_IN_RANGE}", part))
+        sql = (
+            "SELECT data FROM consumer_copies WHERE log = ?1 AND seq = ?2 AND ?3 = seq + 1 LIMIT 1"
+        )
+        rows = self._db.rows(sql, part) or self._db.execute(f"SELECT data {_IN_RANGE}", part)
+        return (data for (data,) in rows)
+
+    def remaining(self, consumer: Consumer, ranges: Sequence[EntryRange]) -> list[EntryRange]:
+        """Return the parts of a batch that still wait. It has either new or retried entries."""
+        new = list(self.handled.unhandled_of(consumer.name, ranges))
+        return new or [part for part in ranges if self.aside.is_due(consumer.name, part)]
 
     def has_lost_entries(self, consumer: Consumer) -> bool:
         """Return whether an entry of the current batch has been erased, removed or hidden."""
-        left = self.handled.unhandled_of(consumer.name, consumer.batch)
-        return count_of(left) < count_of(consumer.batch)
+        return count_of(self.remaining(consumer, consumer.batch)) < count_of(consumer.batch)
 
     def is_unread(self, task_id: bytes) -> bool:
         """Return whether a task has a batch that it has not received, and so must not complete."""
@@ -181,44 +215,93 @@ class JournalConsumers:
                 (changes, has_spent, task_id),
             )
 
+    def note_error(self, task_id: bytes, code: str) -> None:
+        if consumer := self.of_task(task_id):
+            self.errors[consumer.name] = code
+
+    def _finish(self, consumer: Consumer, ranges: Sequence[EntryRange]) -> None:
+        self.handled.add(consumer.name, ranges)
+        self.aside.drop(consumer.name, (EntryPlace(log, start) for log, start, _ in ranges))
+
     def commit(self, task_id: bytes, *, has_appended: bool) -> None:
         """Mark the batch of a completed task as handled, if it has one."""
         if consumer := self.of_task(task_id):
-            self.handled.add(consumer.name, consumer.batch)
-            self.recheck(self.save(replace(consumer, batch=(), halt="")))
+            self._finish(consumer, consumer.batch)
+            self.recheck(self.save(replace(consumer, batch=(), halt="", failures=0)))
             (self.appending.add if has_appended else self.appending.discard)(consumer.name)
 
     # --- failures ---------------------------------------------------------------------------------
 
-    def fail(self, consumer: Consumer, *, is_canceled: bool = False) -> Consumer:
+    def fail(
+        self, consumer: Consumer, cause: Cause = "unclear", *, denied: Iterable[bytes] = ()
+    ) -> Consumer:
         """Record that the consumer's task has ended without committing its batch."""
         if not consumer.changes and self.has_lost_entries(consumer):  # the rest is not to blame
             return self.recheck(self.save(replace(consumer, batch=(), halt="")))
-        is_narrowing = count_of(consumer.batch) > 1 and not is_canceled
+        is_single = count_of(consumer.batch) == 1
+        is_narrowing = not is_single and cause in ("entry", "unclear", "denied")
+        for call in denied:
+            self._db.execute("REPLACE INTO consumer_denials VALUES (?, ?)", (consumer.name, call))
         failed = replace(
             consumer, batch=(), suspects=consumer.batch, failed_task=consumer.task, halt=""
         )
         if consumer.changes and not (is_narrowing and consumer.may_repeat):
             failed = replace(failed, halt="changed")
+        elif cause in ("budget", "outage"):
+            # The owner can skip a single entry, in case it is what makes a server fail.
+            suspects = consumer.batch if is_single else consumer.suspects
+            failed = replace(failed, halt=cause, suspects=suspects, failures=consumer.failures + 1)
+        elif cause == "denied" and is_single:
+            failed = replace(failed, halt="denied")
         elif not is_narrowing:
             paid = consumer.paid_failures + int(consumer.has_spent)
             halt: Halt = "spent" if paid > PAID_RETRIES_MAX else "failed"
             failed = replace(failed, halt=halt, failures=consumer.failures + 1, paid_failures=paid)
+        if is_single:  # the search is over, so a retry may ask again
+            self._forget_denials(consumer)
         return self.recheck(self.save(failed))
+
+    def may_set_aside(self, consumer: Consumer, cause: Cause) -> bool:
+        """Return whether a task failed only because of its single entry, and there is room."""
+        if cause != "entry" or consumer.changes or count_of(consumer.batch) != 1:
+            return False
+        has_room = self.aside.is_due(consumer.name, consumer.batch[0]) or not self.is_full(consumer)
+        return has_room and not self.has_lost_entries(consumer)
+
+    def is_full(self, consumer: Consumer) -> bool:
+        return self.aside.count(consumer.name) >= SET_ASIDE_MAX
+
+    def set_aside(self, consumer: Consumer, *, why: str) -> Consumer:
+        """Continue after the entry of a failed task. Requires `may_set_aside`."""
+        (part,) = consumer.batch
+        (data,) = self.read(part)
+        place = EntryPlace(part.log, part.start)
+        self.aside.add(consumer.name, place, data, code=consumer.code, why=why)
+        self.handled.add(consumer.name, consumer.batch)
+        return self.recheck(replace(consumer, batch=(), suspects=consumer.batch))
+
+    def denials(self, consumer: Consumer) -> frozenset[bytes]:
+        """Return the calls that must not ask for approval again while suspects are narrowed."""
+        sql = "SELECT call FROM consumer_denials WHERE consumer = ?"
+        return frozenset(call for (call,) in self._db.rows(sql, (consumer.name,)))
+
+    def _forget_denials(self, consumer: Consumer) -> None:
+        self._db.execute("DELETE FROM consumer_denials WHERE consumer = ?", (consumer.name,))
 
     def recheck(self, consumer: Consumer) -> Consumer:
         """Drop the suspects that were handled or removed. With the last one, the failure ends."""
-        suspects = list(self.handled.unhandled_of(consumer.name, consumer.suspects))
+        suspects = self.remaining(consumer, consumer.suspects)
         if suspects == list(consumer.suspects):
             return consumer
         if not suspects:
+            self._forget_denials(consumer)
             consumer = replace(consumer, halt="", failures=0, paid_failures=0, may_repeat=False)
         return self.save(replace(consumer, suspects=suspects))
 
     def release(self, consumer: Consumer, *, skips: bool = False) -> Consumer:
         """Let a consumer continue on the owner's command. If it `skips`, pass over its suspects."""
         if skips:
-            self.handled.add(consumer.name, consumer.suspects)
+            self._finish(consumer, consumer.suspects)
         may_repeat = consumer.may_repeat or consumer.halt == "changed"
         released = replace(consumer, halt="", is_restored=False, may_repeat=may_repeat)
         return self.recheck(self.save(released))

@@ -17,6 +17,7 @@ from sync.journal.entry import BATCH_ENTRIES_MAX, EntryPlace, LogName, base_jour
 from sync.journal.quota import NodeQuotas
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Batch, Log
+from sync.journal.tables.set_aside import SetAsideTable
 from sync.journal.tables.tombstones import OWNER, named_places
 
 ERASED_MAX: Final = BATCH_ENTRIES_MAX  # entries per call, to keep a transaction short
@@ -62,7 +63,9 @@ class JournalErasures:
         valid = {OWNER, self.store.authors.node_of(log.name.author)}
         erasers = self.store.tombstones.erasers(journal, *place, place.seq + 1)
         is_named = any(eraser in valid for _, eraser in erasers)
-        return is_named and not self.store.entries.has(log, place.seq)
+        sql = "SELECT 1 FROM consumer_copies WHERE log = ? AND seq = ?"
+        is_stored = self.store.entries.has(log, place.seq) or self.store.database.value(sql, place)
+        return is_named and not is_stored
 
     def erase_here(self, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
         """Erase entries for the owner, and return those that still need a signed record."""
@@ -163,5 +166,6 @@ class JournalErasures:
                 self.quotas.release(log.name, freed_bytes)
             self.store.tombstones.refresh(log, seq, seq + 1)
         if due:
+            SetAsideTable(self.store.database).erase(EntryPlace(log.id, seq) for log, seq in due)
             self.store.database.require_flush()
             self.on_erased(journal, [(log.row, seq) for log, seq in due])

@@ -359,6 +359,10 @@ def _task_proofs(_database: "Database") -> None:
     """Format 21: the schema creates `tasks_unsent` and `task_calls_in_doubt`."""
 
 
+def _consumer_failures(_database: "Database") -> None:
+    """Format 22: the schema creates four `consumer_` tables, and `halt` gets new values."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -402,6 +406,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _journal_peers,
     _journal_marks,
     _task_proofs,
+    _consumer_failures,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -55,6 +55,12 @@ class AgentsProvider(Protocol):
     def failures_of(self, agent: str) -> tuple[int, float]:
         """Return how many tasks have failed in a row, and the time of the last failure."""
 
+    def calls_left(self, agent: str) -> dict[str, float]:
+        """Return how many calls each capability with a rate limit may make now."""
+
+    def code_of(self, agent: str) -> str:
+        """Return the CID of the agent's code, or "" until it is known."""
+
     def capacity_of(self, agent: str) -> int:
         """Return how many tasks the agent runs concurrently."""
 

@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
+from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from identity import cbor
 from identity.keys import Did
+from sandbox.call_report import CallReport
 from sandbox.capabilities.entries import page_response
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.hostcall import TEXT_BYTES_MAX
@@ -21,8 +23,8 @@ PAGE_BYTES_MAX: Final = 512 << 10  # leaves room for ordinary escapes in a host 
 class ConsumerAdapter:
     """Implements the sandbox's `ConsumerPort`."""
 
-    def __init__(self, journals: JournalEngine) -> None:
-        self._store = journals.store
+    def __init__(self, journals: JournalEngine, outcomes: BatchOutcomes | None = None) -> None:
+        self._outcomes = outcomes or BatchOutcomes(journals.consumers)
         self._consumers = journals.consumers
 
     def page(self, task_id: bytes, journal: str, start: int, *, is_bare: bool = False) -> str:
@@ -31,7 +33,7 @@ class ConsumerAdapter:
             why = f"this task was not started by a consumer of the journal {journal!r}"
             raise ActFailed(FaultCode.INVALID, why)
         ranges = slice_of(consumer.batch, start, PAGE_ENTRIES_MAX)
-        if list(self._consumers.handled.unhandled_of(consumer.name, ranges)) != ranges:
+        if self._consumers.remaining(consumer, ranges) != ranges:
             raise ActFailed(FaultCode.UNAVAILABLE, "some of this task's entries were removed")
         authors, entries = self._read(ranges)
         if not entries:
@@ -50,15 +52,18 @@ class ConsumerAdapter:
         encoded = []
         size_bytes = 0
         for part in ranges:
-            log = self._store.log(part.log)
-            assert log is not None, "it has unhandled entries"
+            author = self._consumers.aside.author_of(part.log)
             for data in self._consumers.read(part):
-                authors.append(log.name.author)
+                authors.append(author)
                 encoded.append(data)
                 size_bytes += len(data)
                 if size_bytes >= PAGE_BYTES_MAX:
                     return authors, cbor.loads_checked(encoded)
         return authors, cbor.loads_checked(encoded)
+
+    def report_of(self, task_id: bytes) -> CallReport | None:
+        consumer = self._consumers.of_task(task_id)
+        return None if consumer is None else self._outcomes.report_of(consumer)
 
     def note_received(self, task_id: bytes) -> None:
         self._consumers.received.add(task_id)

@@ -8,16 +8,23 @@ from akshi_mesh.features.schedule.config import consumer_name
 from akshi_mesh.features.schedule.listing import ScheduleListing
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.restore import describe_restored
+from sandbox.call_report import MONEY
 from sandbox.formats.plain_text import truncate
 from sync.journal.consumers import Consumer, count_of, slice_of
 from sync.journal.entry import Entry
+from sync.tasks.views import TaskView
 
 REASON_CHARS_MAX: Final = 300
 _OUTLOOKS: Final = {
-    "failed": "it keeps retrying",
     "spent": "it no longer retries, because each try costs money",
     "changed": "it does not retry, because the task may have changed something outside",
+    "denied": "it does not retry, because its request was denied",
 }
+
+
+def reason_of(task: TaskView | None) -> str:
+    last_line = task.reason.strip().rpartition("\n")[2] if task else ""  # the point of a traceback
+    return truncate(last_line, REASON_CHARS_MAX)
 
 
 @dataclass(eq=False, repr=False)
@@ -30,6 +37,7 @@ class ConsumerReports:
         self._configured = self.listing.configured
         self._journals = self._configured.mesh.journals
         self._consumers = self._journals.consumers
+        self.lacking: dict[str, str] = {}  # the supply for which each consumer's next batch waits
 
     def info(self, schedule_id: str) -> ScheduleInfo:
         """Describe a schedule in runtime.toml, with its consumer if it has one."""
@@ -38,9 +46,42 @@ class ConsumerReports:
         consumer = self._consumers.get(consumer_name(schedule_id, schedule))
         if consumer is None:
             return info
+        return replace(
+            info,
+            journal=consumer.journal,
+            backlog=self._consumers.handled.backlog(consumer.name),
+            problem=self.problem(consumer),
+            waits_for=self.waits_for(consumer),
+            set_aside=self._consumers.aside.count(consumer.name),
+            on_failure=schedule.on_failure,
+            batch=schedule.batch,
+        )
+
+    def waits_for(self, consumer: Consumer) -> str:
+        if lacking := self.lacking.get(consumer.name):
+            return "budget" if lacking == MONEY else "rate"
+        return consumer.halt if consumer.is_waiting else ""
+
+    def set_aside_note(self, consumer: Consumer) -> str:
+        if not (count := self._consumers.aside.count(consumer.name)):
+            return ""
+        is_full = self._consumers.is_full(consumer)
+        return (
+            f"consumer {consumer.schedule} has set aside {_entries(count)} of journal "
+            f"{consumer.journal}{', and has no room for more' if is_full else ''}; "
+            f"to list them: akshi-node schedule aside {consumer.schedule}"
+        )
+
+    def removal_note(self, consumer: Consumer) -> str:
+        """Say what removing a consumer discards."""
         backlog = self._consumers.handled.backlog(consumer.name)
-        problem = self.problem(consumer)
-        return replace(info, journal=consumer.journal, backlog=backlog, problem=problem)
+        aside = self._consumers.aside.count(consumer.name)
+        return (
+            f"discarded the consumer's progress in journal {consumer.journal}, with "
+            f"{_entries(backlog)} not yet handled and {aside:,} set aside; a new consumer handles "
+            "all stored entries again, unless it has --from-now. `schedule change` changes options "
+            "and keeps the progress"
+        )
 
     def orphans(self) -> list[Consumer]:
         """Return the consumers that runtime.toml no longer has."""
@@ -50,6 +91,8 @@ class ConsumerReports:
     def warnings(self) -> Iterator[str]:
         orphans = self.orphans()
         for consumer in self._consumers.all():
+            if note := self.set_aside_note(consumer):
+                yield note
             if consumer in orphans:
                 yield (
                     f"consumer {consumer.name} is no longer configured, but its progress and its "
@@ -82,16 +125,25 @@ class ConsumerReports:
             consumer = replace(consumer, suspects=consumer.batch)
             why = "its task waits for approval"
             outlook = "to answer: akshi-node approvals list"
+        elif self.waits_for(consumer) == "budget":
+            return (
+                f"consumer {consumer.schedule} waits for its budget ({self._backlog(consumer)}); "
+                "it continues at midnight UTC, or when you raise the budget"
+            )
         elif consumer.halt:
             task = self._configured.runs.task(consumer.failed_task)
             why = f"task {task.id.hex()[:8]} {task.state.word}" if task else "its task failed"
-            if with_reason and task and task.reason:
-                last_line = task.reason.strip().rpartition("\n")[2]  # the point of a traceback
-                why += f": {truncate(last_line, REASON_CHARS_MAX)}"
+            if with_reason and (reason := reason_of(task)):
+                why += f": {reason}"
             command = f"akshi-node schedule run {consumer.schedule}"
-            outlook = f"{_OUTLOOKS[consumer.halt]}; to retry now: {command}"
+            outlook = (
+                f"{_OUTLOOKS.get(consumer.halt, 'it keeps retrying')}; to retry now: {command}"
+            )
             if count_of(consumer.suspects) == 1:
                 outlook += f"; to pass over the entry: {command} --skip"
+            if consumer.is_waiting:
+                state = f"waits for an outage to end ({self._backlog(consumer)})"
+                return f"consumer {consumer.schedule} {state}: {why}; {outlook}"
         else:
             return ""
         where = f"{self._suspects(consumer)} ({self._backlog(consumer)})"
@@ -127,3 +179,7 @@ class ConsumerReports:
             return "a removed entry"
         writer = self.listing.name_of(store.authors.node_of(log.name.author))
         return f"entry {Entry.parse(entries[0]).id} by {writer}"
+
+
+def _entries(count: int) -> str:
+    return "1 entry" if count == 1 else f"{count:,} entries"

@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.schedule.config import agent_of, consumer_name
 from akshi_mesh.features.schedule.configured import JOURNAL_PAUSE_S, ConfiguredSchedules
@@ -20,13 +21,15 @@ from akshi_mesh.features.schedule.operations import ScheduleInfo
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable, SubmitRefused
-from sync.journal.consumers import Consumer, count_of
-from sync.tasks.states import TaskState
+from sync.journal.consumers import ENTRIES_MAX, Consumer, NextBatch, count_of
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
 FETCH_S: Final = 60.0  # well within the time for which a read keeps a link to a keeper open
 END_WAIT_S: Final = 5.0  # how long `schedule run` waits for a task, such as an automatic retry
+SEARCH_WAIT_S: Final = 45.0  # how long `--skip` waits for the entry behind a request to be found
+BUDGET_RETRY_S: Final = 3_600.0  # unless the budget grows sooner
+NOTICE_PAUSE_S: Final = 3_600.0  # between notifications about entries that were set aside
 # A task counts toward this node's own quota for a day, so a task for each entry of a steady stream
 # would lock the owner out. Beyond this share of the quota, consumers add only another 43%.
 UNPACED_QUOTA_SHARE: Final = 0.25
@@ -44,6 +47,11 @@ class _Pace:
     batch_at_s: float = -math.inf  # until then, all new entries wait
     was_full: bool = False
     announced: object = None
+    unpaused: int = 0  # entries that a smaller batch left behind, which need not wait for agents
+    money_left: float = math.inf  # when the last task failed
+    retried_code: str = ""  # what was set aside by any other code is already being retried
+    notice_at_s: float = -math.inf
+    has_news: bool = False  # an entry was set aside since the last notification
 
 
 @dataclass(eq=False, repr=False)
@@ -52,6 +60,7 @@ class ConsumerRunner:
 
     configured: ConfiguredSchedules
     reports: ConsumerReports
+    outcomes: BatchOutcomes
     _: KW_ONLY
     wait_changed: Callable[[Iterable[bytes | str]], Awaitable[None]]  # for a task or journal
     fetch: Callable[[str], Awaitable[object]]  # syncs a journal from its keepers, if it has any
@@ -135,6 +144,7 @@ class ConsumerRunner:
             consumer = self._consumers.get(name)
             if consumer is None:
                 self._paces.pop(name, None)
+                self.outcomes.forget(name)
                 author = self.configured.author_of(agent_of(schedule_id))
                 new = Consumer(name, schedule.on_journal or "", author, schedule_id)
                 if self._has_lost_consumers():
@@ -143,16 +153,26 @@ class ConsumerRunner:
             if consumer.schedule != schedule_id:
                 consumer = self._consumers.save(replace(consumer, schedule=schedule_id))
             if not consumer.batch:
+                self.outcomes.note_idle(consumer)
+                if consumer.is_waiting and not self._consumers.waiting(consumer):
+                    consumer = self._consumers.save(replace(consumer, halt="", failures=0))
                 return self._consumers.recheck(consumer)
             if self._is_running(consumer):
                 return self._renew(consumer)
-            task = self._runs.task(consumer.task)
-            is_canceled = task is not None and task.state is TaskState.CANCELED
-            if not consumer.halt:
-                consumer = replace(consumer, code=self.code_of(agent_of(schedule_id)))
-            consumer = self._consumers.fail(consumer, is_canceled=is_canceled)
-        pause_s = RETRIES.pause_s(consumer.failures)
-        self._pace_of(consumer).retry_at_s = self._runs.clock().mono_s + pause_s
+            consumer, is_set_aside = self.outcomes.fail(
+                consumer,
+                self._runs.task(consumer.task),
+                code=self.code_of(agent_of(schedule_id)),
+                sets_aside=schedule.on_failure == "set-aside",
+            )
+        pace = self._pace_of(consumer)
+        lacks_money = consumer.halt == "budget"
+        pause_s = BUDGET_RETRY_S if lacks_money else RETRIES.pause_s(consumer.failures)
+        pace.retry_at_s = self._runs.clock().mono_s + pause_s
+        pace.money_left = self.outcomes.money_left(consumer) if lacks_money else math.inf
+        if is_set_aside:
+            log.warning("consumer.set_aside", schedule=schedule_id)
+            pace.has_news = True
         return consumer
 
     def _renew(self, consumer: Consumer) -> Consumer:
@@ -178,18 +198,30 @@ class ConsumerRunner:
         self._runs.deliver_ended(self.exists)
         if consumer.is_restored or consumer.halt == "changed":
             return math.inf
-        if consumer.halt:
-            code = self.code_of(agent_of(consumer.schedule))
-            retry_at_s = (
-                math.inf if consumer.halt == "spent" else self._pace_of(consumer).retry_at_s
-            )
-            wait_s = retry_at_s - self._runs.clock().mono_s
-            if wait_s > 0 and code in ("", consumer.code):
-                return min(wait_s, RECHECK_S)
-            consumer = replace(consumer, code=code or consumer.code)
-        return self._start(consumer)
+        code = self.code_of(agent_of(consumer.schedule))
+        if consumer.halt and code in ("", consumer.code) and (wait_s := self._halt_s(consumer)) > 0:
+            return min(wait_s, RECHECK_S)
+        pace = self._pace_of(consumer)
+        if code not in ("", pace.retried_code):
+            with self._mesh.transaction():
+                self._consumers.aside.retry_for(consumer.name, code)
+            pace.retried_code = code
+        wait_s = self._start(consumer, code)
+        return min(wait_s, RECHECK_S) if self._consumers.aside.count(consumer.name) else wait_s
 
-    def _start(self, consumer: Consumer) -> float:
+    def _halt_s(self, consumer: Consumer) -> float:
+        """Return the seconds until a halted consumer tries again with the same code."""
+        pace = self._pace_of(consumer)
+        sets_aside = self.configured.schedules[consumer.schedule].on_failure == "set-aside"
+        # After a reload, an entry that has used up its retries gets a chance to be set aside.
+        has_chance = sets_aside and pace.retry_at_s == -math.inf
+        if consumer.halt == "denied" or (consumer.halt == "spent" and not has_chance):
+            return math.inf
+        if self.outcomes.money_left(consumer) > pace.money_left:
+            return 0.0
+        return pace.retry_at_s - self._runs.clock().mono_s
+
+    def _start(self, consumer: Consumer, code: str) -> float:
         """Start a task if entries wait. Return the seconds until the next poll."""
         pace = self._pace_of(consumer)
         now_s = self._runs.clock().mono_s
@@ -197,46 +229,104 @@ class ConsumerRunner:
             return pace.batch_at_s - now_s
         if pace.was_full and consumer.name not in self._consumers.appending:
             pace.agents_at_s = -math.inf
-        is_paused = now_s < pace.agents_at_s
+        plan = self.outcomes.plan(consumer, code)
+        self.reports.lacking[consumer.name] = plan.lacking
+        if plan.lacking:
+            self._announce(consumer)
+            return min(plan.wait_s, RECHECK_S)
+        size = min(plan.size, self.configured.schedules[consumer.schedule].batch or ENTRIES_MAX)
+        is_paused = now_s < pace.agents_at_s and pace.unpaused <= 0
         with self._mesh.transaction():
-            batch = self._consumers.next_batch(consumer, with_agents=not is_paused)
+            batch = self._consumers.next_batch(
+                consumer, with_agents=not is_paused, entries_max=size
+            )
             if not batch.ranges:
                 wait_s = pace.agents_at_s - now_s if is_paused else math.inf
                 return 0.0 if batch.is_full else wait_s
             task_id = self.configured.start_batch(consumer.schedule, count_of(batch.ranges))
-            self._consumers.begin(consumer, task_id, batch.ranges)
-        pace.was_full = batch.is_full
-        if not batch.is_full and self._mesh.tasks.quota_used(self._mesh.me) >= UNPACED_QUOTA_SHARE:
-            pace.batch_at_s = now_s + QUOTA_PAUSE_S * len(self._journals())
-        if batch.has_agent_entries:
-            pace.agents_at_s = now_s + JOURNAL_PAUSE_S
+            self.outcomes.begin(consumer, task_id, batch, code)
+        self._set_pauses(consumer, batch, is_cut=count_of(batch.ranges) == size < ENTRIES_MAX)
         # The task may already have been rejected, and then no event follows.
         return RECHECK_S if self._runs.is_open(task_id) else 0.0
+
+    def _set_pauses(self, consumer: Consumer, batch: NextBatch, *, is_cut: bool) -> None:
+        """Delay the batch after `batch`, which `is_cut` if it had to be smaller than usual."""
+        pace = self._pace_of(consumer)
+        now_s = self._runs.clock().mono_s
+        pace.was_full = batch.is_full and not is_cut
+        if not pace.was_full and self._mesh.tasks.quota_used(self._mesh.me) >= UNPACED_QUOTA_SHARE:
+            pace.batch_at_s = now_s + QUOTA_PAUSE_S * len(self._journals())
+        if batch.has_agent_entries and now_s >= pace.agents_at_s:
+            pace.agents_at_s = now_s + JOURNAL_PAUSE_S
+            pace.unpaused = min(ENTRIES_MAX, self._consumers.waiting(consumer)) if is_cut else 0
+        pace.unpaused -= count_of(batch.ranges)
 
     def _announce(self, consumer: Consumer) -> None:
         """Notify the owner once of each obstacle, and again after a restart."""
         pace = self._pace_of(consumer)
+        now_s = self._runs.clock().mono_s
+        if pace.has_news and now_s >= pace.notice_at_s:
+            pace.has_news = False
+            pace.notice_at_s = now_s + NOTICE_PAUSE_S
+            self._notify(consumer, self.reports.set_aside_note(consumer))
         is_held = bool(self.reports.why_held(consumer))
-        obstacle = (consumer.halt, consumer.suspects, consumer.is_restored, is_held)
-        if not (consumer.halt or consumer.is_restored or is_held) or obstacle == pace.announced:
-            return
-        pace.announced = obstacle
-        # The agent chooses the reason for its failure, so it could leak data through it.
-        sentence = self.reports.problem(consumer, with_reason=False)
-        log.warning("consumer.stopped", why=sentence)
-        if self.configured.schedules[consumer.schedule].notify != "never":
+        halt = "budget" if self.reports.waits_for(consumer) == "budget" else consumer.halt
+        suspects = () if consumer.is_waiting else consumer.suspects
+        obstacle = (halt, suspects, consumer.is_restored, is_held)
+        if not (halt or consumer.is_restored or is_held):
+            pace.announced = None
+        elif obstacle != pace.announced:
+            pace.announced = obstacle
+            # The agent chooses the reason for its failure, so it could leak data through it.
+            sentence = self.reports.problem(consumer, with_reason=False)
+            log.warning("consumer.stopped", why=sentence)
+            self._notify(consumer, sentence)
+
+    def _notify(self, consumer: Consumer, sentence: str) -> None:
+        if sentence and self.configured.schedules[consumer.schedule].notify != "never":
             self._runs.announce(consumer.schedule, sentence)
 
-    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo:
-        """Let a consumer continue now. Raises Denied if it is busy, or has nothing to skip."""
-        consumer = self._load(schedule_id)
-        if consumer.halt and consumer.task:
-            with trio.move_on_after(END_WAIT_S):
+    def _cancel_waiting(self, consumer: Consumer) -> bool:
+        """Cancel a task that waits, if that leads to a single entry. Return whether it did."""
+        if not (consumer.task and consumer.batch) or self.reports.why_held(consumer):
+            return False
+        report = self.outcomes.report_of(consumer)
+        is_single = count_of(consumer.batch) == 1
+        if self.reports.listing.awaits_approval(consumer.task):
+            if consumer.changes and not (is_single or consumer.may_repeat):
+                return False
+            report.deny_waiting()
+        elif not (is_single and consumer.halt and report.unanswered):
+            return False
+        with self._mesh.transaction():
+            self._mesh.after_commit(self._mesh.tasks.cancel(consumer.task, self._runs.clock()))
+        return True
+
+    async def _wait_halted(self, consumer: Consumer, timeout_s: float) -> Consumer:
+        """Wait for the current task, and for those that narrow its failure down."""
+        schedule_id = consumer.schedule
+        deadline_s = trio.current_time() + timeout_s
+        while consumer.task and consumer.batch and trio.current_time() < deadline_s:
+            with trio.move_on_at(deadline_s):
                 while self._is_running(consumer):
                     await self.wait_changed([consumer.task])
             if schedule_id not in self._journals():
                 raise Denied(f"{schedule_id} was just removed", hint="akshi-node schedule list")
             consumer = self._load(schedule_id)
+            if consumer.halt or not consumer.suspects:
+                break
+            self._poll(consumer)
+            self._pause.cancel()
+            consumer = self._load(schedule_id)
+        return consumer
+
+    async def run_now(self, schedule_id: str, *, skips: bool) -> ScheduleInfo:
+        """Let a consumer continue now. Raises Denied if it is busy, or has nothing to skip."""
+        consumer = self._load(schedule_id)
+        if skips and (self._cancel_waiting(consumer) or self.outcomes.is_denied(consumer)):
+            consumer = await self._wait_halted(consumer, SEARCH_WAIT_S)
+        elif consumer.halt:
+            consumer = await self._wait_halted(consumer, END_WAIT_S)
         if consumer.task and consumer.batch and (skips or not consumer.is_restored):
             task = consumer.task.hex()[:8]
             is_held = self.reports.why_held(consumer)
@@ -248,7 +338,7 @@ class ConsumerRunner:
         note = self.reports.release_note(consumer, skips=skips)
         with self._mesh.transaction(fsync=True):
             consumer = self._consumers.release(consumer, skips=skips)
-        self._paces.pop(consumer.name, None)
+        self._paces[consumer.name] = _Pace(has_news=self._pace_of(consumer).has_news)
         self._pause.cancel()
         self._poll(consumer)
         return replace(self.reports.info(schedule_id), note=note)

@@ -108,20 +108,30 @@ class JournalReader:
         ):
             if (entry_id := Entry.parse(data).nonce.hex()) in found:
                 found[entry_id].append(EntryPlace(log, seq))
+        for entry_id, log, seq in self.database.execute(  # these outlive retention
+            "SELECT id, log, seq FROM consumer_aside JOIN consumers ON name = consumer"
+            " WHERE journal = ?",
+            (journal,),
+        ):
+            if entry_id in found and (log, seq) not in found[entry_id]:
+                found[entry_id].append(EntryPlace(log, seq))
         return found
 
     def stored(self, journal: str, place: EntryPlace) -> EntryInfo | None:
         """Return the entry at `place`, even if a fork or its timestamp hides it."""
         row = self.database.row(
-            "SELECT l.author, l.epoch, e.time, e.data FROM journal_logs l"
-            " JOIN journal_entries e ON e.log = l.id WHERE l.key = ? AND e.seq = ?",
+            "SELECT l.author, l.epoch, e.data FROM journal_logs l"
+            " JOIN journal_entries e ON e.log = l.id WHERE l.key = ?1 AND e.seq = ?2"
+            " UNION ALL SELECT l.author, l.epoch, c.data FROM journal_logs l"
+            " JOIN consumer_copies c ON c.log = l.key WHERE l.key = ?1 AND c.seq = ?2 LIMIT 1",
             (place.log, place.seq),
         )
         if row is None:
             return None
-        author, epoch, time, data = row
-        cursor = Cursor(time, place.log, place.seq)
-        return self.entry(journal, ViewedEntry(cursor, author, epoch, Entry.parse(data)))
+        author, epoch, data = row
+        entry = Entry.parse(data)
+        cursor = Cursor(entry.time, place.log, place.seq)
+        return self.entry(journal, ViewedEntry(cursor, author, epoch, entry))
 
     def writers(self, journal: str, *, skip: int = 0) -> list[WriterInfo]:
         return [

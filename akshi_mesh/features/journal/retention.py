@@ -211,6 +211,7 @@ class JournalTrimmer:
         def drop_batch() -> int:
             self._set_dropped(journal, is_dropped=True)
             count = self.mesh.journals.retention.drop(journal, sizes)
+            self.mesh.journals.consumers.aside.erase_journal(journal)
             for listener in self.on_drop:
                 listener(journal)
             return count

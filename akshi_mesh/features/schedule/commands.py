@@ -12,7 +12,7 @@ from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.features.schedule import operations
-from akshi_mesh.features.schedule.operations import ScheduleInfo
+from akshi_mesh.features.schedule.operations import ScheduleInfo, SetAsideEntry
 from sandbox.formats.plain_text import truncate
 from sandbox.formats.schedule_words import describe_rule
 from sync.tasks.states import FINAL_STATES, TaskState
@@ -26,6 +26,31 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.approve, _print_approved)
     derived_command(app, operations.add, _show_added)
     operation_command(app, operations.remove, _print_removed)
+    operation_command(
+        app, operations.change, lambda changed: output.print_lines(f"changed {_id_of(changed)}")
+    )
+    derived_command(app, operations.aside, _show_aside)
+    operation_command(
+        app, operations.retry, lambda done: output.print_lines(f"entries to retry: {done.entries}")
+    )
+    operation_command(
+        app, operations.drop, lambda done: output.print_lines(f"entries dropped: {done.entries}")
+    )
+
+
+def _show_aside(session: Session, entries: list[SetAsideEntry], given: Given) -> None:
+    if session.as_json:
+        output.print_json_lines(entries)
+    else:
+        output.table_of(_aside_row, empty="no such entries are set aside")(entries)
+    if len(entries) == given["limit"]:
+        output.note("there may be more entries; raise --limit to see them")
+
+
+def _aside_row(entry: SetAsideEntry) -> tuple[str, ...]:
+    text = truncate(" ".join(entry.text.split()), 40)
+    why = f"retrying after: {entry.why}" if entry.is_retrying else entry.why
+    return entry.id, entry.writer, output.when(entry.at_ms), text, why
 
 
 def _show_added(session: Session, schedule: ScheduleInfo, given: Given) -> None:
@@ -66,6 +91,8 @@ def _print_approved(schedule: ScheduleInfo) -> None:
 
 def _print_removed(schedule: ScheduleInfo) -> None:
     output.print_lines(f"removed {_id_of(schedule)}")
+    if schedule.note:
+        output.note(schedule.note)
 
 
 def _id_of(schedule: ScheduleInfo) -> str:
@@ -106,7 +133,11 @@ def _row(schedule: ScheduleInfo) -> tuple[str, ...]:
 
 def _next(schedule: ScheduleInfo) -> str:
     if schedule.backlog is not None:
-        return f"{'stopped, ' if schedule.problem else ''}backlog {schedule.backlog:,}"
+        state = "stopped, " if schedule.problem else ""
+        if schedule.waits_for:
+            state = f"waiting ({schedule.waits_for}), "
+        aside = f", {schedule.set_aside:,} set aside" if schedule.set_aside else ""
+        return f"{state}backlog {schedule.backlog:,}{aside}"
     return f"next {output.when(schedule.next_ms)}" if schedule.next_ms is not None else ""
 
 
@@ -140,7 +171,11 @@ def _print_started(schedule: ScheduleInfo) -> None:
     for note in filter(None, (schedule.note, schedule.problem)):
         output.note(note)
     if schedule.backlog == 0:
-        output.note(f"{_id_of(schedule)} has handled all entries")
+        rest = f", except {schedule.set_aside:,} set aside" if schedule.set_aside else ""
+        output.note(f"{_id_of(schedule)} has handled all entries{rest}")
+        return
+    if schedule.waits_for:
+        output.note(f"no task was started: {_next(schedule)}")
         return
     output.print_lines(schedule.task)
     output.hint(f"akshi-node task watch {schedule.task[:8]}")

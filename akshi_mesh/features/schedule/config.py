@@ -15,6 +15,7 @@ from akshi_mesh.features.schedule.times import Cron, Interval, Times, parse_repe
 from identity.cbor import Length
 from sandbox.errors import MalformedInput
 from sandbox.rules.time_zone import LOCAL, zone_named
+from sync.journal.consumers import ENTRIES_MAX
 from sync.tasks.messages import NAME_CHARACTERS_MAX
 
 TEXT_CHARACTERS_MAX = 8_000  # at most 32 KB, which fit into a task
@@ -50,6 +51,8 @@ class ScheduleConfig:
     wait_for_model: bool = False
     entries: bool = False
     from_now: bool = False
+    on_failure: Literal["stop", "set-aside"] = "stop"
+    batch: int | None = None
 
     def __post_init__(self) -> None:
         if sum(rule is not None for rule in (self.every, self.cron, self.on_journal)) > 1:
@@ -58,6 +61,11 @@ class ScheduleConfig:
             raise WrongValue("entries", why='entries needs a journal: on_journal = "NAME"')
         if self.from_now and not self.entries:
             raise WrongValue("from_now", why="from_now only applies with entries = true")
+        if not self.entries and (self.batch is not None or self.on_failure != "stop"):
+            key = "on_failure" if self.batch is None else "batch"
+            raise WrongValue(key, why=f"{key} only applies with entries = true")
+        if self.batch is not None and not 1 <= self.batch <= ENTRIES_MAX:
+            raise WrongValue("batch", why=f"expected 1 to {ENTRIES_MAX} entries")
         if self.watch and self.conversation is None:
             raise WrongValue(
                 "watch", why='a watcher needs a place to report: conversation = "NAME"'

@@ -34,6 +34,9 @@ class ScheduleEditor:
     async def remove(self, schedule_id: str) -> None:
         await self._apply(lambda edit: _remove(edit, schedule_id))
 
+    async def change(self, schedule_id: str, values: Mapping[str, object]) -> None:
+        await self._apply(lambda edit: _change(edit, schedule_id, values))
+
     async def set_zone(self, agent: str, name: str) -> None:
         await self._apply(lambda edit: edit.set((*edit.agent(agent), "timezone"), name))
 
@@ -59,6 +62,18 @@ def _append(edit: "ConfigEdit", agent: str, table: Mapping[str, object], taken: 
     names = map(str, itertools.count(1))
     unused = next(name for name in names if name not in existing and name not in taken)
     edit.append(key_path, {"name": unused, **table})
+
+
+def _change(edit: "ConfigEdit", schedule_id: str, values: Mapping[str, object]) -> None:
+    agent, _, name = schedule_id.partition("/")
+    key_path = (*edit.agent(agent), "schedules" if name else "schedule")
+    if name:
+        names = [table.get("name") for table in edit.get(key_path, [])]
+        if name not in names:
+            raise UsageError(f"runtime.toml no longer has {schedule_id}", hint="akshi-node reload")
+        key_path = (*key_path, names.index(name))
+    for key, value in values.items():
+        edit.set((*key_path, key), value)
 
 
 def _remove(edit: "ConfigEdit", schedule_id: str) -> None:

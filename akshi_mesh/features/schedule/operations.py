@@ -34,7 +34,11 @@ class ScheduleInfo:
         journal: the journal whose entries a consumer (`--entries`) handles; otherwise empty.
         backlog: how many entries a consumer has yet to handle; None for other schedules.
         problem: why a consumer has stopped and how to continue, or empty.
-        note: a warning from `schedule add` or `schedule run`, such as what was skipped; or empty.
+        note: a warning from the command, such as what was skipped or discarded; or empty.
+        waits_for: what delays a consumer: ``budget``, ``rate`` or ``outage``; otherwise empty.
+        set_aside: how many entries a consumer has set aside. They are not part of `backlog`.
+        on_failure: ``stop`` or ``set-aside`` for a consumer; otherwise empty.
+        batch: a consumer's `--batch`, or None.
     """
 
     agent: str
@@ -55,6 +59,37 @@ class ScheduleInfo:
     backlog: int | None = None
     problem: str = ""
     note: str = ""
+    waits_for: str = ""
+    set_aside: int = 0
+    on_failure: str = ""
+    batch: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SetAsideEntry:
+    """A journal entry that a consumer has set aside.
+
+    Attributes:
+        writer: the name or DID of the node that wrote it.
+        why: the last line of its task's error.
+        is_retrying: it waits for another try.
+    """
+
+    id: str
+    place: str
+    writer: str
+    at_ms: int
+    tag: str
+    text: str
+    why: str
+    is_retrying: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SettledEntries:
+    """How many entries were dropped, or will be retried."""
+
+    entries: int
 
 
 def why_suspended(suspension: Literal["held", "paused"], reason: str) -> str:
@@ -89,6 +124,17 @@ class CopiedSchedule:
 
 
 ScheduleName = Annotated[str, Argument("AGENT", help="AGENT/NAME if it has several schedules.")]
+OnFailure = Annotated[
+    Literal["stop", "set-aside"] | None,
+    "What a consumer does at an entry that fails. A new consumer stops by default.",
+]
+BatchSize = Annotated[
+    int | None, Option(min=1, max=4_096, help="The most entries that a consumer's task gets.")
+]
+Writer = Annotated[str | None, Option(metavar="NODE", help="Only the entries of this node.")]
+EntryId = Annotated[str | None, Option(metavar="ID", help="Only this entry.")]
+AllEntries = Annotated[bool, "All entries that were set aside."]
+SKIP_S = 60.0  # a consumer may first have to find the entry
 RELOAD_S = 120.0  # a reload also applies other pending edits, which may start agents
 
 operations = Operations("schedule")
@@ -122,12 +168,12 @@ async def next_reminders(
     return list(map(schedule.listing.of_stored, schedule.stored.next_reminders(limit)))
 
 
-@operations.changes()
+@operations.changes(timeout_s=SKIP_S)
 async def run(
     schedule: "ScheduleService",
     agent: ScheduleName,
     *,
-    skip: Annotated[bool, "Pass over the entry at which a consumer has stopped."] = False,
+    skip: Annotated[bool, "Pass over the entry at which a consumer has stopped or waits."] = False,
 ) -> ScheduleInfo:
     """Start an agent's scheduled task now, without changing the schedule.
 
@@ -205,6 +251,8 @@ async def add(
         bool, "Give the agent each entry of the journal once, in task.entries. Needs no TEXT."
     ] = False,
     from_now: Annotated[bool, "With --entries, leave out the entries that are here now."] = False,
+    on_failure: OnFailure = None,
+    batch: BatchSize = None,
 ) -> ScheduleInfo:
     """Send an agent a prompt on a schedule, or set a reminder.
 
@@ -230,15 +278,86 @@ async def add(
         watch=watch,
         entries=entries,
         from_now=from_now,
+        on_failure=on_failure,
+        batch=batch,
     )
     return await schedule.add(agent, options, device=device)
+
+
+@operations.changes(timeout_s=RELOAD_S)
+async def change(
+    schedule: "ScheduleService",
+    agent: ScheduleName,
+    *,
+    text: Annotated[str | None, "The prompt."] = None,
+    notify: Annotated[
+        Literal["failure", "always", "never"] | None, "Which runs send you a notification."
+    ] = None,
+    on_failure: OnFailure = None,
+    batch: BatchSize = None,
+) -> ScheduleInfo:
+    """Change a schedule's options. A consumer keeps its progress.
+
+    Example: akshi-node schedule change monitor --on-failure set-aside
+    """
+    values = {"text": text, "notify": notify, "on_failure": on_failure, "batch": batch}
+    given = {key: value for key, value in values.items() if value is not None}
+    return await schedule.change_options(agent, given)
+
+
+@operations.reads()
+async def aside(
+    schedule: "ScheduleService",
+    agent: ScheduleName,
+    *,
+    writer: Writer = None,
+    limit: Annotated[int, Option(min=1, help="Maximum number of entries.")] = 1_000,
+) -> list[SetAsideEntry]:
+    """List the entries that a consumer has set aside, and why.
+
+    Example: akshi-node schedule aside monitor
+    """
+    return await schedule.aside.describe(schedule.find_consumer(agent), writer, limit)
+
+
+@operations.changes()
+async def retry(
+    schedule: "ScheduleService",
+    agent: ScheduleName,
+    *,
+    entry: EntryId = None,
+    writer: Writer = None,
+    all: AllEntries = False,
+) -> SettledEntries:
+    """Retry entries that a consumer has set aside.
+
+    Example: akshi-node schedule retry monitor --writer east
+    """
+    return await schedule.settle_aside(agent, writer, entry, is_all=all, drops=False)
+
+
+@operations.changes(erases=True)
+async def drop(
+    schedule: "ScheduleService",
+    agent: ScheduleName,
+    *,
+    entry: EntryId = None,
+    writer: Writer = None,
+    all: AllEntries = False,
+) -> SettledEntries:
+    """Give up on entries that a consumer has set aside. The journal keeps them.
+
+    Example: akshi-node schedule drop monitor --writer east
+    """
+    return await schedule.settle_aside(agent, writer, entry, is_all=all, drops=True)
 
 
 @operations.changes(timeout_s=RELOAD_S, erases=True)
 async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
     """Remove a schedule. A task that it has started continues.
 
-    A consumer's progress is deleted, so a new one would handle all entries again.
+    A consumer's progress is deleted, with the entries that it has set aside, so a new one would
+    handle all entries again. To change its options, use `schedule change`.
 
     Example: akshi-node schedule remove assistant/morning
     """

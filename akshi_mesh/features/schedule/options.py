@@ -18,6 +18,7 @@ from sync.tasks.device_context import DeviceContext
 
 CONVERSATION_DEFAULT: Final = "scheduled"
 CONVERSATION_CHARS_MAX: Final = 72  # with a device's key, the longest context ID
+NEEDS_ENTRIES: Final = "--on-failure and --batch only apply to a schedule with --entries"
 _ZONE_NEEDS_CLOCK: Final = (
     "--timezone only applies with --cron or --at, or a time of day in --every"
 )
@@ -40,6 +41,8 @@ class AddOptions:
     watch: bool
     entries: bool = False
     from_now: bool = False
+    on_failure: str | None = None
+    batch: int | None = None
     now_ms: int = field(default_factory=wall_ms)
 
     def __post_init__(self) -> None:
@@ -84,6 +87,8 @@ class AddOptions:
             raise UsageError("--entries needs --on-journal")
         if self.from_now and not self.entries:
             raise UsageError("--from-now only applies with --entries")
+        if (self.on_failure or self.batch) and not self.entries:
+            raise UsageError(NEEDS_ENTRIES)
         if self.watch and self.at is not None:
             raise UsageError("a watcher must repeat", hint="use --every or --cron instead of --at")
 

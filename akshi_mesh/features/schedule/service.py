@@ -31,8 +31,8 @@ from akshi_mesh.features.schedule.delivered import DeliveredReminders
 from akshi_mesh.features.schedule.editor import ScheduleEditor
 from akshi_mesh.features.schedule.listing import ScheduleListing, describe_held
 from akshi_mesh.features.schedule.moments import Once
-from akshi_mesh.features.schedule.operations import ScheduleInfo
-from akshi_mesh.features.schedule.options import AddOptions
+from akshi_mesh.features.schedule.operations import ScheduleInfo, SetAsideEntry, SettledEntries
+from akshi_mesh.features.schedule.options import NEEDS_ENTRIES, AddOptions
 from akshi_mesh.features.schedule.restore import SCHEMA as RESTORE_SCHEMA
 from akshi_mesh.features.schedule.restore import note_lost_consumers
 from akshi_mesh.features.schedule.rows import COPIED, PAUSED, StoredSchedule
@@ -77,6 +77,18 @@ class ConsumerStatus(Protocol):
     def info(self, schedule_id: str) -> ScheduleInfo: ...
     def orphans(self) -> list[Consumer]: ...
     def warnings(self) -> Iterator[str]: ...
+    def removal_note(self, consumer: Consumer) -> str: ...
+
+
+class SetAsideControl(Protocol):
+    """What the owner's operations need from `SetAsideEntries`."""
+
+    async def describe(
+        self, consumer: Consumer, writer: str | None, limit: int
+    ) -> list[SetAsideEntry]: ...
+    async def settle(
+        self, consumer: Consumer, writer: str | None, entry: str | None, *, drops: bool
+    ) -> int: ...
 
 
 @dataclass(eq=False, repr=False)
@@ -127,9 +139,10 @@ class ScheduleService(StoppedSchedules):
     editor: ScheduleEditor | None = None
     adder: ScheduleAdder | None = None
     spec_of: Callable[[str], AgentSpec | None] = lambda _agent: None
-    # `features/consumers` sets these two before the service runs.
+    # `features/consumers` sets these three before the service runs.
     consumers: ConsumerControl = field(init=False)
     reports: ConsumerStatus = field(init=False)
+    aside: SetAsideControl = field(init=False)
     _pause: trio.CancelScope = field(default_factory=trio.CancelScope, init=False)
     _open_runs: list[bytes] = field(default_factory=list, init=False)
 
@@ -310,11 +323,46 @@ class ScheduleService(StoppedSchedules):
             return orphan
         schedule_id = self._find(name)
         removed = self.reports.info(schedule_id)
-        consumer = consumer_name(schedule_id, self.schedules[schedule_id])
+        name = consumer_name(schedule_id, self.schedules[schedule_id])
         await self.editor.remove(schedule_id)
-        if consumer:
-            self._remove_consumer(consumer)
+        if consumer := self._runs.mesh.journals.consumers.get(name):
+            removed = replace(removed, note=self.reports.removal_note(consumer))
+            self._remove_consumer(name)
         return removed
+
+    async def change_options(self, name: str, values: Mapping[str, object]) -> ScheduleInfo:
+        """Set keys of a schedule in runtime.toml. Raises NotFound or UsageError."""
+        assert self.editor is not None, "a running node can edit its configuration"
+        if not values:
+            raise UsageError("expected --text, --notify, --on-failure or --batch")
+        if stored := self._find_stored(name):
+            why = f"{stored.id} is not in runtime.toml; to change it, remove it and add it again"
+            raise UsageError(why, hint=f"akshi-node schedule remove {stored.id}")
+        schedule_id = self._find(name)
+        if values.keys() & {"on_failure", "batch"} and not self.schedules[schedule_id].entries:
+            raise UsageError(NEEDS_ENTRIES)
+        await self.editor.change(schedule_id, values)
+        return self.reports.info(self._find(schedule_id))
+
+    def find_consumer(self, name: str) -> Consumer:
+        """Return a consumer, even one that is no longer configured. Raises NotFound."""
+        for orphan in self.reports.orphans():
+            if name in (orphan.name, orphan.schedule) and not self._is_configured(name):
+                return orphan
+        schedule_id = self._find(name)
+        key = consumer_name(schedule_id, self.schedules[schedule_id])
+        if consumer := self._runs.mesh.journals.consumers.get(key):
+            return consumer
+        raise NotFound(f"{schedule_id} is not a consumer", hint="akshi-node schedule list")
+
+    async def settle_aside(
+        self, name: str, writer: str | None, entry: str | None, *, is_all: bool, drops: bool
+    ) -> SettledEntries:
+        """Retry or drop entries that a consumer has set aside. Raises NotFound or UsageError."""
+        if [writer is not None, entry is not None, is_all].count(True) != 1:
+            raise UsageError("expected exactly one of --entry, --writer and --all")
+        consumer = self.find_consumer(name)
+        return SettledEntries(await self.aside.settle(consumer, writer, entry, drops=drops))
 
     def _remove_orphan(self, name: str) -> ScheduleInfo | None:
         """Remove a consumer that is no longer configured, if `name` can only refer to that one."""
@@ -325,10 +373,11 @@ class ScheduleService(StoppedSchedules):
         ]
         if len(found) != 1 or self._is_configured(name):
             return None
+        note = self.reports.removal_note(found[0])
         self._remove_consumer(found[0].name)
         agent, _, old_name = found[0].schedule.partition("/")
         return ScheduleInfo(
-            agent, "", "", None, None, "", "", "", old_name, journal=found[0].journal
+            agent, "", "", None, None, "", "", "", old_name, journal=found[0].journal, note=note
         )
 
     def _is_configured(self, name: str) -> bool:

@@ -35,6 +35,12 @@ CONSUMERS_SCHEMA: Final = (
         time INTEGER NOT NULL,  -- of the log's last entry, so that a writer's older logs come first
         PRIMARY KEY (consumer, log)
     ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS consumer_denials (  -- see `CallReport.denials`
+        consumer TEXT NOT NULL, call BLOB NOT NULL, PRIMARY KEY (consumer, call)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS consumer_sizing (  -- see `BatchSizer`
+        consumer TEXT PRIMARY KEY, json TEXT NOT NULL
+    ) STRICT, WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS consumer_pending_order ON consumer_pending (consumer, time)",
     "CREATE TRIGGER IF NOT EXISTS consumer_log_grew AFTER UPDATE OF visible, missing"
     " ON journal_logs WHEN new.visible > old.visible OR new.missing < old.missing"
@@ -101,8 +107,8 @@ class HandledTable:
         self._db.execute(sql, (consumer, log))
 
     def forget(self, consumer: str) -> None:
-        for table in ("consumer_handled", "consumer_pending"):
-            self._db.execute(f"DELETE FROM {table} WHERE consumer = ?", (consumer,))
+        for table in ("handled", "pending", "denials", "sizing", "aside"):
+            self._db.execute(f"DELETE FROM consumer_{table} WHERE consumer = ?", (consumer,))
 
     def pending(self, consumer: str, *, with_agents: bool, limit: int) -> list[tuple[bytes, bool]]:
         """Return (log ID, whether an agent wrote it) for logs that may have unhandled entries."""

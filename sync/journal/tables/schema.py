@@ -3,6 +3,7 @@
 from typing import Final
 
 from sync.journal.tables.handled import CONSUMERS_SCHEMA
+from sync.journal.tables.set_aside import SET_ASIDE_SCHEMA
 from sync.journal.tables.tombstones import ERASURES_SCHEMA
 
 JOURNAL_ID: Final = "(SELECT id FROM journal_names WHERE name = ?)"
@@ -119,5 +120,6 @@ JOURNALS_SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS journal_committed (number INTEGER PRIMARY KEY,"
     " task BLOB NOT NULL UNIQUE) STRICT",
     *CONSUMERS_SCHEMA,
+    *SET_ASIDE_SCHEMA,
     *ERASURES_SCHEMA,
 )

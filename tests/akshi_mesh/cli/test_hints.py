@@ -522,6 +522,7 @@ ELSEWHERE = {  # other tests run these as printed
     "dashboard remove X": "tests/stories/test_phone.py",
     "notify set --ntfy URL": "tests/stories/test_phone.py",
     "notify set --webhook URL": "tests/akshi_mesh/features/notify/test_commands.py",
+    "schedule aside X": "tests/akshi_mesh/features/consumers/test_real_consumers.py",
     "schedule run X": "tests/akshi_mesh/features/schedule/test_restored_node.py",
     "schedule remove X": "tests/akshi_mesh/features/schedule/test_real_node.py",
     "secrets set proxy": "tests/akshi_mesh/features/proxy/test_service.py",

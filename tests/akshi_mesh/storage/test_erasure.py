@@ -24,6 +24,7 @@ IN_FLIGHT = """
 """
 # Listed under "What remains" in docs/reference/agents.md.
 LISTED = """
+    consumer_copies
     audit journal_entries journal_unsealed memory_facts spend_ledger stored_schedules
 """
 # No text of a conversation.
@@ -31,6 +32,7 @@ WITHOUT_TEXT = """
     address_records agent_cards agent_codes agent_features agent_modules agent_paths
     agent_records approvals_queue audit_checkpoints audit_dropped audit_pruned audit_tiles
     blob_fetches recall_purges journal_arrivals journal_feed_runs journal_withdrawals
+    consumer_aside consumer_denials consumer_sizing
     consumer_handled consumer_pending consumers consumers_lost erased_ids
     erasures journal_confirmations journal_peers journal_tombstones
     journal_known_gaps journal_late journal_marks

@@ -381,6 +381,7 @@ class Attempts:
         try:
             ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:
+            consumers.note_error(attempt.task_id, "busy")
             return messages.Failed("busy", str(busy))
         match ended:
             case ports.AttemptCompleted(parts, trace):
@@ -390,6 +391,7 @@ class Attempts:
                 return messages.Completed(parts)
             case ports.AttemptFailed(code, why, trace):
                 self._note_trace(attempt, trace)
+                consumers.note_error(attempt.task_id, code)
                 log.info("task.failed", id=attempt.task_id.hex(), agent=attempt.agent, code=code)
                 return messages.Failed(code, why)
             case ports.AttemptCancelled():

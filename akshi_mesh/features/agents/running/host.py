@@ -183,6 +183,18 @@ class AgentHost:
     def lacks_of(self, agent: str) -> Sequence[Lack]:
         return self.service.lacks(self.node.agents[agent])
 
+    def calls_left(self, agent: str) -> dict[str, float]:
+        try:
+            return self.supervisor.agent(agent).calls_left()
+        except UnknownAgent:
+            return {}
+
+    def code_of(self, agent: str) -> str:
+        try:
+            return self.supervisor.agent(agent).module_cid
+        except UnknownAgent:
+            return ""
+
     def capacity_of(self, agent: str) -> int:
         return self.supervisor.capacity(agent)
 

@@ -5,6 +5,7 @@ import re
 import shlex
 import sys
 import threading
+import time
 from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -13,7 +14,9 @@ import pytest
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
+from akshi_mesh.process.config_change import changing
 from sync.storage.database import Database
+from testnet.clock import ShiftedClock
 from tests.brokers import needs_broker
 from tests.forks import running_fleet
 from tests.promises import world
@@ -318,18 +321,28 @@ class Recorder(Alarms):
 
 
 @contextmanager
-def posting_consumer(node, name):
-    """Add a consumer that needs approval to POST each entry, and yield the bodies that arrive."""
-    with HTTPServer(("127.0.0.1", 0), Recorder) as server:
+def serving(handler):
+    """Yield a server's URL, and the list in which it records requests."""
+    with HTTPServer(("127.0.0.1", 0), handler) as server:
         server.bodies = []
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}"
-        grant = f"--cap=http_fetch:private POST {url}"
         try:
-            add_consumer(node, name, POSTER.replace("URL", url), "--labels", grant)
-            yield server.bodies
+            yield f"http://127.0.0.1:{server.server_port}", server.bodies
         finally:
             server.shutdown()
+
+
+@contextmanager
+def posting_consumer(node, name, source=POSTER):
+    """Add a consumer that needs approval to POST each entry, and yield the bodies that arrive."""
+    with serving(Recorder) as (url, bodies):
+        grant = f"--cap=http_fetch:private POST {url}"
+        add_consumer(node, name, source.replace("URL", url), "--labels", grant)
+        yield bodies
+
+
+def wait_denied(node, name):
+    wait_until(lambda: "request was denied" in info(node, name).problem, "a stop")
 
 
 def request_for(node, text):
@@ -378,6 +391,8 @@ def test_removing_the_journal_purges_a_denied_request_and_its_retry(base):
     with posting_consumer(base, "denied") as bodies:
         append(base, "denied", secret)
         base.must("approvals", "deny", request_for(base, secret))
+        wait_denied(base, "denied")
+        base.must("schedule", "run", "denied")
         request_for(base, secret)
         base.must("journal", "remove", "denied-in", "--yes")
         assert secret not in repr(base.process.client.call(approvals.list_))
@@ -401,3 +416,142 @@ def test_upgrade_withdraws_a_request_whose_entry_was_erased_under_0_9():
             node.start()
             request_for(node, "kept")
             assert secret not in node.must("approvals", "show", request).out
+
+
+FLOODS = """import akshi
+
+def answer(task):
+    if floods := [entry.text for entry in task.entries if "flood" in entry.text]:
+        akshi.http.fetch("URL", method="POST", body=" ".join(floods))
+    return "sent"
+"""
+
+
+def test_denial_and_skip_each_find_their_entry_without_asking_again(base):
+    with posting_consumer(base, "floods", FLOODS) as bodies:
+        base.must("schedule", "change", "floods", "--on-failure", "set-aside")
+        ids = append(base, "floods", *"abc", "flood1", "d", "flood2", *"efgh", "flood3")
+        base.must("approvals", "deny", request_for(base, "flood1"))
+        wait_denied(base, "floods")
+        assert f"stopped at entry {ids[3]}" in info(base, "floods").problem
+        assert ids[3] in base.must("schedule", "run", "floods", "--skip").err
+        request_for(base, "flood2 flood3")
+        assert f"skipped entry {ids[5]}" in base.must("schedule", "run", "floods", "--skip").err
+        base.must("approvals", "approve", request_for(base, "flood3"), "--yes")
+        wait_until(lambda: info(base, "floods").backlog == 0, "an empty backlog")
+        (alone,) = append(base, "floods", "flood4")
+        request_for(base, "flood4")
+        assert alone in base.must("schedule", "run", "floods", "--skip").err
+        assert (bodies, info(base, "floods").set_aside) == (["flood3"], 0)
+
+
+def configure(node, agent, **sections):
+    with changing(node.home / "runtime.toml") as edit:
+        for name, section in sections.items():
+            edit.set((*edit.agent(agent), name), section)
+    node.must("reload")
+
+
+def test_consumer_keeps_to_its_rate_and_posts_each_entry_once(base):
+    with serving(Recorder) as (url, bodies):
+        grant = f"--cap=http_fetch:private POST {url}"
+        add_consumer(base, "rated", POSTER.replace("URL", url), grant)
+        configure(base, "rated", rates={"http_fetch": "20/min"}, approval={"http_fetch": False})
+        append(base, "rated", *range(21))
+        wait_until(lambda: not (now := info(base, "rated")).backlog or now.problem, "the end")
+        assert bodies == list(map(str, range(21)))
+
+
+def aside(node, name):
+    return node.process.client.call(schedules.aside, name)
+
+
+def test_bad_entries_are_set_aside_and_outlive_retention_until_they_are_settled(base):
+    secret = new_secret()
+    source = MONITOR.replace("(level)", "(level CHECK (level < 100))")
+    add_consumer(base, "sorter", source)
+    ids = append(base, "sorter", 1, "2.5", secret, 100, "junk", 3)
+    assert ids[1] in problem(base, "sorter")
+    base.must("schedule", "change", "sorter", "--on-failure", "set-aside", "--notify", "never")
+    assert caught_up(base, "sorter") == [1, 3]
+    hint = re.search(r"schedule aside sorter/1", str(base.type("status", "--json")))[0]
+    assert "CHECK" in base.must(*hint.split()).out
+    with changing(base.home / "runtime.toml") as edit:
+        edit.append(("journals",), {"name": "sorter-in", "keep": "1s"})
+    base.must("reload")
+    wait_until(lambda: entry_count(base, "sorter-in") == 0, "retention")
+    assert [entry.id for entry in aside(base, "sorter")] == ids[1:5]
+
+    base.must("journal", "erase", "sorter-in", ids[2], "--yes")
+    base.must("schedule", "drop", "sorter", "--entry", ids[4])
+    assert "exactly one" in base.type("schedule", "drop", "sorter").err
+    assert "no such entry" in base.type("schedule", "drop", "sorter", "--writer", "west").err
+    retried = base.must("schedule", "retry", "sorter", "--writer", "self", "--json")
+    assert retried.objects == [{"entries": 2}]
+    wait_until(lambda: not any(entry.is_retrying for entry in aside(base, "sorter")), "the retry")
+    (base.home.parent / "sorter" / "sorter.py").write_text(source.replace("int(", "float("))
+    cid = re.search(r"--cid (\w+)", base.type("agents", "reload", "sorter").err)[1]
+    base.must("agents", "reload", "sorter", "--cid", cid)
+    wait_until(lambda: info(base, "sorter").set_aside == 1, "a retry with the new code")
+    assert stored(base, "sorter") == [1, 3, 2.5]
+    base.must("journal", "remove", "sorter-in", "--yes")
+    assert aside(base, "sorter") == []
+    assert "discarded the consumer's progress" in base.must("schedule", "remove", "sorter").err
+
+
+class Statuses(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(int(self.path[1:]))
+        self.end_headers()
+
+
+def test_entry_is_not_set_aside_after_a_429_or_5xx(base):
+    with serving(Statuses) as (url, _):
+        source = MONITOR.replace("int(entry.text)", f'1 / akshi.http.fetch("{url}/" + entry.text)')
+        add_consumer(base, "getter", source, f"--cap=http_fetch:private GET {url}")
+        base.must("schedule", "change", "getter", "--on-failure", "set-aside", "--batch", "1")
+        for entry_id in append(base, "getter", 404, 429, 503)[1:]:
+            assert "waits for an outage" in problem(base, "getter")
+            assert entry_id in base.must("schedule", "run", "getter", "--skip").err
+        assert [entry.text for entry in aside(base, "getter")] == ["404"]
+
+
+class Model(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.server.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+        event = {
+            "choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}],
+            "usage": {"prompt_tokens": 1, "completion_tokens": 10},
+        }
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n".encode())
+
+
+PAID_ROUTE = """[router]
+default_route = "paid"
+[[router.routes]]
+name = "paid"
+provider = "openai"
+base_url = "URL/v1"
+model = "model-7b"
+price_in = "0.00USD"
+price_out = "1000.00USD"
+"""
+
+
+def test_budget_goes_into_entries_that_commit_and_the_rest_waits_for_the_next_day():
+    prompt = "task.entries:\n        akshi.inference.prompt(entry.text, max_tokens=10)"
+    with serving(Model) as (url, prompts), world.directory() as directory:
+        node = world.node(directory, "n", PAID_ROUTE.replace("URL", url))
+        clock = ShiftedClock(node.process)
+        clock.shift(86_400 + 3_600 - time.time() % 86_400)  # far from midnight
+        with world.running(node):
+            add_consumer(node, "payer", MONITOR.replace("task.entries:", prompt), "--cap=inference")
+            configure(node, "payer", spend={"daily": "0.30USD"}, approval={"inference": False})
+            append(node, "payer", *range(40))
+            assert "waits for its budget (backlog 10)" in problem(node, "payer")
+            clock.shift(86_400)
+            append(node, "payer", 40)
+            assert caught_up(node, "payer") == list(range(41))
+            assert len(prompts) == 41

@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 from zoneinfo import ZoneInfo
 
+from akshi_mesh.features.consumers.outcomes import BatchOutcomes
 from akshi_mesh.features.consumers.reports import ConsumerReports
 from akshi_mesh.features.consumers.runner import ConsumerRunner
 from akshi_mesh.features.schedule.clock import ScheduleClock
@@ -168,6 +169,7 @@ class Node:
         self.service.consumers = ConsumerRunner(
             self.configured,
             self.service.reports,
+            BatchOutcomes(self.mesh.journals.consumers),
             wait_changed=self.router.wait_changed,
             fetch=AsyncMock(),
             code_of=lambda _agent: "",

@@ -1,0 +1,164 @@
+"""Size a consumer's batches from what earlier ones used of its budget and rate limits. No I/O."""
+
+import json
+import math
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Final, NamedTuple, Self
+
+from sandbox.call_report import MONEY, CallReport
+from sync.journal.consumers import ENTRIES_MAX
+
+GROWTH: Final = 4
+DECAY: Final = 0.9  # of an estimate, per cheaper batch, because the next entries may cost more
+STAKE: Final = 0.1  # the share of a day's budget that one failed batch may waste
+PROVEN_PER_RISKED: Final = 4  # so that four fifths of the money go into entries that commit
+STARVED_S: Final = 3_600.0
+
+
+class Supply(NamedTuple):
+    """A budget in micro-units, or a rate limit in calls: `capacity` for each `period_s`."""
+
+    left: float
+    capacity: float
+    period_s: float
+
+
+class BatchPlan(NamedTuple):
+    """The maximum size of the next batch. If it is 0, the consumer waits for `lacking`."""
+
+    size: int
+    lacking: str = ""
+    wait_s: float = 0.0
+
+
+@dataclass(slots=True)
+class Demand:
+    """What batches have used of one supply.
+
+    Attributes:
+        single: The use of a batch with one entry, or 0 if no batch has used any.
+        is_flat: The use hardly grows with the batch. None until that was measured.
+    """
+
+    per_entry: float
+    single: int = 0
+    last: int = 0
+    most: int = 0
+    is_flat: bool | None = None
+
+    def learn(self, used: int, count: int, *, is_money: bool, is_full: bool) -> None:
+        self.last = used
+        self.most = max(self.most, used)
+        if used and count > 1 and self.single:
+            # The price of a prompt varies, whereas calls are counted exactly.
+            is_cheap = used <= self.single * math.sqrt(count)
+            self.is_flat = is_cheap if is_money else self.most <= self.single
+        if used:
+            self.single = used if count == 1 else min(used, self.single or used)
+        remembered = self.per_entry * DECAY if is_full else self.per_entry
+        self.per_entry = used / count if used and self.is_flat else max(used / count, remembered)
+
+    def entries_for(self, amount: float) -> int:
+        """Return how many entries `amount` covers."""
+        if amount < self.single:
+            return 0
+        if amount >= self.per_entry * ENTRIES_MAX:
+            return ENTRIES_MAX
+        if amount >= self.last:
+            return max(1, int(amount / self.per_entry))
+        # A smaller batch than the last one still has the whole fixed cost.
+        return 1 + int((amount - self.single) / self.per_entry)
+
+
+@dataclass(slots=True)
+class BatchSizer:
+    """What a consumer has learned about one version of its agent's code.
+
+    Attributes:
+        limit: The size to which batches have grown, or 0 if nothing has limited them yet.
+        count: The size of the last batch that committed.
+        streak: How many entries have committed since a paid batch failed.
+        margin: See `CallReport`.
+        has_changed: A task has changed something outside.
+    """
+
+    code: str = ""
+    limit: int = 0
+    count: int = 1
+    streak: int = 0
+    margin: int = 0
+    has_changed: bool = False
+    demands: dict[str, Demand] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        fields = json.loads(text)
+        demands = {name: Demand(**value) for name, value in fields.pop("demands", {}).items()}
+        return cls(**fields, demands=demands)
+
+    def __str__(self) -> str:
+        return json.dumps(asdict(self))
+
+    def committed(self, report: CallReport, count: int, *, is_full: bool) -> None:
+        self.limit = min(ENTRIES_MAX, max(self.limit, GROWTH * count)) if self.limit else 0
+        self.count = count
+        self.streak += count
+        self.margin = report.margin if report.used[MONEY] else self.margin
+        for name, demand in self.demands.items():
+            demand.learn(report.used[name], count, is_money=name == MONEY, is_full=is_full)
+
+    def failed(self, report: CallReport, count: int) -> None:
+        """Learn from a batch that would have used at least what `report` says."""
+        if report.used[MONEY]:
+            self.streak = 0
+        for name, demand in self.demands.items():
+            used = report.used[name]
+            demand.per_entry = max(demand.per_entry, used / count)
+            demand.most = max(demand.most, used)
+            if count > 1 and used > demand.single * math.sqrt(count):
+                demand.is_flat = False
+
+    def plan(self, supplies: Mapping[str, Supply], backlog: int) -> BatchPlan:
+        if supplies and not self.limit:
+            self.limit = 1
+        size = self.limit or ENTRIES_MAX
+        for name, supply in supplies.items():
+            demand = self.demands.setdefault(name, Demand(per_entry=0 if name == MONEY else 1))
+            needed = self._needed(name, supply, min(size, backlog))
+            if supply.left < needed:
+                return BatchPlan(
+                    0, name, (needed - supply.left) / supply.capacity * supply.period_s
+                )
+            fitting = self._affordable(supply) if name == MONEY else demand.entries_for(supply.left)
+            # If the supply covers only one entry, only a trial can show that two cost no more.
+            is_starved = demand.is_flat or backlog * supply.period_s > STARVED_S
+            if is_starved and demand.most <= supply.capacity < 2 * demand.single:
+                fitting = fitting if demand.is_flat is False else 2 * self.count
+            size = min(size, max(1, fitting))
+        return BatchPlan(size)
+
+    def _needed(self, name: str, supply: Supply, count: int) -> float:
+        """Return how much of a supply must be left before a batch starts."""
+        single = self.demands[name].single
+        if name != MONEY:  # room for two entries lets a flat demand show
+            return min(supply.capacity, single * min(2, count))
+        # The entries may be free, or the agent may cope without money, so let it try if that
+        # cannot interrupt its outside changes.
+        if not (self.has_changed and single):
+            return 0
+        return min(supply.capacity, single + min(self.margin, STAKE * supply.capacity))
+
+    def _affordable(self, budget: Supply) -> int:
+        demand = self.demands[MONEY]
+        if budget.left < demand.single and not demand.last:  # there is nothing left to waste
+            return ENTRIES_MAX
+        if demand.is_flat:
+            return demand.entries_for(min(budget.left, max(budget.left / 2, 2 * demand.last)))
+        fitting = demand.entries_for(max(0, budget.left - min(self.margin, budget.capacity / 2)))
+        if not demand.most:
+            return fitting
+        if demand.is_flat is None:
+            return min(fitting, 2)
+        staked = max(2, demand.entries_for(STAKE * budget.capacity))
+        return min(fitting, staked, self.streak // PROVEN_PER_RISKED)
