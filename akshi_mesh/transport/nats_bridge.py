@@ -28,15 +28,16 @@ from nats.protocol.command import pub_cmd, sub_cmd, unsub_cmd
 from nats.protocol.parser import AWAITING_CONTROL_LINE
 
 from akshi_mesh.transport.broker_access import BrokerAccess
-from akshi_mesh.transport.broker_liveness import BrokerLiveness
+from akshi_mesh.transport.broker_liveness import LOGIN_S, BrokerLiveness
 from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage
 from akshi_mesh.transport.errors import BrokerLost, LoginRefused
-from akshi_mesh.transport.nats_wire import INFO_S, LINE_BYTES_MAX, LateInfo, NatsWire
+from akshi_mesh.transport.nats_wire import INFO_S, LINE_BYTES_MAX, LateInfo, NatsWire, WatchedSocket
 from identity.keys import SigningKey
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.signal import Signal
 
-CONNECT_S: Final = 10  # for the TCP connect, and again for login and subscription
+CONNECT_S: Final = 10  # for the TCP connect, and again for the broker's first byte
+SERVER_LOGIN_S: Final = 2  # nats-server's default for the TLS handshake, and for authorization
 PING_S: Final = 2  # detects a frozen server within 8 s, unless data is still crossing
 PAYLOAD_BYTES_MIN: Final = 512
 PAYLOAD_BYTES_MAX: Final = 8 << 20  # the most that NATS recommends; others may send so much
@@ -45,6 +46,10 @@ MESSAGE_COST_BYTES: Final = 512  # memory overhead per queued message
 BATCH_MAX: Final = 64  # messages per event loop step
 _WHY_CHARS_MAX: Final = 200
 _LOOK: Final = "check that nats-server is running there, and that this machine can reach it"
+_RAISE_TIMEOUTS: Final = (
+    f"on a slow link, set `timeout: {LOGIN_S}` in the `tls` and `authorization` blocks of the "
+    "nats-server configuration"
+)
 _SIGNATURE_CHARS: Final = 86  # length of a JWT signature; dashes may follow on the same line
 _DENIED_SUBJECT: Final = re.compile(r' to "([^"]+)"')
 _OF_MAIL: Final = ("_r_.akshi.", "akshi.inbox.", "$js.")  # links work without these
@@ -83,7 +88,7 @@ async def _started(access: BrokerAccess, subject: str, *, info_s: float | None) 
     return bridge
 
 
-async def _open_socket(access: BrokerAccess) -> socket.socket:
+async def _open_socket(access: BrokerAccess) -> WatchedSocket:
     first = access.proxy or access.url.address
     who = "the proxy: " if access.proxy else ""
     try:
@@ -94,7 +99,7 @@ async def _open_socket(access: BrokerAccess) -> socket.socket:
     except (OSError, UnicodeError) as failure:
         why = "no such host" if isinstance(failure, socket.gaierror) else "could not connect"
         raise BrokerLost(who + why, hint=_LOOK) from failure
-    return socket.socket(fileno=stream.socket.detach())
+    return WatchedSocket(fileno=stream.socket.detach())
 
 
 class NatsBridge:
@@ -123,7 +128,7 @@ class NatsBridge:
     def lag_s(self) -> float:
         return max(0.0, time.monotonic() - self._liveness.confirmed_at - PING_S)
 
-    async def start(self, connected: socket.socket) -> None:
+    async def start(self, connected: WatchedSocket) -> None:
         """Start the thread, and return once the subscription is active. Raises BrokerLost."""
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self._serve(connected))
@@ -192,13 +197,11 @@ class NatsBridge:
             self._lost = lost
             self._call_trio()
 
-    async def _serve(self, connected: socket.socket) -> None:
+    async def _serve(self, connected: WatchedSocket) -> None:
         self._wire = wire = await NatsWire.over(connected)
         client = _Client(wire, self._put, self._liveness, takes_large=self._access.takes_large)
         try:
-            async with asyncio.timeout(CONNECT_S):
-                await wire.open(self._access, info_s=self._info_s)
-                await self._log_in(client)
+            await self._open(client)
             self.version = client.version
             self.payload_bytes_max = client.payload_bytes_max
             self._call_trio()
@@ -207,19 +210,47 @@ class NatsBridge:
             wire.close()
             await wire.wait_closed()
 
+    async def _open(self, client: "_Client") -> None:
+        """Complete the handshakes and the login, and explain a timeout on either side."""
+
+        def end_if_silent() -> None:
+            if not self._wire.socket.read_at:
+                timeout.reschedule(0)
+
+        began = time.monotonic()
+        timer = self._loop.call_later(CONNECT_S, end_if_silent)
+        try:
+            async with asyncio.timeout(LOGIN_S) as timeout:
+                await self._wire.open(self._access, info_s=self._info_s)
+                await self._log_in(client)
+        except TimeoutError as failure:
+            if not self._wire.socket.read_at:
+                raise
+            raise BrokerLost(f"the login took more than {LOGIN_S} s", hint=_LOOK) from failure
+        except (OSError, EOFError) as failure:
+            # nats-server gives no reason when a handshake times out.
+            is_early = time.monotonic() - began < SERVER_LOGIN_S
+            if is_early or isinstance(failure, ssl.SSLCertVerificationError):
+                raise
+            kind = "TLS handshake" if self.url.has_tls else "authorization"
+            why = f"the broker closed the connection, probably because of its {kind} timeout"
+            raise BrokerLost(why, hint=_RAISE_TIMEOUTS) from failure
+        finally:
+            timer.cancel()
+
     async def _log_in(self, client: "_Client") -> None:
         url = self._access.url
         await client.connect(
             f"nats://{url.address}",
             allow_reconnect=False,
-            connect_timeout=CONNECT_S,
+            connect_timeout=LOGIN_S,
             error_cb=self._note_error,
             tls=self._access.tls() if url.has_tls else None,
             **_login_options(self._access.login),
         )
         await client.subscribe(self._subject)
         await asyncio.sleep(0)  # nats-py's flusher writes SUB; `flush` would write its PING first
-        await client.flush(CONNECT_S)  # the account's max_payload arrives before the PONG
+        await client.flush(LOGIN_S)  # the account's max_payload arrives before the PONG
         if client.payload_bytes_max < PAYLOAD_BYTES_MIN:
             raise BrokerLost(
                 f"the broker's max_payload is below {PAYLOAD_BYTES_MIN}",
@@ -293,11 +324,12 @@ class _Client(Client):
         while not self.is_closed:
             await asyncio.sleep(PING_S)
             now = time.monotonic()
-            if self._liveness.is_stale(now, read_at=self._wire.read_at):
+            if self._liveness.is_stale(now, read_at=self._wire.socket.read_at):
                 await self._process_op_err(StaleConnectionError())
                 return
-            self._liveness.pinged(now, written_bytes=self._wire.written_bytes)
-            self._wire.write(PING_PROTO)
+            if self._liveness.may_ping(now):
+                self._liveness.pinged(now, written_bytes=self._wire.written_bytes)
+                self._wire.write(PING_PROTO)
 
     async def _process_pong(self) -> None:
         if self._pongs:  # the login's `flush`
@@ -364,7 +396,8 @@ def _explained(failure: BaseException, access: BrokerAccess) -> BrokerLost:
             else "the broker requires credentials"
         )
         return LoginRefused(why, hint=access.hint or hint)
-    return BrokerLost(why, hint=_LOOK)
+    is_late = "authentication timeout" in why.lower()
+    return BrokerLost(why, hint=_RAISE_TIMEOUTS if is_late else _LOOK)
 
 
 def _text(failure: BaseException) -> str:

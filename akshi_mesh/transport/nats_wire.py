@@ -36,14 +36,30 @@ class LateInfo(BrokerLost):
     """
 
 
+class WatchedSocket(socket.socket):
+    """Notes when bytes arrive. Above TLS, nothing shows until a record of 16 KiB is complete."""
+
+    read_at = 0.0  # until the first read
+
+    def recv(self, *arguments: Any) -> bytes:
+        self.read_at = time.monotonic()
+        return super().recv(*arguments)
+
+    def recv_into(self, *arguments: Any, **options: Any) -> int:
+        self.read_at = time.monotonic()
+        return super().recv_into(*arguments, **options)
+
+
 class NatsWire(Transport):
     """A nats-py transport over a connected socket, with proxy, TLS and WebSocket support."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, connected: WatchedSocket, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        self.socket = connected
         self.check: Callable[[], None] = lambda: None  # before each read; may raise OSError
         self.is_encrypted = False  # whether `open` has established TLS with the broker
         self.written_bytes = 0
-        self.read_at = time.monotonic()  # when bytes last arrived
         self._reader = reader
         self._writer = writer
         self._websocket: WSConnection | None = None
@@ -52,9 +68,9 @@ class NatsWire(Transport):
         self._paced_at = time.monotonic(), time.thread_time()
 
     @classmethod
-    async def over(cls, connected: socket.socket) -> Self:
+    async def over(cls, connected: WatchedSocket) -> Self:
         """Wrap a connected socket, taking ownership of it."""
-        return cls(*await asyncio.open_connection(sock=connected))
+        return cls(connected, *await asyncio.open_connection(sock=connected))
 
     async def open(self, access: BrokerAccess, *, info_s: float | None) -> None:
         """Set up the proxy, TLS and WebSocket layers that precede the broker's INFO line.
@@ -166,7 +182,6 @@ class NatsWire(Transport):
             data = await self._reader.read(CHUNK_BYTES)
             if not data:
                 raise ConnectionResetError("the broker closed the connection")
-            self.read_at = time.monotonic()
             if self._websocket is not None:
                 data = self._unwrap(self._websocket, data)
         return data

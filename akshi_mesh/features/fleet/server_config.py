@@ -9,11 +9,11 @@ from typing import Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.broker_liveness import LOGIN_S, WRITE_DEADLINE
 from akshi_mesh.transport.broker_url import BrokerUrl
 
 FOLDER: Final = "fleet"  # the broker's directory within the home
 CLUSTER_SERVERS: Final = 3  # JetStream needs a majority, so two cannot survive a failure
-LOGIN_S: Final = 10  # matches the node's timeout; the default of 2 s rejects busy nodes
 ROUTE_OFFSET: Final = 2_000  # added to the client port: 4222 gives the conventional 6222
 ROUTE_PORT: Final = 6_222
 LEAF_OFFSET: Final = 3_200  # 4222 gives the conventional 7422
@@ -207,6 +207,7 @@ def _ports(server: BrokerServer, certificates: Certificates) -> Iterator[str]:
     if server.port and server.port.has_tls:
         yield _tls(certificates)
     yield f"authorization {{ timeout: {LOGIN_S} }}"
+    yield WRITE_DEADLINE
     if url := server.websocket:
         security = _tls(certificates) if url.has_tls else "no_tls: true"
         yield from ("websocket {", f"  listen: {_listen(url.address)}", f"  {security}", "}")

@@ -25,3 +25,31 @@ def test_arriving_data_excuses_missing_pongs_for_a_bounded_time():
         assert not liveness.is_stale(now, read_at=now)
         liveness.pinged(now, written_bytes=0)
     assert liveness.is_stale(now, read_at=now)
+
+
+def test_silence_after_slowly_arriving_data_allows_for_retransmissions():
+    liveness = BrokerLiveness(0)
+    liveness.pinged(2, written_bytes=0)
+    # A queue of 9 KB has drained at 8 kbit/s, and the next packet was lost.
+    assert not liveness.is_stale(11 + 120, read_at=11)
+    assert liveness.is_stale(11 + 300, read_at=11)
+
+
+@pytest.mark.parametrize(("prompt_s", "is_stale"), [(60, False), (400, True)])
+def test_late_pong_extends_timeout_until_link_has_been_prompt_for_minutes(prompt_s, is_stale):
+    liveness = BrokerLiveness(0)
+    liveness.pinged(2, written_bytes=0)
+    liveness.ponged(11)
+    for now in range(12, prompt_s, 2):
+        liveness.pinged(now, written_bytes=0)
+        liveness.ponged(now + 0.1)
+    liveness.pinged(prompt_s, written_bytes=0)
+    assert liveness.is_stale(prompt_s + 6, read_at=now + 0.1) == is_stale
+
+
+def test_unanswered_ping_is_rarely_repeated():
+    liveness = BrokerLiveness(0)
+    liveness.pinged(2, written_bytes=0)
+    assert [liveness.may_ping(now) for now in (4, 22)] == [False, True]
+    liveness.ponged(5)
+    assert liveness.may_ping(6)
