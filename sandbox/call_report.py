@@ -20,7 +20,7 @@ _REFUSALS: Final = (
     FaultCode.BUDGET_EXCEEDED,  # a limit on one call or task, unless it names the daily budget
 )
 
-CallTrouble = Literal["denied", "budget", "outage", "unclear"]
+CallProblem = Literal["denied", "budget", "outage", "unclear"]
 
 
 @dataclass(slots=True)
@@ -33,7 +33,7 @@ class CallReport:
         asked: The key of each call that asked for approval, by call number.
         denied: The keys of those that were denied.
         used: The number of calls by capability, and the micro-units of `MONEY`.
-        margin: The most by which a call's reservation exceeded its cost, in micro-units.
+        margin: The largest excess of a reservation over its cost, in micro-units.
         unanswered: The outside calls that have not returned.
     """
 
@@ -44,7 +44,7 @@ class CallReport:
     used: Counter[str] = field(default_factory=Counter)
     margin: int = 0
     unanswered: set[int] = field(default_factory=set)
-    troubles: set[CallTrouble] = field(default_factory=set)
+    problems: set[CallProblem] = field(default_factory=set)
 
     def may_ask(self, number: int, *, request: bytes, target: bytes) -> bool:
         """Record a call that needs approval, by two hashes. Return False if it was denied before.
@@ -58,7 +58,7 @@ class CallReport:
     def deny_waiting(self) -> None:
         """Treat the latest approval request as denied."""
         self.denied.add(next(reversed(self.asked.values()), ANY_CALL))
-        self.troubles.add("denied")
+        self.problems.add("denied")
 
     def note_payment(self, *, reserved: int, spent: int) -> None:
         self.used[MONEY] += spent
@@ -68,15 +68,15 @@ class CallReport:
         reason_code = fault.why.partition(":")[0]
         if fault.code is FaultCode.APPROVAL_DENIED:
             self.denied.add(self.asked.get(number, ANY_CALL))
-            self.troubles.add("denied")
+            self.problems.add("denied")
         elif fault.code is FaultCode.BUDGET_EXCEEDED and reason_code == BUDGET_EXCEEDED:
-            self.troubles.add("budget")
+            self.problems.add("budget")
         elif fault.code not in _REFUSALS or reason_code == KILL_SWITCH:
-            self.troubles.add("outage")
+            self.problems.add("outage")
         elif not (is_local and fault.code is FaultCode.INVALID):
-            self.troubles.add("unclear")
+            self.problems.add("unclear")
 
     def note_response(self, response: str) -> None:
         """Record an HTTP response. Its status precedes anything that the server chose."""
         if response[:256].partition('"status":')[2].startswith(("429", "5")):
-            self.troubles.add("outage")
+            self.problems.add("outage")

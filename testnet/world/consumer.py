@@ -2,7 +2,8 @@
 
 The first node is the base. The others share `READINGS` only with it, and accept all writers. The
 progress, the tasks, the pages of `task.entries` and retention are the real code. This module stands
-in for `ConsumerRunner`, and for an agent that stores each entry in its database.
+in for `ConsumerRunner`, and for an agent that stores each entry in its database. Its tasks meet
+outages, and fail at entries, which are set aside and later retried.
 """
 
 import json
@@ -11,7 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from akshi_mesh.features.consumers.port import ConsumerAdapter
-from sync.journal.consumers import Consumer
+from sync.journal.consumers import Cause, Consumer
+from sync.journal.entry import Entry
 from sync.keep import Keep
 from sync.tasks.events import EndFound
 from sync.tasks.messages import Completed, Failed, text_parts
@@ -70,10 +72,14 @@ class SimulatedConsumer:
             now_ms = self._process.now().wall_ms
             self._mesh.journals.retention.trim(READINGS, KEEP, now_ms=now_ms, spare_unsynced=True)
             self._submit_batch()
-        lost = before - stored.readings(self._site) - self._site.consumed
+        lost = before - stored.readings(self._site) - self._site.consumed - self._set_aside()
         world.oracle.check(not lost, f"{self._site.name} deleted unhandled entries: {sorted(lost)}")
         is_offline = not self._process.current and world.agenda.now_s > 2 * world.plan.faults_s
         self._later(self._poll, OFFLINE_PAUSE_S if is_offline else PAUSE_S)
+
+    def _set_aside(self) -> set[str]:
+        rows = self._site.disk.rows("SELECT data FROM consumer_copies")
+        return {Entry.parse(data).text for (data,) in rows}
 
     def _write(self, text: str) -> None:
         site = self._site
@@ -93,7 +99,14 @@ class SimulatedConsumer:
             is_open = not stored.sent(site, consumer.task)[consumer.task].is_ended
             if is_open or stored.received(site, consumer.task) is False:
                 return
-            consumer = self._consumers.fail(consumer)
+            causes: tuple[Cause, ...] = ("entry", "entry", "unclear", "outage")
+            cause = self._process.dice.choice(causes)
+            if self._consumers.may_set_aside(consumer, cause):
+                consumer = self._consumers.set_aside(consumer, why="malformed")
+            else:
+                consumer = self._consumers.fail(consumer, cause)
+        elif self._process.dice.random() < 0.3:
+            self._consumers.aside.retry_for(WORKER, "new code")
         if ranges := self._consumers.next_batch(consumer, entries_max=ENTRIES_MAX).ranges:
             message_id = f"{BATCH} {self._process.world.trace.steps}"
             order = NewTask(
@@ -109,8 +122,8 @@ class SimulatedConsumer:
         adapter = ConsumerAdapter(self._mesh.journals)
         page = adapter.page(task_id, READINGS, 0)
         adapter.note_received(task_id)
-        if self._process.dice.random() < 0.1:
-            self._process.store_outcome(task_id, Failed("guest-error", "an outage"))
+        if self._process.dice.random() < 0.2:
+            self._process.store_outcome(task_id, Failed("guest-error", "failed"))
             return
         site.disk.flush()
         site.committed.add(task_id)

@@ -6,6 +6,7 @@ import pytest
 
 from sync.journal.consumers import JournalConsumers
 from sync.journal.tables.handled import HandledTable
+from sync.journal.tables.set_aside import SetAsideTable
 from testnet.world import stored
 from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
@@ -57,4 +58,11 @@ def test_world_notices_progress_that_crash_recovery_does_not_advance(monkeypatch
 def test_world_notices_retention_that_ignores_consumers(monkeypatch) -> None:
     monkeypatch.setattr(HandledTable, "first_needed", lambda _self, _log: None)
     with pytest.raises(PromiseBroken, match="deleted unhandled"):
+        run()
+
+
+@pytest.mark.parametrize(("method", "symptom"), [("add", "deleted unhandled"), ("drop", "twice")])
+def test_world_notices_a_set_aside_copy_that_is_lost_or_stays(monkeypatch, method, symptom) -> None:
+    monkeypatch.setattr(SetAsideTable, method, lambda *_, **__: None)
+    with pytest.raises(PromiseBroken, match=symptom):
         run()

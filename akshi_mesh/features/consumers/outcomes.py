@@ -108,15 +108,15 @@ class BatchOutcomes:
     def _cause(self, consumer: Consumer, task: TaskView | None) -> Cause:
         report = self.report_of(consumer)
         error = self.consumers.errors.get(consumer.name)
-        if "denied" in report.troubles:
+        if "denied" in report.problems:
             return "denied"
         if task is not None and task.state is TaskState.CANCELED:
             return "canceled"
-        if "budget" in report.troubles:
+        if "budget" in report.problems:
             return "budget"
         is_unavailable = error in ("agent-stopped", "busy") or (task is not None and task.never_ran)
-        if "outage" in report.troubles or is_unavailable:
+        if "outage" in report.problems or is_unavailable:
             return "outage"
-        is_clean = report.is_complete and not (report.troubles or report.unanswered)
+        is_clean = report.is_complete and not (report.problems or report.unanswered)
         has_read = consumer.task in self.consumers.received
         return "entry" if is_clean and has_read and error in _AGENT_ERRORS else "unclear"

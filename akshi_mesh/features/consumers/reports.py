@@ -68,7 +68,7 @@ class ConsumerReports:
         is_full = self._consumers.is_full(consumer)
         return (
             f"consumer {consumer.schedule} has set aside {_entries(count)} of journal "
-            f"{consumer.journal}{', and has no room for more' if is_full else ''}; "
+            f"{consumer.journal}{', and has no space for more' if is_full else ''}; "
             f"to list them: akshi-node schedule aside {consumer.schedule}"
         )
 
@@ -126,9 +126,11 @@ class ConsumerReports:
             why = "its task waits for approval"
             outlook = "to answer: akshi-node approvals list"
         elif self.waits_for(consumer) == "budget":
+            task = self._configured.runs.task(consumer.failed_task)
+            why = f": {reason_of(task)}" if with_reason and consumer.halt == "budget" else ""
             return (
-                f"consumer {consumer.schedule} waits for its budget ({self._backlog(consumer)}); "
-                "it continues at midnight UTC, or when you raise the budget"
+                f"consumer {consumer.schedule} waits for its budget ({self._backlog(consumer)})"
+                f"{why}; it continues at midnight UTC, or when you raise the budget"
             )
         elif consumer.halt:
             task = self._configured.runs.task(consumer.failed_task)

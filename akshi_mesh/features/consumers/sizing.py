@@ -73,7 +73,7 @@ class Demand:
 
 @dataclass(slots=True)
 class BatchSizer:
-    """What a consumer has learned about one version of its agent's code.
+    """The cost estimates for one version of its agent's code.
 
     Attributes:
         limit: The size to which batches have grown, or 0 if nothing has limited them yet.
@@ -141,7 +141,7 @@ class BatchSizer:
     def _needed(self, name: str, supply: Supply, count: int) -> float:
         """Return how much of a supply must be left before a batch starts."""
         single = self.demands[name].single
-        if name != MONEY:  # room for two entries lets a flat demand show
+        if name != MONEY:  # capacity for two entries lets a flat demand show
             return min(supply.capacity, single * min(2, count))
         # The entries may be free, or the agent may cope without money, so let it try if that
         # cannot interrupt its outside changes.

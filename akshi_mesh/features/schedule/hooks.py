@@ -35,12 +35,19 @@ def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
 
 
 def _copy_progress(old: Database, database: Database, logs: Set[bytes]) -> None:
+    from sync.journal.entry import EntryPlace
     from sync.journal.tables.handled import EntryRange, HandledTable
+    from sync.journal.tables.set_aside import SetAsideTable
 
     if not old.has_table("consumer_handled"):
         return
     # The next start recreates lost consumers. Any other that is missing was removed on purpose.
     exists = "SELECT 1 FROM consumers WHERE name = ? UNION SELECT 1 FROM consumers_lost"
+    sql = "SELECT consumer, log, seq, why, data FROM consumer_copies"
+    for name, log, seq, why, data in old.rows(sql) if old.has_table("consumer_copies") else ():
+        waiting = HandledTable(database).unhandled_of(name, [EntryRange(log, seq, seq + 1)])
+        if log in logs and database.value(exists, (name,)) and any(waiting):
+            SetAsideTable(database).add(name, EntryPlace(log, seq), data, code="", why=why)
     for name, log, *span in old.rows("SELECT consumer, log, start, stop FROM consumer_handled"):
         if log in logs and database.value(exists, (name,)):
             HandledTable(database).add(name, [EntryRange(log, *span)])

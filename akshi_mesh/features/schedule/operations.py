@@ -124,6 +124,7 @@ class CopiedSchedule:
 
 
 ScheduleName = Annotated[str, Argument("AGENT", help="AGENT/NAME if it has several schedules.")]
+Notify = Literal["failure", "always", "never"]
 OnFailure = Annotated[
     Literal["stop", "set-aside"] | None,
     "What a consumer does at an entry that fails. A new consumer stops by default.",
@@ -235,9 +236,7 @@ async def add(
         str | None, Option(metavar="ZONE", help="For times of day. Defaults to the machine's.")
     ] = None,
     name: Annotated[str | None, "The schedule's name. Defaults to a number."] = None,
-    notify: Annotated[
-        Literal["failure", "always", "never"], "Which runs send you a notification."
-    ] = "failure",
+    notify: Annotated[Notify, "Which runs send you a notification."] = "failure",
     conversation: Annotated[
         str | None, Option(metavar="NAME", help="Deliver the results into this conversation.")
     ] = None,
@@ -290,9 +289,7 @@ async def change(
     agent: ScheduleName,
     *,
     text: Annotated[str | None, "The prompt."] = None,
-    notify: Annotated[
-        Literal["failure", "always", "never"] | None, "Which runs send you a notification."
-    ] = None,
+    notify: Annotated[Notify | None, "Which runs send you a notification."] = None,
     on_failure: OnFailure = None,
     batch: BatchSize = None,
 ) -> ScheduleInfo:

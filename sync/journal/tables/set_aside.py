@@ -23,7 +23,7 @@ SET_ASIDE_SCHEMA: Final = (
         UNIQUE (log, seq, consumer)
     ) STRICT""",
     "CREATE INDEX IF NOT EXISTS consumer_aside_due ON consumer_aside (consumer, is_due)",
-    # The texts are kept apart, so that marking all entries as due does not rewrite them.
+    # The copies are kept apart, so that marking all entries as due does not rewrite them.
     """CREATE TABLE IF NOT EXISTS consumer_copies (
         consumer TEXT NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, why TEXT NOT NULL,
         data BLOB NOT NULL, UNIQUE (log, seq, consumer)

@@ -7,7 +7,7 @@ import pytest
 
 from sync.journal.check import repair_journals
 from sync.journal.consumers import BYTES_MAX, RANGES_MAX, Consumer, count_of
-from sync.journal.entry import ENTRY_BYTES_MAX, Entry
+from sync.journal.entry import ENTRY_BYTES_MAX, Entry, EntryPlace
 from sync.journal.messages import PeerSupports
 from sync.keep import Keep
 from tests.sync.journal_mesh import NETWORK, Mesh
@@ -189,3 +189,23 @@ def test_batches_span_logs_in_order_and_finished_logs_are_forgotten():
     assert [base.step(), base.step()] == [RANGES_MAX, 2]
     assert base.handled == base.written
     assert base.consumers.handled.pending("c", with_agents=True, limit=1) == []
+
+
+def test_entry_that_is_set_aside_holds_no_retention_back_and_is_retried_from_its_copy():
+    base = Base().add()
+    base.write(base.node, texts=["odd", "secret"])
+    consumers = base.consumers
+    with base.node.database.transaction():
+        for _ in range(2):
+            (part,) = consumers.next_batch(consumers.get("c"), entries_max=1).ranges
+            consumers.begin(consumers.get("c"), bytes(32), [part])
+            consumers.set_aside(consumers.get("c"), why="")
+    base.mesh.settle(10)
+    base.trim(base.node)
+    assert not base.node.database.value("SELECT count(*) FROM journal_entries")
+    with base.node.database.transaction():
+        consumers.aside.retry_for("c", "new code")
+        base.node.engine.erasures.erase_here("notes", [EntryPlace(part.log, part.start)])
+    base.drain()
+    assert base.handled == ["odd"]
+    assert not base.node.database.value("SELECT count(*) FROM consumer_copies")

@@ -9,12 +9,16 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.consumers.port import ConsumerAdapter
+from akshi_mesh.features.consumers.sizing import Supply
 from akshi_mesh.features.schedule.config import ScheduleConfig
+from akshi_mesh.features.schedule.hooks import _copy_progress
 from akshi_mesh.features.schedule.restore import pass_over_due_tasks
 from akshi_mesh.features.schedule.runs import NewRun
-from sandbox.errors import ActFailed
+from sandbox.call_report import MONEY
+from sandbox.errors import ActFailed, Fault, FaultCode
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sync.journal import consumers
+from sync.journal.entry import Entry
 from sync.keep import Keep
 from sync.tasks.events import TaskLimits
 from sync.tasks.messages import Failed
@@ -248,3 +252,182 @@ def test_page_is_refused_for_another_task_or_journal_and_for_removed_entries():
     with pytest.raises(ActFailed, match="were removed"):
         ConsumerAdapter(journals).page(task_id, "notes", 0)
     assert [node.end(fails=True), node.end()] == [1, 0]
+
+
+NO_MONEY = Fault(FaultCode.BUDGET_EXCEEDED, "budget_exceeded: nothing is left")
+OFFLINE = Fault(FaultCode.UNAVAILABLE, "connection refused")
+
+
+class Sorter(Base):
+    """Sets entries aside, and has one supply, of which a test's agent uses what it says."""
+
+    def __init__(self, texts, supply=None, capacity=0, period_s=60):
+        super().__init__()
+        self.schedules["monitor"] = replace(CONSUMER, on_failure="set-aside")
+        self.append(list(texts))
+        self.supply = supply
+        self.left = self.capacity = capacity
+        self.used = 0
+        self.sizes = []
+        if supply:
+            outcomes = self.service.consumers.outcomes
+            outcomes.supplies_of = lambda _: {supply: Supply(self.left, capacity, period_s)}
+
+    @property
+    def info(self):
+        return self.service.all()[0]
+
+    def report(self):
+        assert self.started()
+        adapter = ConsumerAdapter(self.mesh.journals, self.service.consumers.outcomes)
+        return adapter.report_of(*self.open_tasks())
+
+    def fail(self, fault=None, *, is_local=False, error="guest-error", reads=True, **effects):
+        report = self.report()
+        if fault:
+            report.note_fault(0, fault, is_local=is_local)
+        self.mesh.journals.consumers.note_error(*self.open_tasks(), error)
+        if reads:
+            self.mesh.journals.consumers.received.update(self.open_tasks())
+        return self.end(fails=True, **effects)
+
+    def drain(self, cost_of):
+        """Run tasks that pay for their batch and fail at a "!", and refill when none starts."""
+        store = self.mesh.journals.consumers
+        while self.started() or self.info.backlog:
+            if not self.started():
+                assert self.info.waits_for == ("budget" if self.supply == MONEY else "rate")
+                self.left = self.capacity
+            report = self.report()
+            batch = store.get("monitor:notes").batch
+            texts = [Entry.parse(data).text for part in batch for data in store.read(part)]
+            self.sizes.append(len(texts))
+            cost = cost_of(len(texts))
+            paid = report.used[self.supply] = min(cost, self.left)
+            self.left -= paid
+            self.used += paid
+            if paid < cost or "!" in texts:
+                self.fail(NO_MONEY if paid < cost else None, has_spent=bool(paid))
+            else:
+                self.end()
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_four_fifths_of_a_budget_are_useful_despite_varying_prices_and_bad_entries(seed):
+    dice = random.Random(seed)
+    texts = dice.choices("x!", (100, (0, 5, 30)[seed % 3]), k=120)
+    node = Sorter(texts, MONEY, (300, 5_000)[seed % 2], 86_400)
+    node.drain(lambda count: sum(dice.randint(7, 13) for _ in range(count)))
+    assert node.info.set_aside == texts.count("!")
+    assert 10 * len(texts) >= 0.8 * node.used
+
+
+@pytest.mark.parametrize(("supply", "capacity"), [(MONEY, 30), (MONEY, 1), ("mcp", 20), ("mcp", 1)])
+def test_batches_grow_quickly_if_their_cost_does_not(supply, capacity):
+    node = Sorter("x" * 1_000, supply, capacity)
+    node.drain(lambda _count: 1)
+    assert node.sizes[0] == 1
+    assert node.used <= 10
+
+
+@pytest.mark.parametrize(
+    ("capacity", "fixed", "each"), [(20, 0, 1), (1, 0, 1), (20, 5, 1), (7, 0, 3)]
+)
+def test_no_batch_exceeds_a_rate(capacity, fixed, each):
+    node = Sorter("x" * 50, "http_fetch", capacity)
+    node.drain(lambda count: fixed + each * count)
+    assert (sum(node.sizes), node.announced) == (50, [])
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        *({"fault": Fault(code, "")} for code in FaultCode),
+        {"fault": OFFLINE, "is_local": True},
+        {"changes": 1},
+        {"error": "agent-stopped"},
+        {"error": "worker-fault"},
+        {"reads": False},
+    ],
+)
+def test_entry_is_not_set_aside_unless_it_is_at_fault(failure):
+    node = Sorter("x")
+    assert (node.fail(**failure), node.info.set_aside, node.info.backlog) == (0, 0, 1)
+
+
+def test_entry_is_not_set_aside_by_a_task_whose_calls_are_not_all_known():
+    node = Sorter("x")
+    node.started()
+    node.restart()
+    node.fail()
+    node.passes(60)
+    node.report().unanswered.add(1)
+    node.fail(error="timeout")
+    assert node.info.set_aside == 0
+    node.passes(60)
+    node.fail()
+    assert node.info.set_aside == 1
+
+
+@pytest.mark.parametrize("fault", [OFFLINE, Fault(FaultCode.APPROVAL_TIMEOUT, "")])
+def test_outage_is_retried_whole_and_then_probed_with_one_entry(fault):
+    node = Sorter("x" * 8)
+    sizes = []
+    for _ in range(5):
+        assert node.fail(fault) == 0
+        node.passes(3_600)
+        sizes.append(node.started())
+    assert sizes == [8, 8, 8, 1, 1]
+    assert ["waits for an outage" in sentence for sentence in node.announced] == [True]
+    assert ([node.end() for _ in range(3)], node.warning()) == ([4, 3, 0], "")
+
+
+@pytest.mark.parametrize("fault", [OFFLINE, NO_MONEY, Fault(FaultCode.APPROVAL_DENIED, "")])
+def test_batch_that_changed_something_waits_for_the_owner_whatever_the_cause(fault):
+    node = Sorter("xx")
+    node.fail(fault, changes=1)
+    node.restart()
+    node.service.consumers.code_of = lambda _: "new"
+    assert (node.started(), node.wait_s) == (0, math.inf)
+
+
+def test_denial_survives_a_restart_and_covers_only_its_call():
+    node = Sorter("xx")
+    for number in (1, 0):
+        assert node.report().may_ask(number, request=b"%d" % number, target=b"url")
+    node.fail(Fault(FaultCode.APPROVAL_DENIED, ""))
+    node.restart()
+    assert node.report().may_ask(1, request=b"1", target=b"url")
+    assert not node.report().may_ask(0, request=b"0", target=b"url")
+
+
+def test_consumer_stops_when_it_can_set_no_more_aside(monkeypatch):
+    monkeypatch.setattr(consumers, "SET_ASIDE_MAX", 2)
+    node = Sorter("!!!")
+    while node.fail():
+        pass
+    assert (node.info.set_aside, node.info.backlog) == (2, 1)
+    assert "no space for more" in node.warning()
+    assert ["set aside" in sentence for sentence in node.announced] == [True, False]
+
+
+def test_recovered_progress_includes_the_entries_that_were_set_aside():
+    old, new = Sorter("!"), Sorter("!")  # the same seed gives both the same log
+    old.fail()
+    new.service.consumers.reloaded()
+    with new.mesh.transaction():
+        logs = {new.database.value("SELECT key FROM journal_logs")}
+        _copy_progress(old.database, new.database, logs)
+    assert (new.info.set_aside, new.info.backlog) == (1, 0)
+
+
+def test_small_batches_share_one_pause_for_the_entries_of_agents():
+    node = Base()
+    node.schedules["monitor"] = replace(CONSUMER, batch=1)
+    node.configured.author_of = lambda _: b"another agent"
+    node.append(["x"] * 3, DIGEST)
+    with node.mesh.transaction():
+        node.mesh.journals.introduce(DIGEST.public_key, node=NODE.public_key, attestation=b"")
+    node.started()
+    node.append(["x"], DIGEST)
+    assert [node.end() for _ in range(3)] == [1, 1, 0]

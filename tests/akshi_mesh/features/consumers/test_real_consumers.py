@@ -555,3 +555,20 @@ def test_budget_goes_into_entries_that_commit_and_the_rest_waits_for_the_next_da
             append(node, "payer", 40)
             assert caught_up(node, "payer") == list(range(41))
             assert len(prompts) == 41
+
+
+@pytest.mark.job("night")
+def test_batch_that_0_9_started_continues():
+    with world.directory() as directory:
+        node = world.node(directory, "n")
+        usual = node.process.command
+        node.process.command = (str(python_of("0007e003")), "-P", "-m", "akshi_mesh")
+        with world.running(node), posting_consumer(node, "old") as bodies:
+            first, _ = append(node, "old", "first", "second")
+            request_for(node, "first")
+            node.process.command = usual
+            node.start()
+            assert first in node.must("schedule", "run", "old", "--skip").err
+            node.must("approvals", "approve", request_for(node, "second"), "--yes")
+            wait_until(lambda: info(node, "old").backlog == 0, "an empty backlog")
+            assert bodies == ["second"]
