@@ -148,7 +148,8 @@ class ClockSteps:
     """
 
     def __init__(self, *, stored_ms: int, on_step: Callable[[], None]) -> None:
-        self._watch = StepWatch(now_with_sleep(), stored_ms=stored_ms)
+        self._since = now_with_sleep()  # the start, or the latest jump
+        self._watch = StepWatch(self._since, stored_ms=stored_ms)
         self._on_step = on_step
         self.warnings: list[str] = []  # at most one
 
@@ -160,6 +161,11 @@ class ClockSteps:
         if CLOCK.is_impossible:
             self.warnings = ["the clock of this machine is wrong; set it: timedatectl set-ntp true"]
             log.warning("clock.impossible", hint="timedatectl set-ntp true")
+        if by_ms := self._watch.step_ms(self._since):
+            # Nothing shows yet whether the clock is wrong now, or was wrong before.
+            why = f"the clock is {_duration(-by_ms // 1_000)} earlier than when the node last ran"
+            log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
+            self.warnings = [f"{why}; if the date is wrong, set it: timedatectl set-ntp true"]
         while True:
             by_ms = self._watch.step_ms(now_with_sleep())
             if by_ms:
@@ -180,7 +186,7 @@ def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
         node.mesh.clock_stepped()
         on_step()
 
-    steps = ClockSteps(stored_ms=node.tasks.clock_high_ms(), on_step=stepped)
+    steps = ClockSteps(stored_ms=node.last_run_ms, on_step=stepped)
     node.runs.append(steps.run)
     node.warnings.insert(0, lambda: steps.warnings)  # a wrong clock explains other warnings
 

@@ -83,10 +83,11 @@ class NodeContext(Providers, ABC):
         self.router = MessageRouter(me=self.me)
         self.addresses = AddressBook()
         self.tasks = TaskStore(database)
-        resume_from(self.tasks.clock_high_ms())
+        self.last_run_ms = self.tasks.clock_high_ms()  # the latest time that the last run stored
+        resume_from(self.last_run_ms)
         # This clock includes time during which the node was stopped, so that a daily budget resets
         # on time.
-        start_ms = max(wall_ms(), self.tasks.clock_high_ms())
+        start_ms = max(wall_ms(), self.last_run_ms)
         self.passed_ms = SettledClock(now_with_sleep, start_ms=start_ms).ms
         self.started = now()
         self.nonce = partial(secrets.token_bytes, NONCE_BYTES)  # makes an envelope unique

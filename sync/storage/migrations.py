@@ -363,6 +363,10 @@ def _consumer_failures(_database: "Database") -> None:
     """Format 22: the schema creates four `consumer_` tables, and `halt` gets new values."""
 
 
+def _moved_dates(_database: "Database") -> None:
+    """Format 23: the schema creates `moved_dates`."""
+
+
 def _mark_agents(database: "Database", kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -407,6 +411,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _journal_marks,
     _task_proofs,
     _consumer_failures,
+    _moved_dates,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format

@@ -27,6 +27,7 @@ from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.storage.audit_log import AuditLog
+from akshi_mesh.storage.lifetimes import Lifetimes
 from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
 from sandbox.audit import AuditEvent
@@ -35,7 +36,6 @@ from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.defaults import NEW_DEFAULTS, Defaults, ReleaseDefaults, defaults_of
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
-from sync.clock import is_correction
 from sync.storage.database import Database
 
 _CLIENTS = """
@@ -133,6 +133,7 @@ class ClientService:
         push_key: bytes,
         release: Callable[[str], None],
         settled_ms: Callable[[], int],
+        lifetimes: Lifetimes | None = None,
         serve: Callable[..., Awaitable[Any]],
         has_task: Callable[[str], bool] = lambda _: True,
     ) -> None:
@@ -147,6 +148,7 @@ class ClientService:
         self._release = release
         self._serve = serve
         self._settled_ms = settled_ms
+        self._lifetimes = lifetimes or Lifetimes(settled_ms)
         self._requests: dict[trio.CancelScope, str] = {}  # in-flight requests and their clients
         self._ended: set[bytes] = set()  # expired tokens whose tasks have been cancelled
         self._wanted = trio.Event()
@@ -170,6 +172,7 @@ class ClientService:
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Wait until at least one API client is registered, then serve `api` until cancelled."""
+        self._move_dates(self._trust.now_ms())
         task_status.started()
         await self._wanted.wait()
         try:
@@ -189,10 +192,8 @@ class ClientService:
         while True:
             await wait_tick()
             now_ms = self._trust.now_ms()
+            self._move_dates(now_ms)
             for client in self._clients.values():
-                if is_correction(max(now_ms, self._settled_ms()), client.made_ms):
-                    with contained("client.not_ended", client=client.name):
-                        self._restart_lifetime(client, now_ms)
                 if client.has_ended(now_ms) and client.token_hash not in self._ended:
                     self._cancel_requests(client.name)
                     # Cancelling is irreversible, so wait until the clock has settled (ADR 0014).
@@ -201,19 +202,20 @@ class ClientService:
                             self._cancel_tasks(client.name)
                             self._ended.add(client.token_hash)
 
-    def _restart_lifetime(self, client: _Client, now_ms: int) -> None:
-        """Fix the dates of a token that was issued while the system clock was set too far ahead.
-
-        The token keeps its original validity period, counted from `now_ms`.
-        """
-        until_ms = client.until_ms and client.until_ms - (client.made_ms - now_ms)
-        with self._database.transaction():
-            self._database.execute(
-                "UPDATE clients SET made_ms = ?, until_ms = ? WHERE name = ?",
-                (now_ms, until_ms, client.name),
-            )
-        self._clients[client.name] = replace(client, made_ms=now_ms, until_ms=until_ms)
-        self._reindex()
+    def _move_dates(self, now_ms: int) -> None:
+        """Move the dates of tokens after the clock went back, or returned from there."""
+        clients = self._clients.values()
+        dated = [(client, client.made_ms, client.until_ms) for client in clients if client.until_ms]
+        with contained("client.not_ended", client="*"):
+            for client, made_ms, until_ms in self._lifetimes.moved(dated, now_ms):
+                with self._database.transaction():
+                    self._database.execute(
+                        "UPDATE clients SET made_ms = ?, until_ms = ? WHERE name = ?",
+                        (made_ms, until_ms, client.name),
+                    )
+                self._clients[client.name] = replace(client, made_ms=made_ms, until_ms=until_ms)
+                self._ended.discard(client.token_hash)
+                self._reindex()
 
     def release_removed(self, senders: Iterable[str]) -> None:
         """Cancel the tasks of API clients that were removed while the node was stopped.
@@ -571,6 +573,9 @@ def build(node: NodeContext) -> ClientService:
         push_key=hashlib.blake2b(PUSH_KEY, key=node.key.seed, digest_size=32).digest(),
         release=release,
         settled_ms=settled_ms,
+        lifetimes=Lifetimes(
+            node.passed_ms, node.database, kind="token", stored_ms=node.last_run_ms
+        ),
         serve=serve,
         has_task=lambda id: node.tasks.sent.get(bytes.fromhex(id)) is not None,
     )

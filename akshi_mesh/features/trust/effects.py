@@ -22,13 +22,13 @@ from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from akshi_mesh.features.trust.service import keep
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
+from akshi_mesh.storage.lifetimes import Lifetimes
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.links import Links
 from identity.keys import Did, twin
 from identity.permissions import JOURNAL_ACTS
 from identity.trust import Trusted, TrustStore
 from sandbox.pacing.ticks import wait_tick
-from sync.clock import is_correction
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
 from sync.journal.messages import PolicyChanged
@@ -69,8 +69,10 @@ class TrustEffects:
     trust: TrustManager
     settled_ms: Callable[[], int]
     active: Callable[[], Sequence[bytes]] = tuple
+    lifetimes: Lifetimes | None = None
 
     def __post_init__(self) -> None:
+        self._lifetimes = self.lifetimes or Lifetimes(self.settled_ms)
         self._expired: set[bytes] = set()
         self._deferred: deque[Callable[[], object]] = deque()
         self._configured: tuple[PeerAddress, ...] = ()
@@ -211,15 +213,18 @@ class TrustEffects:
             self.keep(issuer, address)
 
     def correct_future_expiries(self) -> None:
-        """Correct the expiry of trust entries that were created while the clock was ahead."""
-        now_ms = self.trust.now_ms()
-        sure_ms = max(now_ms, self.settled_ms())  # a clock may be behind for a moment (ADR 0014)
-        for entry in self._limited():
-            if entry.until_ms and entry.given_ms and is_correction(sure_ms, entry.given_ms):
-                until_ms = max(0, entry.until_ms - (entry.given_ms - now_ms))
-                store = self.trust.store.add(entry.public_key, until_ms=until_ms, given_ms=now_ms)
-                with contained("trust.not_corrected"):
-                    self.trust.replace(store)
+        """Move the dates of trust entries after the clock went back, or returned from there."""
+        dated = [
+            (entry.public_key, entry.given_ms, entry.until_ms)
+            for entry in self._limited()
+            if entry.given_ms and entry.until_ms
+        ]
+        with contained("trust.not_corrected"):
+            store = self.trust.store
+            for key, given_ms, until_ms in self._lifetimes.moved(dated, self.trust.now_ms()):
+                store = store.add(key, until_ms=until_ms, given_ms=given_ms)
+            if store is not self.trust.store:
+                self.trust.replace(store)
 
     def expire(self) -> None:
         """Disconnect the peers whose trust or grant has expired since the last call.
@@ -400,6 +405,9 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
         addresses=node.addresses,
         trust=trust,
         settled_ms=settled_ms,
+        lifetimes=Lifetimes(
+            node.passed_ms, node.database, kind="trust", stored_ms=node.last_run_ms
+        ),
         active=lambda: sorted({*node.router.is_linked, *node.tasks.received.senders()}),
     )
     _join_fleets(node, trust, effects)
@@ -413,6 +421,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
 
     def start() -> None:
         revocations.restore()  # before any peer connects
+        effects.correct_future_expiries()
         trust.listen(effects.changed)
 
     def use(config: Config) -> None:

@@ -13,6 +13,7 @@ from akshi_mesh.features.trust import members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage import lifetimes
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.address import Address
 from identity.attestation import open_revocation
@@ -32,7 +33,7 @@ CREATE TABLE IF NOT EXISTS revocations (
     data BLOB NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-TABLES = (_REVOCATIONS, self_tags.TABLE, *members.TABLES)
+TABLES = (_REVOCATIONS, self_tags.TABLE, lifetimes.TABLE, *members.TABLES)
 Change = tuple[str, str, tuple[tuple[str, str], ...]]
 _NO_END: Final = "none"
 
