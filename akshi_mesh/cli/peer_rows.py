@@ -39,10 +39,19 @@ def describe_peer(peer: "PeerInfo") -> str:
         state = f"{condition}{since}"
     elif state == "linked" and peer["round_trip_ms"] is not None:
         state = f"{state}, {peer['round_trip_ms']:g} ms"
-    if condition == "blocked":
+    is_skewed = condition == "blocked" and peer.get("cause") == "clock"
+    if is_skewed:
+        held = "its tasks and results" if peer["clock_ahead_ms"] > 0 else "tasks and results for it"
+        state = f"{state}, but {held} are held back"
+    elif condition == "blocked":
         state = f"{state}, but nothing gets through"
     if peer["why"]:
         state = f"{state}: {peer['why']}"
+    if is_skewed:
+        hidden = "its new entries appear late here"
+        if peer["clock_ahead_ms"] < 0:
+            hidden = "this node's new entries appear late there"
+        state = f"{state}; journals sync, but {hidden}"
     backlog = describe_backlog(peer)
     if backlog and condition != "up_to_date":
         backlog = f"{backlog} as of {output.when(peer['compared_ms'] or 0)}"
