@@ -68,6 +68,11 @@ _SETTLED = SettledClock(now_with_sleep)
 settled_ms = _SETTLED.ms  # used to decide when data is old enough to delete
 
 
+def settled(now_ms: int) -> int:
+    """Return the current time `now_ms` without a recent forward jump, for deleting by age."""
+    return now_ms - max(0, wall_ms() - settled_ms())
+
+
 def resume_from(stored_ms: int) -> None:
     """Initialize the clocks with the latest time that an earlier run recorded, or 0 if none."""
     CLOCK.resume_from(stored_ms)

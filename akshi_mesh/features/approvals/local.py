@@ -23,6 +23,7 @@ from akshi_mesh.features.approvals import queue
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.reasons import why_of
 from akshi_mesh.features.approvals.store import THROTTLE_MS, ApprovalStore, no_approval
+from akshi_mesh.process.machine_clock import settled
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability
 from sandbox.audit import AuditEvent, AuditRecord
@@ -384,7 +385,7 @@ class LocalApprovals:
                 self._changed.notify()
                 return None
             self.queue.remove(nonce)
-            self.table.prune(asker, now_ms=now_ms)
+            self.table.prune(asker, now_ms=settled(now_ms))
             id = f"apr-{self.draw(ID_BYTES).hex()}"
             approval = Approval.asked(id, question, now_ms=now_ms)
             changed.append(self._keep(approval))

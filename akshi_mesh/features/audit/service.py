@@ -296,6 +296,7 @@ class Retention:
     # All records up to here are expired or future-dated.
     _read_through: int = field(default=0, init=False)
     _due_through: int = field(default=0, init=False)  # the last expired record among them
+    _skipped_ms: int = field(default=0, init=False)  # the earliest future date among them
 
     @property
     def before_ms(self) -> int:
@@ -337,6 +338,9 @@ class Retention:
         """
         now_ms = self.settled_ms()
         before_ms = self.before_ms
+        if self._skipped_ms and not is_correction(now_ms, self._skipped_ms):
+            # The clock was behind, so the skipped records are not old.
+            self._read_through = self._skipped_ms = 0
         start = self._read_through = max(self._read_through, reader.pruned_through)
         for kept in reader.kept(start + 1, start + ROWS_A_TURN):
             if kept.record is None:
@@ -345,6 +349,8 @@ class Retention:
                 self._due_through = kept.seq
             elif not is_correction(now_ms, kept.record.until_ms):
                 break
+            elif not 0 < self._skipped_ms < kept.record.until_ms:
+                self._skipped_ms = kept.record.until_ms
             self._read_through = kept.seq
         return self._read_through - start == ROWS_A_TURN
 

@@ -26,6 +26,7 @@ from akshi_mesh.features.backups.label import NO_LABEL, CopyLabel
 from akshi_mesh.features.backups.layout import Layout, has_hard_links
 from akshi_mesh.features.backups.retention import plan_retention
 from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import settled
 from identity.errors import IdentityError
 from identity.files import flush_path, make_private_directory
 from identity.keys import Did
@@ -102,6 +103,7 @@ def received_ms_of(path: Path) -> int | None:
 
 def prune(folder: Path, now_ms: int) -> None:
     """Delete the copies in a device's folder that have expired."""
+    now_ms = settled(now_ms)
     copy_set = _CopySet(folder)
     protected, recent = plan_retention(copy_set.labels, now_ms)
     copy_set.delete_except({*protected, *recent})
@@ -213,6 +215,7 @@ class IncomingCopy:
 
     def begin(self, now_ms: int, quota_bytes: int | None = None) -> list[int]:
         """Return how many bytes of each part are already here. Raises Refused or OSError."""
+        now_ms = settled(now_ms)
         make_private_directory(self._folder)
         if copies := copies_in(self._folder):
             self._examine(copies[0])
@@ -251,6 +254,7 @@ class IncomingCopy:
 
     def finish(self, now_ms: int) -> None:
         """Verify the copy and store it durably. Raises InvalidCopy, Refused or OSError."""
+        settled_ms = settled(now_ms)
         if list(self._held) == self._offers:  # the newest copy is the offered one
             return
         with self._discarded_on_failure():
@@ -282,7 +286,7 @@ class IncomingCopy:
         with suppress(OSError, Refused):  # the new copy counts, even if older ones stay damaged
             self._repair_from(stored)
         copy_set = _CopySet(self._folder)
-        protected, recent = plan_retention(copy_set.labels, now_ms)
+        protected, recent = plan_retention(copy_set.labels, settled_ms)
         copy_set.delete_except(protected | (set(recent) - self._over_quota))
 
     def _examine(self, newest: StoredCopy) -> None:

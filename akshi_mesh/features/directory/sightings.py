@@ -8,6 +8,7 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.features.directory.operations import Machine
+from akshi_mesh.process.machine_clock import settled
 from identity.keys import Did
 from sync.clock import DAY_MS
 from sync.errors import StoreError
@@ -78,5 +79,5 @@ class Sightings:
                 for row in seen.items():
                     self.database.execute("REPLACE INTO directory_sightings VALUES (?, ?)", row)
                 sql = "DELETE FROM directory_sightings WHERE seen_ms < ?"
-                self.database.execute(sql, (now_ms - KEPT_MS,))
+                self.database.execute(sql, (settled(now_ms) - KEPT_MS,))
             self._unstored.clear()

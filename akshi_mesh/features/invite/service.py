@@ -31,6 +31,7 @@ from akshi_mesh.features.invite.invitation import (
 )
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.process.machine_clock import settled
 from akshi_mesh.storage.audit_log import AuditLog
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
@@ -538,7 +539,7 @@ class InviteService:
                 hint="akshi-node invite list",
             )
         for row in unused:
-            if row.until_ms is not None and row.until_ms + KEPT_MS < now_ms:
+            if row.until_ms is not None and row.until_ms + KEPT_MS < settled(now_ms):
                 _delete(self.database, "id", row.id)
 
     def _is_over(self, row: _Stored) -> bool:

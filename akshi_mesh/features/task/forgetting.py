@@ -15,6 +15,7 @@ import trio
 
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import settled
 from akshi_mesh.storage.erasure import Erasure
 from identity.cbor import Length, Packed, Record
 from identity.envelope import ID_BYTES
@@ -237,7 +238,7 @@ class ForgetService:
             self._db.execute(
                 "DELETE FROM forget_requests WHERE asked_ms < ?"
                 " AND lower(hex(peer)) NOT IN (SELECT value FROM json_each(?))",
-                (self.clock().wall_ms - KEPT_MS, owners),
+                (settled(self.clock().wall_ms) - KEPT_MS, owners),
             )
         asked: set[bytes] = set()
         for request in self._requests("true"):

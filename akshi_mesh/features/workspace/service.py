@@ -21,7 +21,7 @@ from akshi_mesh.features.workspace.store import (
     not_stored,
 )
 from akshi_mesh.process.containment import contained
-from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.process.machine_clock import settled, wall_ms
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from sandbox.agent_spec import KEEP_DAYS, AgentSpec
@@ -87,15 +87,18 @@ class WorkspaceService:
     async def sweep(self) -> None:
         """Remove expired workspaces, and anything that a crash left in the trash directory."""
         for directory in self.store.directories():
-            if (
-                directory not in self._busy
-                and self._info(Workspace(directory)).until_ms <= self.now_ms()
+            if directory not in self._busy and self._info(Workspace(directory)).until_ms <= settled(
+                self.now_ms()
             ):
                 await self._delete([directory], "expired")
             await trio.lowlevel.checkpoint()
         for left in self.store.trash():
             if left not in self._busy:
                 await _erase(left)
+
+    def _used_ms(self, workspace: Workspace) -> int:
+        """Return the time to record for a use. A slow clock must not age the workspace."""
+        return max(workspace.facts.used_ms, self.now_ms())
 
     # --- for the owner ----------------------------------------------------------------------------
 
@@ -171,10 +174,12 @@ class WorkspaceService:
                 )
                 raise PortRefused(FaultCode.INVALID, why)
             if not is_new:
-                workspace.write(replace(workspace.facts, is_named=True, used_ms=self.now_ms()))
+                workspace.write(
+                    replace(workspace.facts, is_named=True, used_ms=self._used_ms(workspace))
+                )
             yield workspace
             with suppress(PortRefused):  # at worst, the workspace expires a little earlier
-                workspace.write(replace(workspace.facts, used_ms=self.now_ms()))
+                workspace.write(replace(workspace.facts, used_ms=self._used_ms(workspace)))
         finally:
             self._busy.discard(directory)
 

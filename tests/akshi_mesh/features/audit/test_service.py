@@ -363,3 +363,13 @@ def test_a_proven_fork_is_recorded() -> None:
     record = AuditRecord.from_cbor(row[0])
     assert (record.event, record.code) == (AuditEvent.TRUST, "forked")
     assert dict(record.facts) == {"subject": str(author), "journal": "notes", "index": "5"}
+
+
+def test_record_from_a_boot_with_an_old_date_does_not_prune_earlier_ones() -> None:
+    log = SmallLog(days=7)
+    for day, prunes in ((30, False), (0, True), (30, True)):
+        log.now_ms = EARLIEST_MS + day * DAY_MS
+        log.note(2)
+        while prunes and log.retention.turn():
+            pass
+    assert log.book.pruned_through == 0

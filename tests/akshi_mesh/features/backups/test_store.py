@@ -16,6 +16,7 @@ from akshi_mesh.features.backups import restoring, sealed, store, transfer
 from akshi_mesh.features.backups.choosing import ChosenCopy
 from akshi_mesh.features.backups.retention import DAY_MS, PERIODS_MS, copies_to_keep
 from akshi_mesh.features.backups.transfer import parse_offers
+from akshi_mesh.process import machine_clock
 from akshi_mesh.process.home import Home
 from akshi_mesh.transport.streams.errors import StreamRefused
 from tests.akshi_mesh.features.backups.sealed_parts import (
@@ -237,3 +238,11 @@ def test_other_files_in_the_folder_are_ignored(root, part):
         Path(path).mkdir()
     assert store.devices_in(root) == [DEVICE.public_key]
     assert len(stored(root)) == 1
+
+
+def test_copies_survive_a_boot_with_a_future_date(root, part, monkeypatch):
+    for day in range(3):
+        deliver(root, [part()], START_MS + day * DAY_MS)
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: machine_clock.wall_ms() - 900 * DAY_MS)
+    deliver(root, [part()], START_MS + 903 * DAY_MS)
+    assert len(stored(root)) == 4

@@ -9,6 +9,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.workspace import service as module
 from akshi_mesh.features.workspace.service import WorkspaceService
 from akshi_mesh.features.workspace.store import WorkspaceStore
+from akshi_mesh.process import machine_clock
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.labelling import LabelTracker
 from sandbox.errors import PortRefused
@@ -201,3 +202,12 @@ async def test_a_missing_file_or_a_link_out_of_the_repository_is_refused(
     server.spec = replace(server.spec, copy_files=(name,))
     with pytest.raises(PortRefused, match=why):
         await server.use("fix")
+
+
+async def test_workspace_survives_boots_with_an_old_and_a_future_date(server, monkeypatch):
+    for server.now_ms in (30 * DAY_MS, 0):
+        await server.use("kept")
+    server.now_ms = 930 * DAY_MS
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: machine_clock.wall_ms() - 900 * DAY_MS)
+    await server.service.sweep()
+    assert await server.names() == ["kept"]
