@@ -15,12 +15,12 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.journal.search import JournalSearch
-from akshi_mesh.process.machine_clock import CLOCK, now_with_sleep, wall_ms
+from akshi_mesh.process.machine_clock import CLOCK, now, now_with_sleep, wall_ms
 from identity.attestation import attest
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
 from sandbox.pacing.ticks import wait_tick
-from sync.clock import DAY_MS, StepWatch
+from sync.clock import DAY_MS, STEP_MS, ClockStep, StepWatch
 from sync.errors import StorageUnavailable
 from sync.storage.database import WAL_BYTES_KEPT
 
@@ -147,9 +147,10 @@ class ClockSteps:
     `stored_ms` is the latest wall-clock time that the node saved before this start.
     """
 
-    def __init__(self, *, stored_ms: int, on_step: Callable[[], None]) -> None:
+    def __init__(self, *, stored_ms: int, on_step: Callable[[ClockStep], None]) -> None:
         self._since = now_with_sleep()  # the start, or the latest jump
         self._watch = StepWatch(self._since, stored_ms=stored_ms)
+        self._high_ms = stored_ms
         self._on_step = on_step
         self.warnings: list[str] = []  # at most one
 
@@ -167,7 +168,8 @@ class ClockSteps:
             log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
             self.warnings = [f"{why}; if the date is wrong, set it: timedatectl set-ntp true"]
         while True:
-            by_ms = self._watch.step_ms(now_with_sleep())
+            moment = now_with_sleep()
+            by_ms = self._watch.step_ms(moment)
             if by_ms:
                 at = time.strftime("%Y-%m-%d %H:%M")
                 way = "ahead" if by_ms < 0 else "behind"
@@ -175,15 +177,27 @@ class ClockSteps:
                 log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
                 check = "; check the expiry times of trust granted earlier: akshi-node trust list"
                 self.warnings = [why + check if by_ms < 0 else why]
-                self._on_step()
+                last_ms = moment.wall_ms - by_ms
+                was_behind = self._since.wall_ms < self._high_ms - STEP_MS <= moment.wall_ms
+                self._on_step(
+                    ClockStep(by_ms, self._since.wall_ms, last_ms, was_behind and by_ms > 0)
+                )
+                self._high_ms = max(self._high_ms, last_ms)
+                self._since = moment
             await wait_tick()
 
 
 def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
     """Register a service that warns about wall clock jumps and calls `on_step` after each."""
 
-    def stepped() -> None:
-        node.mesh.clock_stepped()
+    def stepped(step: ClockStep) -> None:
+        mesh = node.mesh
+        mesh.clock_stepped()
+        try:
+            with mesh.transaction():
+                mesh.after_commit(mesh.tasks.clock_stepped(step, mesh.clocks.agrees, now()))
+        except StorageUnavailable as error:
+            log.error("store.trouble", why=str(error), hint=error.hint)
         on_step()
 
     steps = ClockSteps(stored_ms=node.last_run_ms, on_step=stepped)

@@ -33,6 +33,16 @@ class Moment:
     wall_ms: int  # Unix time in milliseconds; may jump; for expiry and display
 
 
+@dataclass(frozen=True, slots=True)
+class ClockStep:
+    """A jump of the wall clock, which showed the times from `first_ms` to `last_ms` before it."""
+
+    by_ms: int
+    first_ms: int
+    last_ms: int
+    was_behind: bool  # it has caught up with a later time that it showed earlier
+
+
 def is_correction(wall_ms: int, high_ms: int) -> bool:
     """Return whether the wall clock appears to have been corrected after running far ahead.
 

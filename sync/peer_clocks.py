@@ -1,7 +1,7 @@
 """Track each connected peer's clock offset, for diagnostics.
 
-Hellos and receipts carry the sender's time. A peer can claim any time, so no decision depends on
-these values.
+Hellos and receipts carry the sender's time. A peer can claim any time, so these values affect only
+tasks that the peer could refuse anyway.
 """
 
 from collections.abc import Callable
@@ -36,6 +36,9 @@ class PeerClocks:
     def link_down(self, peer: bytes) -> None:
         self._heard.pop(peer, None)
         self.greeted.discard(peer)
+
+    def agrees(self, peer: bytes) -> bool:
+        return peer in self._heard and not self.ahead_ms(peer)
 
     def ahead_ms(self, peer: bytes) -> int:
         """Return how far the peer's clock is ahead of ours, or a negative number if it is behind.

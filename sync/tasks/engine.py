@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from identity.envelope import Author, Envelope, Kind, own_payload
-from sync.clock import DAY_MS, Moment, is_correction
+from sync.clock import ClockStep, Moment, is_correction
 from sync.errors import MalformedTask
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.tasks import messages
@@ -73,7 +73,6 @@ _PURGE_TASKS = 2_000  # purge early after this many new tasks; a purge scans eve
 _FREE_PAUSE_S = 0.05  # delay between batches when freeing storage
 MAIL_PAUSE_S = 0.1  # how often to check whether the mailbox has been drained
 DEFAULT_LIMITS = TaskLimits()
-DATE_WAIT_MS = DAY_MS  # a task dated further in the future fails instead of waiting
 
 
 @dataclass(slots=True)
@@ -212,9 +211,9 @@ class TaskEngine:
                 return []
             case AgentRemoved(agent, why):
                 return self.receiver.agent_removed(agent, why, now)
-            case TrustLost(peer):
+            case TrustLost(peer, is_final):
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
-                return self.receiver.trust_lost(peer, now)
+                return self.receiver.trust_lost(peer, now, is_final=is_final)
             case RightsChanged(peer):
                 return self.receiver.rights_changed(peer, now)
             case _:
@@ -253,6 +252,20 @@ class TaskEngine:
             effects += self.receiver.start_due(now)
             self._plan_unpark(now)
         return effects + self._outbox.flush(now)
+
+    def clock_stepped(
+        self, step: ClockStep, agrees: Callable[[bytes], bool], now: Moment
+    ) -> list[Effect]:
+        """Review what was dated before `step`. A peer `agrees` if its clock shows the new time."""
+        self._clock.ms(now)
+        self._sweep_at = now.mono_s
+        if step.was_behind:
+            self._store.redate(step)
+        delivery = self._outbox.delivery
+        effects = self._sender.end_backdated(step, agrees, now)
+        if step.by_ms < 0:  # retransmit now, to learn which envelopes the peers find too early
+            delivery.forget_all()
+        return effects + [sent for peer in delivery.up() for sent in self._outbox.pump(peer, now)]
 
     def flush(self, now: Moment) -> list[Effect]:
         """Send the receipts that are due. Call this at the end of each batch of events."""
@@ -513,7 +526,7 @@ class TaskEngine:
             if receipt.disposition is Disposition.BUSY:
                 peer = outgoing.peer
                 reason = receipt.reason
-                if reason.startswith(CLOCK_AHEAD) and _must_date_again(outgoing, now):
+                if reason.startswith(CLOCK_AHEAD) and self._must_date_again(outgoing, now):
                     half = of_question or (self.receiver if is_result else self._sender)
                     effects += half.re_sign(outgoing, now)
                     continue
@@ -599,12 +612,10 @@ class TaskEngine:
         wait_s = (expires_ms - clock_ms) / 1000
         return now.mono_s + min(max(wait_s, 0.001), self._limits.sweep_s)
 
-
-def _must_date_again(outgoing: Outgoing, now: Moment) -> bool:
-    """Return whether a queued envelope needs a new timestamp because our clock was far ahead.
-
-    A task that is dated less than DATE_WAIT_MS in the future just waits until that time instead.
-    """
-    issued_ms, _ = own_payload(outgoing.data)
-    waits = outgoing.kind is Kind.TASK and issued_ms - now.wall_ms < DATE_WAIT_MS
-    return is_correction(now.wall_ms, issued_ms) and not waits
+    def _must_date_again(self, outgoing: Outgoing, now: Moment) -> bool:
+        """Return whether a queued envelope was signed while our clock was far ahead."""
+        task = self._store.sent.get(outgoing.task_id) if outgoing.kind is Kind.TASK else None
+        if task and self._sender.was_accepted(task):
+            return False  # its date was right then, so the clock may be behind now
+        issued_ms, _ = own_payload(outgoing.data)
+        return is_correction(now.wall_ms, issued_ms)

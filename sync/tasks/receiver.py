@@ -386,18 +386,21 @@ class TaskReceiver:
         update = messages.status_update(task.id.hex(), task.context_id, text, now.wall_ms, state)
         return self._outbox.send_progress(task.peer, task.id, update, now)
 
-    def trust_lost(self, peer: bytes, now: Moment) -> list[Effect]:
+    def trust_lost(self, peer: bytes, now: Moment, *, is_final: bool = True) -> list[Effect]:
         """Stop all tasks from `peer`, which is no longer trusted, including those delegated onward.
 
         A task that reached this node through other nodes was limited by `peer`'s permissions. If it
         kept running, only the intermediaries' permissions would apply.
         """
         effects: list[Effect] = []
-        self._to_free[peer] = 0
-        self._await_renewal.pop(peer, None)
+        if is_final:
+            self._to_free[peer] = 0
+            self._await_renewal.pop(peer, None)
         rows = self._store.received
         lost = str(Did(peer))
         for task in self._listed((*rows.unfinished_of(peer), *rows.unfinished_through(lost))):
+            if task.peer == peer and not is_final and task.id not in self._running:
+                continue
             if task.peer == peer or any(hop.partition("/")[0] == lost for hop in task.chain):
                 effects += self._stop(task, "its sender is no longer trusted", now)
         return effects

@@ -7,13 +7,13 @@ next phase. Each transition updates the peer's counters in the same transaction.
 import hashlib
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
-from sync.clock import DAY_MS, Moment
+from sync.clock import DAY_MS, ClockStep, Moment
 from sync.errors import MalformedTask, OutboxFull, SubmitRefused, UnknownTask
 from sync.support import Feature, PeerSupport
 from sync.tasks import dialogue, messages
@@ -387,6 +387,29 @@ class TaskSender:
         why = "the task was sent while this node's clock was ahead; send it again"
         return self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
 
+    def was_accepted(self, task: SentTask) -> bool:
+        return task.status is DeliveryStatus.ACKNOWLEDGED or bool(self._store.received.get(task.id))
+
+    def end_backdated(
+        self, step: ClockStep, agrees: Callable[[bytes], bool], now: Moment
+    ) -> list[Effect]:
+        """Fail one batch of the tasks that a slow clock gave an expiry that was already past.
+
+        The new time may be the wrong one, so an earlier time or the task's peer must confirm it.
+        """
+        why = "the task was sent while this node's clock was behind; send it again"
+        effects: list[Effect] = []
+        for task in self._store.sent.overdue(DeliveryStatus.QUEUED, now.wall_ms, _SWEEP_ROWS):
+            life_ms = self._sealed_expiry_ms(task) - task.created_ms
+            if (
+                step.first_ms <= task.created_ms <= step.last_ms
+                and life_ms <= step.by_ms + 1_000  # the step is not measured exactly
+                and task.peer != self._author.public_key
+                and (step.was_behind or agrees(task.peer))
+            ):
+                effects += self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
+        return effects
+
     def result(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle the result of a task that we sent; it also acknowledges the task."""
         task_id = envelope.in_reply_to
@@ -593,6 +616,8 @@ class TaskSender:
             expires_ms = min(from_ms + self._limits.life_ms, until_ms)
             if self._outbox.mail.serves(order.peer):
                 expires_ms = max(expires_ms, now.wall_ms + self._limits.mail_life_ms)
+        elif order.origin is not None:  # the clock may have gone back since the parent was sent
+            expires_ms = min(expires_ms, until_ms)
         if not from_ms < expires_ms <= until_ms:
             span = f"between {from_ms} and {until_ms} ms"
             raise SubmitRefused(

@@ -17,6 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from functools import cache
 from typing import Any, Generic
 
+from sync.clock import ClockStep
 from sync.sql import SqlConnection
 from sync.tasks import conversations, parked, pools, progress, running, steps, unsent
 from sync.tasks.dialogue import BUILTIN, NODE_KEY
@@ -177,6 +178,20 @@ class TaskStore:
             "UPDATE tasks_peers SET purged_through_ms = ?1 WHERE purged_through_ms > ?1",
             (wall_ms,),
         )
+
+    def redate(self, step: ClockStep) -> None:
+        """Correct the times that a slow clock stored, so that retention deletes nothing early."""
+        for sql in (
+            "UPDATE conversations SET updated_ms = updated_ms + ?3"
+            " WHERE updated_ms BETWEEN ?1 AND ?2",
+            # Tasks that really ended at those times come before the tasks with later dates.
+            "UPDATE tasks_sent SET ended_ms = ended_ms + ?3 WHERE ended_ms BETWEEN ?1 AND ?2"
+            " AND (ended_ms < created_ms OR number > (SELECT coalesce(max(number), 0)"
+            " FROM tasks_sent WHERE created_ms > ?2 AND created_ms < ?1 + ?3))",
+            "UPDATE tasks_outbox SET until_ms = until_ms + ?3 WHERE kind = 'result' AND (SELECT"
+            " finished_ms FROM tasks_received WHERE id = tasks_outbox.task_id) BETWEEN ?1 AND ?2",
+        ):
+            self._db.execute(sql, (step.first_ms, step.last_ms, step.by_ms))
 
     def _account(self, peer: bytes) -> dict[str, Any]:
         if peer not in self._accounts:

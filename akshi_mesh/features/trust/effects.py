@@ -74,6 +74,7 @@ class TrustEffects:
     def __post_init__(self) -> None:
         self._lifetimes = self.lifetimes or Lifetimes(self.settled_ms)
         self._expired: set[bytes] = set()
+        self._suspended: set[bytes] = set()  # expired only by a clock that has not settled
         self._deferred: deque[Callable[[], object]] = deque()
         self._configured: tuple[PeerAddress, ...] = ()
         self._limited_of: tuple[TrustStore, list[Trusted]] = TrustStore(), []
@@ -232,6 +233,11 @@ class TrustEffects:
         Also reconnect peers whose trust is valid again because the clock was ahead and has been
         corrected.
         """
+        for key in [key for key in self._suspended if not self.trust.may_return(key)]:
+            self._suspended.remove(key)
+            event = RightsChanged(key) if self.trust.is_trusted(key) else TrustLost(key)
+            self._do(partial(self.mesh.handle_task_event, event))
+            self.journals_changed()
         for trusted in self._limited():
             key = trusted.public_key
             is_out = self.trust.lookup(key) is None
@@ -263,6 +269,10 @@ class TrustEffects:
     def _expire_grants(self, grants: Grants) -> None:
         now_ms = self.trust.now_ms()
         for grant in grants.invalid_presented_grants(self.trust.store, now_ms):
+            if self.trust.may_return(grant.holder):
+                if grant.holder not in self._suspended:
+                    self._lose(grant.holder)
+                continue
             if self.trust.lookup(grant.holder) is None:
                 self._lose(grant.holder)
             else:  # it has a trust entry or another grant
@@ -296,7 +306,10 @@ class TrustEffects:
     def _lose(self, key: bytes) -> None:
         self.addresses.suggest(key, None, source="trust")
         self.links.forget(key, "it is no longer trusted")
-        self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
+        is_final = not self.trust.may_return(key)
+        if not is_final:
+            self._suspended.add(key)
+        self._do(partial(self.mesh.handle_task_event, TrustLost(key, is_final)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
         """Unhide the entries of authors whose conflicting journal histories were just accepted.

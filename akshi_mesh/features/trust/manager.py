@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.trusted_nodes import KnownMember
 from akshi_mesh.features.trust.trust_file import TrustFile
+from akshi_mesh.process.machine_clock import settled
 from identity.grants import Grant, GrantHop
 from identity.keys import Did
 from identity.trust import EVERY_MEMBER, NOTHING, Fleet, Right, Scope, TagLine, Trusted, TrustStore
@@ -163,6 +164,12 @@ class TrustManager(TrustFile):
         if last is None or last.fleet not in self._store.fleets:
             return False
         return last.until_ms <= self.now_ms() and not self.members.is_revoked(public_key)
+
+    def may_return(self, public_key: bytes) -> bool:
+        """Return whether a node's trust has expired only by a clock that has not settled."""
+        sure_ms = settled(self.now_ms())
+        was_trusted = self._entry(public_key, sure_ms) or self._presented_grant(public_key, sure_ms)
+        return bool(was_trusted) and not self.is_trusted(public_key)
 
     def name_of(self, public_key: bytes) -> str:
         """Return the petname of a node, else `NAME@FLEET` for a member, else its DID."""

@@ -17,6 +17,7 @@ from akshi_mesh.features.trust.effects import (
 )
 from akshi_mesh.features.trust.manager import TrustManager
 from akshi_mesh.features.trust.service import TABLES, TrustService, keep
+from akshi_mesh.process import machine_clock
 from identity.errors import KeyFileError
 from identity.files import create_node_key
 from identity.keys import Did, SigningKey, twin
@@ -282,3 +283,26 @@ async def test_tasks_stop_within_a_second_of_trust_expiry(
     mesh.handle_task_event.assert_not_called()
     await trio.sleep(1 - CANCEL_GRACE_S)
     mesh.handle_task_event.assert_called_with(TrustLost(LOST))
+
+
+@pytest.mark.parametrize("is_corrected", [False, True])
+def test_expiry_by_an_unsettled_clock_refuses_at_once_but_is_final_later(
+    tmp_path, monkeypatch, is_corrected
+):
+    create_node_key(tmp_path)
+    now_ms = 2 * EARLIEST_MS
+    trust = TrustManager(tmp_path, now_ms=lambda: now_ms)
+    trust.replace(trust.store.add(LOST, until_ms=EARLIEST_MS + 1))
+    monkeypatch.setattr(machine_clock, "wall_ms", lambda: now_ms)
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: EARLIEST_MS)
+    mesh = Mock()
+    effects = TrustEffects(
+        me=PEER, mesh=mesh, links=Mock(), addresses=Mock(), trust=trust, settled_ms=int
+    )
+    effects.expire()
+    assert not trust.is_trusted(LOST)
+    mesh.handle_task_event.assert_called_once_with(TrustLost(LOST, is_final=False))
+    now_ms = EARLIEST_MS if is_corrected else now_ms
+    monkeypatch.setattr(machine_clock, "settled_ms", lambda: now_ms)
+    effects.expire()
+    mesh.handle_task_event.assert_called_with((RightsChanged if is_corrected else TrustLost)(LOST))
