@@ -38,7 +38,7 @@ class BrokerLiveness:
         self._pings: deque[_Ping] = deque()
         self._answered = _Ping(now, 0)
         self._bytes_per_s = 0.0  # the highest rate that the connection has proven
-        self._delay_s = 0.0  # the longest that a recent ping waited while the broker was sending
+        self.delay_s = 0.0  # the longest that a recent ping waited while the broker was sending
         self._delayed_at = now
 
     @property
@@ -69,12 +69,12 @@ class BrokerLiveness:
         ahead_bytes = ping.written_bytes - self._answered.written_bytes
         extra_s = ahead_bytes / max(self._bytes_per_s / SLOWDOWN_MAX, BYTES_PER_S_MIN)
         self._note_delay(ping, read_at)
-        extra_s = max(extra_s, SILENT_DELAYS * self._delay_s)
+        extra_s = max(extra_s, SILENT_DELAYS * self.delay_s)
         silent_s = now - max(ping.sent_at, read_at)
         return silent_s >= max(SILENT_S, min(extra_s, EXTRA_S_MAX)) or len(self._pings) > PINGS_MAX
 
     def _note_delay(self, ping: _Ping, read_at: float) -> None:
         delay_s = read_at - ping.sent_at
-        if delay_s > self._delay_s or read_at - self._delayed_at > DELAY_KEPT_S:
-            self._delay_s = delay_s
+        if delay_s > self.delay_s or read_at - self._delayed_at > DELAY_KEPT_S:
+            self.delay_s = delay_s
             self._delayed_at = read_at

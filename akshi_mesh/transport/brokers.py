@@ -15,7 +15,7 @@ Spec: docs/spec/broker.md.
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib import import_module
 from typing import Final
@@ -256,7 +256,7 @@ class Brokers:
 
     async def _serve(self, broker: _Broker) -> None:
         connect = await load_client()
-        access = self.access(broker.url)
+        access = replace(self.access(broker.url), is_slow=broker.failure.was_slow)
         broker.hint = access.hint
         async with connect(access, f"akshi.link.{self._me}.*.*") as connection:
             broker.connection = connection

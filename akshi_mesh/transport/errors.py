@@ -159,6 +159,8 @@ class BrokerLost(AkshiError):
     All peer connections through that broker end. The node reports the reason and reconnects.
     """
 
+    was_slow = False  # whether data had been arriving slowly
+
 
 class LoginRefused(BrokerLost):
     """A broker requires credentials, or rejected the ones given."""

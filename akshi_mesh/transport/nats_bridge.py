@@ -29,6 +29,7 @@ from nats.protocol.parser import AWAITING_CONTROL_LINE
 
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_liveness import LOGIN_S, BrokerLiveness
+from akshi_mesh.transport.broker_session import SLOW_S
 from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage
 from akshi_mesh.transport.errors import BrokerLost, LoginRefused
 from akshi_mesh.transport.nats_wire import INFO_S, LINE_BYTES_MAX, LateInfo, NatsWire, WatchedSocket
@@ -41,6 +42,7 @@ SERVER_LOGIN_S: Final = 2  # nats-server's default for the TLS handshake, and fo
 PING_S: Final = 2  # detects a frozen server within 8 s, unless data is still crossing
 PAYLOAD_BYTES_MIN: Final = 512
 PAYLOAD_BYTES_MAX: Final = 8 << 20  # the most that NATS recommends; others may send so much
+RECEIVE_BUFFER_BYTES: Final = 2 << 20  # a link's widest window; the kernel may grant less
 INBOX_BYTES_MAX: Final = 16 << 20
 MESSAGE_COST_BYTES: Final = 512  # memory overhead per queued message
 BATCH_MAX: Final = 64  # messages per event loop step
@@ -93,13 +95,22 @@ async def _open_socket(access: BrokerAccess) -> WatchedSocket:
     who = "the proxy: " if access.proxy else ""
     try:
         with trio.fail_after(CONNECT_S):
-            stream = await trio.open_tcp_stream(first.host, first.port)
+            connected = (await trio.open_tcp_stream(first.host, first.port)).socket
+            if not access.is_slow:
+                return WatchedSocket(fileno=connected.detach())
+            # If our first window is large, the server's kernel accepts a whole message at once, so
+            # its write deadline does not run out. That takes a buffer size set before connecting,
+            # which disables autotuning, and is therefore only for slow links.
+            with connected, trio.socket.socket(connected.family) as wide:
+                wide.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+                wide.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                await wide.connect(connected.getpeername())
+                return WatchedSocket(fileno=wide.detach())
     except trio.TooSlowError as failure:
         raise BrokerLost(f"{who}no answer within {CONNECT_S} s", hint=_LOOK) from failure
     except (OSError, UnicodeError) as failure:
         why = "no such host" if isinstance(failure, socket.gaierror) else "could not connect"
         raise BrokerLost(who + why, hint=_LOOK) from failure
-    return WatchedSocket(fileno=stream.socket.detach())
 
 
 class NatsBridge:
@@ -194,6 +205,7 @@ class NatsBridge:
             # A broker can make nats-py raise anything.
             lost = _explained(failure, self._access)
         finally:
+            lost.was_slow = self._liveness.delay_s > SLOW_S
             self._lost = lost
             self._call_trio()
 

@@ -13,6 +13,9 @@ def register(app: click.Group) -> None:
 
 def _print_status(status: operations.MailStatus) -> None:
     output.print_lines(*(box.words for box in status.boxes))
+    for stall in status.stalls:
+        output.print_lines(f"stalled at {stall.url}: {stall.why}")
+        output.hint(stall.hint)
     if not status.boxes:
         output.print_lines("no mail: no broker is connected")
         output.hint("akshi-node peers brokers")

@@ -8,6 +8,9 @@ A cluster keeps a pull request open after its node has gone, and mail that is de
 locked for `ACK_WAIT_S`. So the long pull that waits for mail has no room for a message: the broker
 ends it with a status instead. Only the short pull that follows takes messages.
 
+nats-server disconnects a client if a write to it blocks for 10 s. So a fetch starts with room for
+one message of the largest size, which fits in the server's socket buffer, and grows with the rate.
+
 Everything that the broker sends is untrusted. Messages wait in a short queue and get a limited
 share of the event loop. A message that does not fit in the queue is redelivered.
 """
@@ -16,14 +19,14 @@ import json
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final, NamedTuple, NoReturn
 
 import trio
 
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.broker_session import REQUEST_S, BrokerSession
-from akshi_mesh.transport.circuit import DENIED, BrokerMessage, subject_name
+from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage, subject_name
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
 from sandbox.formats.hints import run_on
@@ -33,6 +36,10 @@ from sandbox.pacing.rate import LoopShare
 BATCH: Final = 16  # messages per pull
 PULL_S: Final = 20  # how long the broker keeps a long pull open
 FETCH_S: Final = 0.2  # the same for a short pull; a node takes longer than this to restart
+FETCH_BYTES_MIN: Final = FRAME_BYTES_MAX + 1_024  # the broker also counts a message's subjects
+CROSSING_S: Final = jetstream.ACK_WAIT_S / 2  # how long the messages of one fetch should take
+GROWTH_MAX: Final = 4  # per fetch, because a rate limit lets a first burst through at full speed
+STALL_S: Final = 120.0  # the largest message takes up to 90 s at 8 kbit/s
 PAUSE_FIRST_S: Final = 0.5  # initial backoff after a refusal; doubles each time
 PAUSE_MAX_S: Final = 10.0
 POLL_S: Final = 0.2  # interval for checking whether the mailbox is empty
@@ -59,16 +66,37 @@ class Pull:
 
 
 WAIT: Final = Pull(1, PULL_S, bytes_max=1)
-FETCH: Final = Pull(BATCH, FETCH_S)
+FETCH: Final = Pull(BATCH, FETCH_S, FETCH_BYTES_MIN)
 # nats-server 2.9 postpones a redelivery that finds only pulls without room, so those need this one.
-_AWAIT_REDELIVERY: Final = Pull(BATCH, PULL_S)
+_AWAIT_REDELIVERY: Final = Pull(1, PULL_S)
 
 
 class _Pulled(NamedTuple):
-    """The number of messages that a pull delivered, and the status that ended it, or 0."""
+    """The messages and bytes that a pull delivered, and the status that ended it, or 0."""
 
     messages: int
+    size_bytes: int
     status: int = 0
+
+
+@dataclass(slots=True)
+class FetchProgress:
+    """Tracks how long this node has waited for a message from one broker, across connections."""
+
+    waiting_since: float = math.inf
+    was_cut: bool = False  # whether a connection has ended since then
+
+    def reset(self, waiting_since: float = math.inf) -> None:
+        self.waiting_since = waiting_since
+        self.was_cut = False
+
+    def stall(self, now_s: float) -> str:
+        """Describe why waiting mail is not arriving, or return an empty string."""
+        waited_s = now_s - self.waiting_since
+        why = f"mail is waiting, but none has arrived for {waited_s:.0f} s"
+        if self.was_cut and waited_s >= 0:
+            return f"{why}, and the connection was lost during the download"
+        return why if waited_s >= STALL_S else ""
 
 
 @dataclass(eq=False, repr=False)
@@ -82,6 +110,8 @@ class Mailbox:
         found: called when mail starts working.
         is_of_fleet: whether the fleet's registrar, rather than this node, creates the stream and
             mailboxes on this broker.
+        turn: held while fetching. Connections to one cluster share it, because a message that is
+            slow to cross one of them would be redelivered on the others.
         error: why mail is unavailable on this broker, or None.
         denial: the permission error that prevents fetching or acknowledging mail, or None.
         tried: an event that is set after the first attempt to use the mailbox. Until then, `error`
@@ -95,6 +125,8 @@ class Mailbox:
     made: Callable[[], None]
     found: Callable[[], None]
     is_of_fleet: bool
+    progress: FetchProgress = field(default_factory=FetchProgress)
+    turn: trio.Lock = field(default_factory=trio.Lock)
 
     def __post_init__(self) -> None:
         self.error: MailRefused | None = MailRefused("the broker has not answered yet")
@@ -105,6 +137,7 @@ class Mailbox:
         self._has_unacknowledged = False
         self._has_missed_mail = False  # the broker announced mail, but did not deliver it
         self._is_pulling = False
+        self._last_ack = ""  # the subject of the latest acknowledgment
         self._inbox = self.session.new_inbox()
         self._put, self._deliveries = trio.open_memory_channel[BrokerMessage](2 * BATCH)
         self._share = LoopShare()
@@ -190,6 +223,8 @@ class Mailbox:
             info = await jetstream.ask(self.session, self._info_subject(self.me))
             self._lacks_leader = jetstream.lacks_leader(info)
             self._has_unacknowledged = bool(info.get("num_ack_pending"))
+            if not self._has_unacknowledged and not info.get("num_pending"):
+                self.progress.reset()
         except MailRefused as refusal:
             if refusal.code not in (NO_STREAM, NO_CONSUMER):
                 raise
@@ -223,41 +258,73 @@ class Mailbox:
             waited = await self._pull(WAIT)
             if waited.status != TOO_LARGE and not waited.messages:
                 return
-            fetched = await self._pull(FETCH)
-            if not fetched.messages:  # usually, another of this node's connections was faster
+            async with self.turn:
+                has_fetched = await self._fetch_all()
+            if not has_fetched:  # usually, another of this node's connections was faster
                 self._has_missed_mail = True
                 return
-            while fetched.messages == BATCH:
-                fetched = await self._pull(FETCH)
 
-    async def _pull(self, pull: Pull) -> _Pulled:
+    async def _fetch_all(self) -> bool:
+        """Fetch the waiting mail in batches that suit the link. Return whether there was any."""
+        if self.progress.waiting_since == math.inf:
+            self.progress.reset(trio.current_time())
+        pull = FETCH
+        messages = 0
+        is_full = False
+        while True:
+            began = trio.current_time()
+            fetched = await self._pull(pull, follows_full=is_full)
+            took_s = trio.current_time() - began
+            messages += fetched.messages
+            if fetched.messages and took_s > CROSSING_S:
+                # These messages may be due for redelivery, and a pull can overtake their
+                # acknowledgments inside the broker. So have the broker confirm the last one.
+                await self.session.request(self._last_ack)
+            is_full = fetched.messages == BATCH
+            if not (is_full or (fetched.messages and fetched.status == TOO_LARGE)):
+                if fetched.status:
+                    self.progress.reset()
+                return messages > 0
+            growth = CROSSING_S / max(took_s, CROSSING_S / GROWTH_MAX)
+            pull = replace(FETCH, bytes_max=max(FETCH_BYTES_MIN, int(growth * fetched.size_bytes)))
+
+    async def _pull(self, pull: Pull, *, follows_full: bool = False) -> _Pulled:
         """Send one pull request to this node's JetStream consumer, and handle each message.
 
         Return when the batch is complete, or the broker sends a status or does not respond in time.
+        `follows_full` means that the previous batch was complete. Newer servers then send a late
+        status 409, which does not belong to this pull.
         """
         subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self.me)}"
+        count = size_bytes = 0
         self._is_pulling = True
         try:
             self.session.publish(subject, pull.encode(), self._inbox)
-            for count in range(pull.batch):
+            while count < pull.batch:
                 message = await self.session.wait(
                     self._deliveries.receive, within_s=pull.open_s + REQUEST_S
                 )
                 if message is None:
-                    return _Pulled(count)
-                if not message.reply.startswith(_ACK):
-                    return _Pulled(count, message.status)
-                await self._handle(message)
-            return _Pulled(pull.batch)
+                    break
+                if message.reply.startswith(_ACK):
+                    count += 1
+                    size_bytes += len(message.data)
+                    await self._handle(message)
+                elif not (follows_full and message.status == TOO_LARGE):
+                    return _Pulled(count, size_bytes, message.status)
+                follows_full = False
+            return _Pulled(count, size_bytes)
         finally:
             self._is_pulling = False
 
     async def _handle(self, message: BrokerMessage) -> None:
         is_last = message.reply.endswith(".0")  # the last token is the pending count
+        self.progress.reset(math.inf if is_last else trio.current_time())
         with self._share.charged():
             if await self.take(message, is_last):
                 self.denial = None  # until the broker reports another denial
                 self.session.publish(message.reply, b"")
+                self._last_ack = message.reply
         await self._share.settle()
 
     def _info_subject(self, node: bytes) -> str:

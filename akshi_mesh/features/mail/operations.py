@@ -35,10 +35,13 @@ class MailStatus:
     Attributes:
         boxes: this node's mailbox on each connected broker.
         unposted: the number of peers with outgoing mail that has not reached a broker yet.
+        stalls: the mailboxes whose waiting mail is not arriving, even if their broker is
+            disconnected now.
     """
 
     boxes: tuple[MailboxInfo, ...]
     unposted: int
+    stalls: tuple[MailboxInfo, ...] = ()
 
 
 operations = Operations("mail")

@@ -15,11 +15,12 @@ import trio
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from akshi_mesh.features.mail.mailbox import POLL_S, Mailbox, ReadWatch
+from akshi_mesh.features.mail.mailbox import POLL_S, FetchProgress, Mailbox, ReadWatch
 from akshi_mesh.features.mail.operations import MailboxInfo, MailStatus
 from akshi_mesh.features.mail.poster import Poster
 from akshi_mesh.process.machine_clock import now, slept_s
 from akshi_mesh.router import TURN_S
+from akshi_mesh.transport.broker_liveness import WRITE_DEADLINE
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
 from akshi_mesh.transport.circuit import BrokerMessage, key_of_name, subject_name
@@ -37,6 +38,10 @@ log = structlog.get_logger()
 
 TABLES: Final = ()  # the engine tracks what has been posted
 HELD_S: Final = 5.0  # the longest that mailed tasks wait for the rest of the mailbox
+_STALL_HINT: Final = (
+    "mail needs a link of 8 kbit/s; if nats-server logs a slow consumer, set "
+    f"`{WRITE_DEADLINE}` in its configuration"
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -71,6 +76,8 @@ class MailService:
         self._to_me = f"{MAIL_SUBJECT}.{subject_name(self.mesh.me)}."
         self._mailboxes: list[Mailbox] = []
         self._watches: dict[BrokerUrl, ReadWatch] = defaultdict(ReadWatch)
+        self._progress: dict[BrokerUrl, FetchProgress] = defaultdict(FetchProgress)
+        self._fleet_turn = trio.Lock()  # unrelated brokers must not be able to delay each other
         self._wanted = trio.lowlevel.ParkingLot()  # wakes the trio tasks that serve `_watches`
         self._held = trio.Event()  # set when tasks arrive by mail
         self._all_read = trio.Event()
@@ -94,7 +101,12 @@ class MailService:
             error = mailbox.error or mailbox.denial
             hint = (error and error.hint) or ""
             found.append(MailboxInfo(str(mailbox.session.url), str(error or ""), hint))
-        return MailStatus(tuple(found), len(self.poster.unposted))
+        stalls = tuple(
+            MailboxInfo(str(url), why, _STALL_HINT)
+            for url in self.urls()
+            if (why := self._progress[url].stall(trio.current_time()))
+        )
+        return MailStatus(tuple(found), len(self.poster.unposted), stalls)
 
     def error(self, peer: bytes) -> tuple[str, str]:
         """Return (reason, hint) if mail to `peer` is stuck, or two empty strings."""
@@ -151,6 +163,8 @@ class MailService:
             made=self._made,
             found=self._found,
             is_of_fleet=self.is_of_fleet(session.url),
+            progress=self._progress[session.url],
+            turn=self._fleet_turn if self.is_of_fleet(session.url) else trio.Lock(),
         )
         self._mailboxes.append(mailbox)
         try:
@@ -159,6 +173,7 @@ class MailService:
                 await self._watch(mailbox, self._watches[session.url])
         finally:
             self._mailboxes.remove(mailbox)
+            mailbox.progress.was_cut = True
             mailbox.tried.set()
 
     async def _watch(self, mailbox: Mailbox, watch: ReadWatch) -> NoReturn:

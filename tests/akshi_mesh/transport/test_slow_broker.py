@@ -1,8 +1,10 @@
 """TLS connections to a real nats-server over a slow link, with the settings of the broker guide."""
 
 import re
+import socket
 import ssl
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -102,3 +104,25 @@ async def test_unfinished_login_times_out(nursery, monkeypatch, greeting, timeou
     with pytest.raises(BrokerLost, match=why):
         async with connect(BrokerAccess(url), "here"):
             pass
+
+
+async def test_connection_lost_on_slow_link_says_so_and_next_one_has_large_buffer(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(nats_bridge, "PING_S", 0.1)
+    monkeypatch.setattr(nats_bridge, "SLOW_S", 0.05)
+    path = SlowPath(LinkShape(1_000, 0.1))
+    buffers_bytes = []
+    async with guide_broker(tmp_path, path) as access:
+        for is_slow in (False, True):
+            path.heal()
+            async with connect(replace(access, is_slow=is_slow), "here") as bridge:
+                connected = bridge._wire.socket
+                buffers_bytes.append(connected.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF))
+                bridge.publish("here", bytes(30_000))
+                await bridge.receive()
+                path.cut()
+                with pytest.raises(BrokerLost) as lost:
+                    await bridge.receive()
+                assert lost.value.was_slow
+    assert buffers_bytes[1] > 2 * buffers_bytes[0]

@@ -1,14 +1,18 @@
 """A mailbox's pull requests, on the oldest and the newest supported nats-server."""
 
+import random
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
+from akshi_mesh.features.mail import mailbox as mailbox_module
 from akshi_mesh.features.mail.mailbox import BATCH, Mailbox
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.circuit import subject_name
 from testnet import broker
+from testnet.slow_path import SlowPath
+from testnet.workload import LinkShape
 from tests.brokers import needs_broker, session_at
 
 pytestmark = [pytest.mark.slow("processes"), needs_broker]
@@ -24,7 +28,7 @@ def url(request, tmp_path, monkeypatch):
 
 
 @asynccontextmanager
-async def reading(session, *, refusals=0):
+async def reading(session, *, refusals=0, **options):
     """Read the mailbox, and yield a channel of its messages. The first `refusals` are not acked."""
     put, received = trio.open_memory_channel(1_000)
     left = iter(range(refusals))
@@ -34,7 +38,7 @@ async def reading(session, *, refusals=0):
         return next(left, None) is None
 
     mailbox = Mailbox(
-        session, ME, take=take, made=lambda: None, found=lambda: None, is_of_fleet=False
+        session, ME, take=take, made=lambda: None, found=lambda: None, is_of_fleet=False, **options
     )
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
@@ -82,3 +86,72 @@ async def test_unacknowledged_mail_is_redelivered(url, monkeypatch):
     async with session_at(url, ME) as session, reading(session, refusals=1) as received:
         await jetstream.ask(session, SUBJECT, b"hello")
         assert [await received.receive(), await received.receive()] == [b"hello", b"hello"]
+
+
+async def post(session, sizes):
+    backlog = [bytes([number]) * size for number, size in enumerate(sizes)]
+    await jetstream.make_mailbox(session, ME)
+    for data in backlog:
+        await jetstream.ask(session, SUBJECT, data)
+    return backlog
+
+
+def record_fetches(session):
+    """Return a list that gets the sizes of the messages that each pull delivers."""
+    fetches = []
+    publish, take = session.publish, session.take
+
+    def publishing(subject, *rest):
+        if ".MSG.NEXT." in subject:
+            fetches.append([])
+        return publish(subject, *rest)
+
+    def taking(message):
+        if message.subject == SUBJECT:
+            fetches[-1].append(len(message.data))
+        take(message)
+
+    session.publish, session.take = publishing, taking
+    return fetches
+
+
+async def test_fetches_grow_to_full_batches_on_fast_link(url, monkeypatch):
+    monkeypatch.setattr(mailbox_module, "CROSSING_S", 600)  # so that load is not a slow link
+    async with session_at(url, ME) as session:
+        backlog = await post(session, [jetstream.POSTED_BYTES_MAX] * 63)
+        fetches = record_fetches(session)
+        async with reading(session) as received:
+            assert [await received.receive() for _ in backlog] == backlog
+    assert [len(sizes) for sizes in fetches[:7]] == [0, 1, 3, 11, BATCH, BATCH, BATCH]
+
+
+async def test_slow_link_gets_small_fetches_of_varied_mail(url, monkeypatch):
+    monkeypatch.setattr(mailbox_module, "CROSSING_S", 1e-6)
+    chance = random.Random(1)
+    sizes = [100] * BATCH + [chance.choice((100, 9_000, 50_000, 65_000)) for _ in range(30)]
+    async with session_at(url, ME) as session:
+        backlog = await post(session, sizes)
+        fetches = record_fetches(session)
+        async with reading(session) as received:
+            assert [await received.receive() for _ in backlog] == backlog
+    assert max(map(sum, fetches)) < 70_000
+
+
+async def test_mail_slower_than_ack_wait_crosses_only_one_connection_once(url, monkeypatch):
+    monkeypatch.setattr(jetstream, "ACK_WAIT_S", 1)
+    monkeypatch.setattr(mailbox_module, "CROSSING_S", 0.5)
+    path = SlowPath(LinkShape(320, 0.05))
+    turn = trio.Lock()
+    async with (
+        session_at(url, ME) as sender,
+        path.proxy(url.removeprefix("nats://")) as address,
+        session_at(f"nats://{address}", ME) as first,
+        session_at(f"nats://{address}", ME) as second,
+    ):
+        backlog = await post(sender, [60_000] * 2)
+        async with reading(first, turn=turn) as received:
+            while not turn.locked():
+                await trio.sleep(0.01)
+            async with reading(second, turn=turn):
+                assert [await received.receive() for _ in backlog] == backlog
+    assert path.carried_bytes < 140_000

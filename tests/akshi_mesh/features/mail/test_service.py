@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from akshi_mesh.features.mail import mailbox
+from akshi_mesh.features.mail import commands, mailbox
 from akshi_mesh.features.mail.mailbox import TIMEOUT_S, ReadWatch
 from akshi_mesh.features.mail.service import MailService
 from akshi_mesh.transport import jetstream
@@ -216,6 +216,10 @@ class HostileBroker:
     def push(self, subject: str, data: bytes, reply: str = "$JS.ACK.x.0") -> None:
         self.session.take(BrokerMessage(subject, data, 0, reply, self._numbers[False]))
 
+    def announce(self) -> None:
+        """End the long pull as a broker does when mail is waiting."""
+        self.session.take(BrokerMessage("", b"", mailbox.TOO_LARGE, "", self._numbers[False]))
+
     async def deliver(self, subject: str, data: bytes, reply: str = "$JS.ACK.x.0") -> None:
         self.push(subject, data, reply)
         await trio.sleep(1)
@@ -406,3 +410,28 @@ async def test_mail_is_posted_only_after_flush(autojump_clock) -> None:
         assert not me.is_posted(task_id)
         is_flushed.set()
         await until(lambda: me.is_posted(task_id))
+
+
+@pytest.mark.parametrize("ending", ["delivered", "expired"])
+async def test_status_names_stall_across_connections(autojump_clock, capsys, ending) -> None:
+    me, broker = Mailer("me", ANN), HostileBroker(b'{"num_pending": 1}')
+    async with me.at(broker.session):
+        broker.announce()
+        await trio.sleep(1)
+        assert not (await me.service.status()).stalls
+        await trio.sleep(129)
+        status = await me.service.status()
+        assert "none has arrived for 130 s" in status.stalls[0].why
+        assert not status.boxes[0].why, "doctor still passes"
+    commands._print_status(await me.service.status())
+    printed = capsys.readouterr()
+    assert f"stalled at {URL}: mail is waiting" in printed.out
+    assert "the connection was lost" in printed.out
+    assert "write_deadline" in printed.err
+    broker = HostileBroker(b'{"num_pending": %d}' % (ending == "delivered"))
+    async with me.at(broker.session):
+        if ending == "delivered":
+            broker.announce()
+            assert (await me.service.status()).stalls
+            await broker.deliver(subject(ME, ANN), letter("ann", task("ann", "m-1")[1]))
+    assert not (await me.service.status()).stalls
