@@ -39,7 +39,7 @@ def describe_peer(peer: "PeerInfo") -> str:
         state = f"{condition}{since}"
     elif state == "linked" and peer["round_trip_ms"] is not None:
         state = f"{state}, {peer['round_trip_ms']:g} ms"
-    is_skewed = condition == "blocked" and peer.get("cause") == "clock"
+    is_skewed = peer.get("cause") == "clock" and bool(peer.get("clock_ahead_ms"))
     if is_skewed:
         held = "its tasks and results" if peer["clock_ahead_ms"] > 0 else "tasks and results for it"
         state = f"{state}, but {held} are held back"
