@@ -132,6 +132,7 @@ class Exchange:
     def __init__(self, context: PromptContext, workarounds: Set[str], side: SideProcess) -> None:
         self.received = PartialAnswer(vectors_wanted=len(context.prompt.embed))
         self.workarounds = set(workarounds)
+        self.on_accepted: Callable[[], None] = lambda: None
         self._context = context
         self._spec = context.spec
         self._side = side
@@ -262,6 +263,7 @@ class Exchange:
                 raise
             if response.status != HTTP_OK:
                 raise ProviderRefused(await refusal_in(response))
+            self.on_accepted()
             yield _Body(response, self.timeouts)
             if client.idle_max:
                 with suppress(RequestFailed), trio.move_on_after(DRAIN_S):

@@ -35,6 +35,7 @@ from sandbox.models.provider_schemas import with_simple_schemas
 log = structlog.get_logger()
 
 PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
+PACED_RETRIES: Final = 10  # further attempts after a 429, while the provider accepts other prompts
 LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
 SIMPLE_SCHEMAS: Final = "simple_schemas"  # the workaround for a renamed Gemini or Kimi model
 _BUSY: Final = {429, 503, 529}  # 529: Anthropic is overloaded
@@ -61,9 +62,13 @@ class RetryLoop:
         self._reporter = FailureReporter(state, redact)
         self._workarounds = set(state.workarounds)
         self._pauses_s = iter(PAUSES_S)
+        self._paced_retries = 0
+        self._sent_s = -math.inf
+        self._refused_s = math.inf  # the time of its last 429
         timeout_s = spec.timeout_s
         if math.isinf(timeout_s):
             timeout_s = spec.silence_s or SILENCE_S
+        self._timeout_s = timeout_s
         self._retry_deadline = trio.current_time() + timeout_s
 
     @property
@@ -74,10 +79,15 @@ class RetryLoop:
     async def run(self) -> PartialAnswer:
         """Return the complete response, retrying where that is safe. Raises ActFailed."""
         while True:
+            queued_s = trio.current_time()
+            await self._state.pacer.wait_turn()
+            self._sent_s = trio.current_time()
+            self._retry_deadline += self._sent_s - queued_s  # as for the route's concurrency limit
             context = self._context
             if SIMPLE_SCHEMAS in self._workarounds:
                 context = replace(context, prompt=with_simple_schemas(context.prompt))
             exchange = Exchange(context, self._workarounds, self._side)
+            exchange.on_accepted = self._state.pacer.accepted
             try:
                 await exchange.run()
             except ProviderRefused as refused:
@@ -165,9 +175,18 @@ class RetryLoop:
         is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
         pause_s = LOADING_PAUSE_S if is_loading else next(self._pauses_s, None)
         retry_after_s = facts.retry_after_s or 0.0
-        if pause_s is None or retry_after_s > max(left_s, 0):
+        if self._state.pacer.accepted_s > self._refused_s:  # the route is slow, but not down
+            left_s = self._timeout_s
+        if retry_after_s > max(left_s, 0):
             return None
-        return max(pause_s, retry_after_s)
+        if facts.status == HTTPStatus.TOO_MANY_REQUESTS:
+            pacer = self._state.pacer
+            pacer.refused(sent_s=self._sent_s, pause_s=retry_after_s or pause_s or PAUSES_S[-1])
+            self._refused_s = trio.current_time()
+            if pause_s is None and pacer.is_pacing and self._paced_retries < PACED_RETRIES:
+                self._paced_retries += 1
+                pause_s = 0.0
+        return None if pause_s is None else max(pause_s, retry_after_s)
 
 
 def record_limit(original: Original | None, route: Route) -> None:

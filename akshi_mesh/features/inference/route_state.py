@@ -10,6 +10,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.inference.billing import Billing
+from akshi_mesh.features.inference.pacer import RoutePacer
 from akshi_mesh.features.inference.routes import RouteSpec
 from akshi_mesh.features.inference.traits import RouteTraits
 from sandbox.errors import ActFailed, FaultCode
@@ -100,6 +101,7 @@ class RouteState:
     share: LoopShare | None = None
     billing: Billing = field(default_factory=Billing)
     traits: RouteTraits = field(default_factory=RouteTraits)
+    pacer: RoutePacer = field(default_factory=RoutePacer)
 
     def report(self, problem: str) -> None:
         """Record a failure for the owner, and log it unless it is a repeat."""
