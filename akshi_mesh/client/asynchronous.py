@@ -78,7 +78,7 @@ class AsyncClient(AsyncJournalMixin):
             agent: The target, such as ``self/reader``, or ``bob/reader`` on another node.
             text: The message to send.
             message_id: An idempotency key. The same id and text return the same task's result.
-            wait_s: How long to wait for the result.
+            wait_s: How long to wait for the result, even if the node is unreachable.
             context_id: Tasks that you send with the same id form a conversation.
             metadata: Extra data that the agent receives with the text.
             at_least_once: Reassign a pool task if its member is lost. The task may then run twice.
@@ -270,8 +270,8 @@ class AsyncClient(AsyncJournalMixin):
         """Send a task for each input, and yield the results in order, including failures.
 
         The batch advances only while you iterate. Repeat the call to resume it: every result is
-        yielded again, and no input runs twice. If you leave the loop early, close the generator to
-        unlock `state`. The open tasks continue.
+        yielded again, and no input runs twice. If you leave the loop early, close the generator or
+        the client to unlock `state`. The open tasks continue.
 
         Args:
             agent: The target, such as ``@gpu/clerk``.
@@ -318,5 +318,5 @@ class AsyncClient(AsyncJournalMixin):
         return await self._requests.json_of(task)
 
     def close(self) -> None:
-        """Close the pooled connections."""
+        """Close the pooled connections, and unlock the batches whose loops have been left."""
         self._requests.close()

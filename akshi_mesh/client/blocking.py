@@ -246,7 +246,7 @@ class Client(JournalMixin):
         return run_blocking(self._requests.json_of(task))
 
     def close(self) -> None:
-        """Close the pooled connections."""
+        """Close the pooled connections, and unlock the batches whose loops have been left."""
         self._requests.close()
 
 

@@ -94,7 +94,7 @@ class AsyncTaskHandle:
         from akshi_mesh.client.values import ResultReader
 
         reader = ResultReader(returns)
-        task = await self._session(wait_s, on_question).completed(await self.info())
+        task = await self._session(wait_s, on_question).result_of(self.id)
         parts = await self._requests.loaded_parts(task)
         if returns in (None, str) and not any("data" in part for part in parts):
             return "\n".join(part["text"] for part in parts if "text" in part)
@@ -102,7 +102,7 @@ class AsyncTaskHandle:
 
     async def files(self, *, wait_s: float | None = None) -> list[ResultFile]:
         """Wait as `result` does, and download the files of the result."""
-        task = await self._session(wait_s).completed(await self.info())
+        task = await self._session(wait_s).result_of(self.id)
         return await download_files(self._requests, task)
 
     async def reply(

@@ -58,9 +58,11 @@ class RequestSender:
         self._timeout_s = timeout_s
         self._idle: list[NodeConnection] = []
         self._answered_s = -math.inf
+        self.on_close: set[Callable[[], None]] = set()
 
     def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_idle": []}  # a pickled client opens its own connections
+        # A pickled client opens its own connections.
+        return vars(self) | {"_idle": [], "on_close": set()}
 
     @property
     def waits(self) -> Waits:
@@ -78,7 +80,9 @@ class RequestSender:
             finally:
                 self._keep(connection)
         with expecting_a_node():
-            return decode(json.loads(data), operation.result)
+            result = decode(json.loads(data), operation.result)
+        self._answered_s = time.monotonic()
+        return result
 
     @property
     def is_crowded(self) -> bool:
@@ -163,11 +167,12 @@ class RequestSender:
                     raise InvalidResult(task, "a data part is not valid JSON") from malformed
         return parts
 
-    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
+    async def with_retries(
+        self, act: Callable[[], Coroutine[Any, Any, ResultT]], *, end_s: float = math.inf
+    ) -> ResultT:
         """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
 
-        There is no retry if the node has never responded, so that a wrong address fails
-        immediately.
+        There is no retry after the monotonic time `end_s`, or if the address has never responded.
         """
         # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
         # responded, so a wrong address fails immediately.
@@ -179,7 +184,7 @@ class RequestSender:
                 now_s = time.monotonic()
                 if self._answered_s > missed_s:
                     missed_s = now_s
-                if now_s - missed_s > self._timeout_s:
+                if now_s - missed_s > self._timeout_s or now_s >= end_s:
                     raise
             await self.waits.sleep(AGAIN_S)
 
@@ -214,7 +219,10 @@ class RequestSender:
             try:
                 with self._place.failures(timeout_s):
                     status = await connection.ask(request)
-                self._answered_s = time.monotonic()
+                # A proxy's response shows that the address is right, but not that the node runs.
+                is_streaming = status == HTTPStatus.OK and operation.is_stream
+                if is_streaming or self._answered_s == -math.inf:
+                    self._answered_s = time.monotonic()
                 if status == HTTPStatus.OK:
                     return connection
                 refusal = await self._read_all(connection)
@@ -281,6 +289,8 @@ class RequestSender:
             connection.close()
 
     def close(self) -> None:
+        for release in list(self.on_close):
+            release()
         while self._idle:
             self._idle.pop().close()
 

@@ -9,6 +9,7 @@ from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 
+from akshi_mesh.api.connection import NoNode
 from akshi_mesh.api.errors import BadRequest, BadToken, Denied, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Operation
 from akshi_mesh.client.errors import InputRequired, InvalidInput, NotCompleted, TaskTimeout
@@ -138,7 +139,9 @@ class TaskSession:
             finally:
                 may_be_stored = True
 
-        return await self._requests.with_retries(attempt)
+        # The deadline is for the result, so it does not apply to a caller that only sends.
+        end_s = self._end_s if wait_s and self.wait_s else math.inf
+        return await self._requests.with_retries(attempt, end_s=end_s)
 
     async def reply(
         self, task_id: str, content: dict[str, Any], question_id: str | None
@@ -154,6 +157,12 @@ class TaskSession:
 
     async def recipients(self, target: str) -> "Recipients":
         return await self._call(self._operations.recipients, target)
+
+    async def result_of(self, task_id: str) -> "TaskInfo":
+        """Look up a task, and wait as `completed` does."""
+        get = self._operations.get
+        call = partial(self._requests.call, get, get.bind(task_id))
+        return await self.completed(await self._requests.with_retries(call, end_s=self._end_s))
 
     async def completed(self, task: "TaskInfo") -> "TaskInfo":
         """Return `task` once it has completed. Raises NotCompleted or TaskTimeout."""
@@ -194,7 +203,20 @@ class TaskSession:
 
     async def _wait(self, task: "TaskInfo", **shown: int) -> "TaskInfo":
         wait_s = self.left_s(BRIEF_WAIT_S if self._requests.is_crowded else WAIT_S)
-        return await self._call(self._operations.wait, task["id"], wait_s=wait_s, **shown)
+
+        async def attempt() -> "TaskInfo":
+            nonlocal wait_s
+            arguments = self._operations.wait.bind(task["id"], wait_s=wait_s, **shown)
+            wait_s = 0.0  # a retry must get an answer, even if a proxy cuts off long requests
+            return cast("TaskInfo", await self._requests.call(self._operations.wait, arguments))
+
+        try:
+            return await self._requests.with_retries(attempt, end_s=self._end_s)
+        except NoNode as outage:
+            if self.left_s():
+                raise
+            unknown = {**task, "why": str(outage), "hint": outage.hint}
+            raise TaskTimeout(unknown, self.wait_s) from outage
 
     async def _call(self, operation: Operation[..., ResultT], *args: Any, **kwargs: Any) -> ResultT:
         call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))

@@ -66,6 +66,7 @@ class MapOptions(TypedDict, total=False):
         at_least_once: Reassign a pool task if its member is lost, and let `retry_failed` repeat
             unknown outcomes. An input may then run twice.
         retry_failed: Send the failed inputs again. They may have been corrected.
+        append: Accept new inputs after the earlier ones, and run them.
         keep_going: Do not stop after 20 failures in a row.
         restart: Cancel and forget the earlier batch, and run every input again.
         cancel: Cancel the open tasks, and send nothing.
@@ -77,6 +78,7 @@ class MapOptions(TypedDict, total=False):
     retries: int
     at_least_once: bool
     retry_failed: bool
+    append: bool
     keep_going: bool
     restart: bool
     cancel: bool

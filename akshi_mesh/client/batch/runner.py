@@ -7,7 +7,7 @@ import threading
 import time
 import warnings
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from pathlib import Path
@@ -69,6 +69,7 @@ class BatchRunner:
     retries: int = 0
     at_least_once: bool = False
     retry_failed: bool = False
+    append: bool = False
     keep_going: bool = False
     restart: bool = False
     cancel: bool = False
@@ -93,6 +94,7 @@ class BatchRunner:
         self._mismatches = 0  # completed inputs whose answers do not match `returns`
         self._flushing = threading.Lock()  # a cancelled caller abandons the thread that commits
         self._open: dict[int, InputAttempt] = {}
+        self._released: object = None  # the state's version, while the file is unlocked
         self._failures = 0
         self._stop: BatchStopped | None = None
         self._pause = ""
@@ -105,13 +107,26 @@ class BatchRunner:
         state = None
         try:
             self._state = state = await self._waits.run(partial(BatchState, self.path))
+            self._pid = os.getpid()
             await self._prepare()
             index = 0
             is_running = True
             while is_running:
                 is_running = await self._advance()
                 while result := state.result(index, is_final=is_running):
-                    yield self._for_caller(result)
+                    result = self._for_caller(result)
+                    self.requests.on_close.add(self._release)
+                    try:
+                        yield result
+                    finally:
+                        with self._flushing:
+                            self.requests.on_close.discard(self._release)
+                    if self._released:
+                        self._state = state = await self._waits.run(partial(BatchState, self.path))
+                        if state.version() != self._released:
+                            why = f"another run has continued the batch in {self.path}"
+                            raise Refused(why, hint="call `map` again to get all results")
+                        self._released = None
                     index += 1
                     await self._checkpoint(index)
                 if is_running:
@@ -132,6 +147,16 @@ class BatchRunner:
             if state is not None:
                 with self._flushing:
                     state.close()
+
+    def _release(self) -> None:
+        """Unlock the state file while the caller has a result, since it may never ask for more."""
+        with self._flushing:
+            if self._release in self.requests.on_close and self._pid == os.getpid():
+                self.requests.on_close.discard(self._release)
+                self._released = object()  # matches no version, in case the commit fails
+                with closing(self._state), suppress(apsw.Error):
+                    self._state.commit()
+                    self._released = self._state.version()
 
     def _for_caller(self, result: MapResult) -> MapResult:
         """Add what the state file does not store with a result: its origin and its typed value."""
@@ -211,6 +236,8 @@ class BatchRunner:
         for index, value in enumerate(self._source):
             count += 1
             part = await self._source.encode(index, value)
+            if index >= total and self.append:
+                self._state.put_input(index, part)
             if index < total and part != (stored := self._state.input(index)):
                 statuses = [attempt.status for attempt in self._state.attempts(index, 1)]
                 is_pending = statuses == ["pending"]
@@ -221,9 +248,10 @@ class BatchRunner:
                 if is_pending:
                     self._state.put_input(index, part)
             await self._checkpoint(index)
-        if count != total:
+        if count != self._state.counts.total():
             why = f"the number of inputs has changed from {total:,} to {count:,}"
-            raise UsageError(why, hint=RESTART_HINT)
+            append = "add append=True to run only the new inputs; or " if count > total else ""
+            raise UsageError(why, hint=append + RESTART_HINT)
 
     async def _cancel(self, attempts: Iterable[InputAttempt]) -> None:
         # Newest first, or a queued task would start when the one before it ends.

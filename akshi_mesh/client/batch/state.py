@@ -127,6 +127,10 @@ class BatchState:
                 self._path.unlink()
         self._database.close()
 
+    def version(self) -> object:
+        """Return a value that changes when a run sends an input or records an outcome."""
+        return self.binding, +self.counts, self._run("SELECT sum(serial) FROM attempts")
+
     def begin(self, binding: BatchBinding) -> None:
         """Replace the batch with an empty one."""
         self._run("DELETE FROM batch; DELETE FROM inputs; DELETE FROM attempts")

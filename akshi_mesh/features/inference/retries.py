@@ -35,7 +35,7 @@ from sandbox.models.provider_schemas import with_simple_schemas
 log = structlog.get_logger()
 
 PAUSES_S: Final = (0.25, 1.0)  # delays before the second and the third (final) attempt
-PACED_RETRIES: Final = 10  # further attempts after a 429, while the provider accepts other prompts
+PACED_RETRIES: Final = 10  # more attempts after a 429, while the provider accepts other prompts
 LOADING_PAUSE_S: Final = 1.0  # retry delay while a local model is loading
 SIMPLE_SCHEMAS: Final = "simple_schemas"  # the workaround for a renamed Gemini or Kimi model
 _BUSY: Final = {429, 503, 529}  # 529: Anthropic is overloaded

@@ -79,6 +79,7 @@ def map_inputs(
     expires: Expires = None,
     keep_going: Annotated[bool, Option(help="Do not stop after 20 failures in a row.")] = False,
     retry_failed: Annotated[bool, Option(help="Resend failed inputs, corrected or not.")] = False,
+    append: Annotated[bool, Option(help="Run the inputs added to the end of FILE.")] = False,
     restart: Annotated[bool, Option(help="Discard the results, and run all inputs again.")] = False,
     cancel: Annotated[bool, Option(help="Cancel the open tasks, and send nothing.")] = False,
 ) -> None:
@@ -98,7 +99,6 @@ def map_inputs(
     _check_target(target)
     state = _state_path(file, path, restart=restart)
     session.node()  # waits for a node that is starting
-    resume = {"restart": None, "cancel": None}
     try:
         with ExitStack() as stack:
             report = stack.enter_context(closing(_Report(path)))
@@ -117,6 +117,7 @@ def map_inputs(
                 retries=retries,
                 at_least_once=at_least_once,
                 retry_failed=retry_failed,
+                append=append,
                 keep_going=keep_going,
                 restart=restart,
                 cancel=cancel,
@@ -127,8 +128,7 @@ def map_inputs(
                 report.write(result)
     except (KeyboardInterrupt, Unreachable):
         if report.progress:
-            output.note("the open tasks continue, unless you repeat the command with --cancel")
-            output.hint(f"to resume: {same_command(**resume, retry_failed=None)}")
+            _note_interruption()
         raise
     except (BatchStopped, UsageError) as error:
         error.hint = _with_flags(error.hint)
@@ -136,13 +136,17 @@ def map_inputs(
             report.summarize(session)
         raise
     if not report.summarize(session):
-        at_least_once = at_least_once or report.is_rest_unknown
-        raise report.error(same_command(**resume, retry_failed=True, at_least_once=at_least_once))
+        raise report.error(at_least_once=at_least_once)
+
+
+def _note_interruption() -> None:
+    output.note("the open tasks continue, unless you repeat the command with --cancel")
+    output.hint(f"to resume: {same_command(restart=None, cancel=None, retry_failed=None)}")
 
 
 def _with_flags(hint: str) -> str:
     """Replace the keywords of Python's `map` in a hint with this command's options."""
-    for keyword in ("restart", "retry_failed", "at_least_once", "keep_going", "cancel"):
+    for keyword in ("append", "restart", "retry_failed", "at_least_once", "keep_going", "cancel"):
         hint = hint.replace(f"{keyword}=True", f"--{keyword.replace('_', '-')}")
     return hint.replace("`state`", "output")
 
@@ -321,13 +325,13 @@ class _Report:
             output.note(f"{unknown} may have run; --retry-failed --at-least-once repeats those too")
         return completed == total
 
-    @property
-    def is_rest_unknown(self) -> bool:
-        """Whether every input that has not completed may have run."""
+    def error(self, *, at_least_once: bool) -> CommandFailed:
         assert self.progress is not None, "the batch has run"
-        return self.progress.completed + self._unknown == self.progress.total
-
-    def error(self, retry: str) -> CommandFailed:
+        if self.progress.completed + self._unknown == self.progress.total:
+            at_least_once = True  # without it, the hint would send nothing
+        retry = same_command(
+            restart=None, cancel=None, retry_failed=True, at_least_once=at_least_once
+        )
         why = describe_failure(self._failure) if self._failure else "the batch was cancelled"
         return CommandFailed(f"not all inputs completed; {why}", hint=retry)
 

@@ -37,6 +37,7 @@ class ModelNode:
     def __init__(self, state):
         self.state = state
         self.waits = self
+        self.on_close = set()
         self.agent = lambda text: ("completed", "", 1)
         self.on_step = lambda name: None
         self.identity = {"node": "did:key:ann", "client": ""}

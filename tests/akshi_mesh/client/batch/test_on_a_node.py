@@ -14,6 +14,7 @@ import pytest
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.client import MapProgress, connect
 from akshi_mesh.client.requests import RequestSender
+from akshi_mesh.errors import Refused
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.task import map_command
 from akshi_mesh.features.task import operations as tasks
@@ -336,3 +337,42 @@ def test_node_joins_and_leaves_its_own_pool(node):
     node.must("trust", "remove", "self", "--tag", "mine")
     assert "does not have" in node.type("trust", "remove", "self", "--tag", "mine").err
     assert "no node has the tag" in run(node, "a\n", "--restart", target="@mine/clerk").err
+
+
+def test_appended_lines_run_with_the_flag_from_the_hint(node):
+    run(node, "a\n")
+    first = written()
+    refused = run(node, "a\nb\n")
+    assert refused.code == 2
+    assert "add --append" in refused.err
+    assert run(node, "a\nb\n", "--append").code == 0
+    assert (written()[:1], written()[1]["text"]) == (first, "b")
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_closed_client_unlocks_a_batch_that_continues_unless_another_run_did(node, is_repeated):
+    with connect(home=node.home) as client:
+        left = client.map("self/clerk", list("abcd"), state="state", jobs=1)
+        next(left)
+    if is_repeated:
+        with connect(home=node.home) as client:
+            assert len(list(client.map("self/clerk", list("abcd"), state="state"))) == 4
+        with pytest.raises(Refused):
+            next(left)
+    else:
+        assert [result["text"] for result in left] == list("bcd")
+        client.close()
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_closed_async_client_unlocks_its_batch(node, backend):
+    async def repeat_cell():
+        batches = []
+        for _ in range(2):
+            async with connect(home=node.home) as client:
+                batches.append(client.map("self/clerk", ["a", "b"], state="state"))
+                assert (await anext(batches[-1]))["text"] == "a"
+        for batch in batches:
+            await batch.aclose()
+
+    anyio.run(repeat_cell, backend=backend)

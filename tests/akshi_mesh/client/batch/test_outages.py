@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.client import connect
+from sync.tasks.messages import INTERRUPTED_CALL
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -72,9 +73,9 @@ def in_own_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def run(mesh, text, *options, output="out", agent="clerk"):
+def run(mesh, text, *options, output="out"):
     Path(f"{output}.txt").write_text(text)
-    return mesh.desk.type("task", "map", f"worker/{agent}", f"{output}.txt", "-o", output, *options)
+    return mesh.desk.type("task", "map", "worker/clerk", f"{output}.txt", "-o", output, *options)
 
 
 def code(output="out"):
@@ -86,15 +87,16 @@ def follow_hint(mesh, done):
 
 
 def test_post_that_a_kill_interrupted_is_repeated_only_by_the_hint(mesh):
-    with ThreadPoolExecutor() as threads:
-        running = threads.submit(run, mesh, "POST hang", "--retries", "2")
-        reading = threads.submit(
-            run, mesh, "GET hang-2", "--retries", "2", output="read", agent="helper"
-        )
+    with connect(home=mesh.desk.home) as client, ThreadPoolExecutor() as threads:
+        posting = client.map("worker/clerk", ["POST hang"], state="out.state", retries=2)
+        reading = client.map("worker/helper", ["GET hang-2"], state="read.state", retries=2)
+        results = threads.map(list, [posting, reading])
         world.wait_until(lambda: mesh.seen["/hang"] and mesh.seen["/hang-2"], "the requests")
         mesh.worker.process.kill()
         mesh.worker.start()
-    assert (running.result().code, reading.result().code) == (5, 0)
+    (posted,), (read,) = results
+    assert INTERRUPTED_CALL in posted["error"]
+    assert read["text"] == "1"
     done = run(mesh, "POST hang", "--retry-failed")
     assert (code(), mesh.seen["/hang"]) == ("unknown", 1)
     follow_hint(mesh, done)

@@ -496,3 +496,13 @@ def test_failure_with_an_unknown_effect_is_retried_only_at_least_once(node, at_l
     node.agent = lambda text: ("unknown", "guest-error", 1)
     assert shown(node.map(["a"], retries=2, at_least_once=at_least_once)) == ["unknown"]
     assert node.runs == {"a": runs}
+
+
+def test_append_runs_only_new_inputs_and_checks_the_earlier_ones(node):
+    node.map(["a", "broken"], append=True)
+    for inputs in (["a"], ["a", "changed", "b"], ["a", "broken", "c", object()]):
+        with pytest.raises(UsageError):
+            node.map(inputs, append=True)
+    interrupt(node, ["a", "broken", "b"], append=True)
+    assert shown(node.map(["a", "broken", "b"])) == ["a", "guest-error", "b"]
+    assert node.runs == Counter(["a", "broken", "b"])
