@@ -54,6 +54,7 @@ PAUSE_FIRST_S: Final = 0.2
 PAUSE_MAX_S: Final = 5.0
 STABLE_S: Final = 30.0  # the backoff resets after a connection lasts this long
 ARRIVAL_S: Final = 5.0  # the longest that an unresponsive broker delays startup
+LAG_MAX_S: Final = 10.0  # beyond this, a handshake would time out and only add to the queue
 CIRCUITS_MAX: Final = 256  # per connection; their windows fit nats-server's max_pending
 UNREAD_BYTES_MAX: Final = 32 << 20  # per connection; a circuit that exceeds it is closed
 # Rate limits for frames on unknown circuits, per sender and in total.
@@ -219,6 +220,8 @@ class Brokers:
                     f"{CIRCUITS_MAX} links go through {broker.url} already, which is the "
                     "limit per broker"
                 )
+            if broker.connection.lag_s > LAG_MAX_S:
+                raise NoAddressAnswers(f"the connection to the broker {broker.url} is congested")
             here = LinkSubject(self._me, subject_name(peer), secrets.token_hex(NAME_BYTES))
             stream = self._add(broker, broker.connection, here, role=DIALLER)
             return stream

@@ -53,6 +53,7 @@ class MemoryBroker:
 
 class MemoryConnection:
     payload_bytes_max, refusal = 512, ""
+    lag_s = 0.0
 
     def __init__(self, broker: MemoryBroker, url: BrokerUrl, prefix: str) -> None:
         self.broker, self.url, self.prefix = broker, url, prefix
@@ -302,3 +303,21 @@ def test_broker_url_round_trips_or_is_rejected_without_leaking_password() -> Non
             assert BrokerUrl.parse(str(url)) == url
             read += 1
     assert read > 50
+
+
+async def test_dial_waits_until_congested_connection_has_drained(
+    nursery: trio.Nursery, autojump_clock: MockClock, broker: MemoryBroker
+) -> None:
+    alice, bob = nodes = trusting(1, 2)
+    await start_virtual(nursery, nodes)
+    for node in nodes:
+        node.links.use_brokers([URL])
+    await trio.sleep(1)
+    for connection in broker.connections:
+        connection.lag_s = 30
+    alice.links.keep(bob.pk)
+    await trio.sleep(60)
+    assert all(message.subject.endswith(".copy") for message in broker.seen)
+    for connection in broker.connections:
+        connection.lag_s = 0
+    await alice.sink.wait_up()
