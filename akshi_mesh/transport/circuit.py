@@ -38,6 +38,7 @@ class BrokerMessage(NamedTuple):
     status: int = 0  # from its header; DENIED is a permission error for the lowercased `subject`
     reply: str = ""
     subscription: int = LINKS  # the ID of the subscription that received it
+    unfilled: int | None = None  # with a pull's last status: how much of its batch is unused
 
     @property
     def is_absent(self) -> bool:

@@ -56,6 +56,7 @@ _SIGNATURE_CHARS: Final = 86  # length of a JWT signature; dashes may follow on 
 _DENIED_SUBJECT: Final = re.compile(r' to "([^"]+)"')
 _OF_MAIL: Final = ("_r_.akshi.", "akshi.inbox.", "$js.")  # links work without these
 _STATUS: Final = re.compile(rb"NATS/1\.0 ([0-9]{3})")
+_UNFILLED: Final = re.compile(rb"Nats-Pending-Messages: ([0-9]{1,9})")
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,40}")
 _SEED: Final = re.compile(r"SU[A-Z2-7]{56}")
 
@@ -365,9 +366,10 @@ class _Client(Client):
     ) -> None:
         if len(data) <= self._message_bytes_max:
             status = int(found[1]) if headers and (found := _STATUS.match(headers)) else 0
+            unfilled = int(found[1]) if status and (found := _UNFILLED.search(headers)) else None
             to = subject.decode("latin-1")
             back = reply.decode("latin-1")
-            self._put(BrokerMessage(to, data, status, back, sid))
+            self._put(BrokerMessage(to, data, status, back, sid, unfilled))
 
 
 def _cost_bytes(delivery: BrokerMessage) -> int:

@@ -270,10 +270,9 @@ class Mailbox:
             self.progress.reset(trio.current_time())
         pull = FETCH
         messages = 0
-        is_full = False
         while True:
             began = trio.current_time()
-            fetched = await self._pull(pull, follows_full=is_full)
+            fetched = await self._pull(pull)
             took_s = trio.current_time() - began
             messages += fetched.messages
             if fetched.messages and took_s > CROSSING_S:
@@ -288,19 +287,18 @@ class Mailbox:
             growth = CROSSING_S / max(took_s, CROSSING_S / GROWTH_MAX)
             pull = replace(FETCH, bytes_max=max(FETCH_BYTES_MIN, int(growth * fetched.size_bytes)))
 
-    async def _pull(self, pull: Pull, *, follows_full: bool = False) -> _Pulled:
+    async def _pull(self, pull: Pull) -> _Pulled:
         """Send one pull request to this node's JetStream consumer, and handle each message.
 
         Return when the batch is complete, or the broker sends a status or does not respond in time.
-        `follows_full` means that the previous batch was complete. Newer servers then send a late
-        status 409, which does not belong to this pull.
         """
         subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self.me)}"
-        count = size_bytes = 0
+        count = size_bytes = status = 0
+        expected = pull.batch
         self._is_pulling = True
         try:
             self.session.publish(subject, pull.encode(), self._inbox)
-            while count < pull.batch:
+            while count < expected:
                 message = await self.session.wait(
                     self._deliveries.receive, within_s=pull.open_s + REQUEST_S
                 )
@@ -310,10 +308,11 @@ class Mailbox:
                     count += 1
                     size_bytes += len(message.data)
                     await self._handle(message)
-                elif not (follows_full and message.status == TOO_LARGE):
-                    return _Pulled(count, size_bytes, message.status)
-                follows_full = False
-            return _Pulled(count, size_bytes)
+                elif message.unfilled != 0:  # "batch completed" may be about the previous pull
+                    # In a cluster, the status overtakes messages that wait for replication.
+                    status = message.status
+                    expected = pull.batch - (message.unfilled or pull.batch)
+            return _Pulled(count, size_bytes, status)
         finally:
             self._is_pulling = False
 

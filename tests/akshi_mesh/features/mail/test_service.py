@@ -216,9 +216,11 @@ class HostileBroker:
     def push(self, subject: str, data: bytes, reply: str = "$JS.ACK.x.0") -> None:
         self.session.take(BrokerMessage(subject, data, 0, reply, self._numbers[False]))
 
-    def announce(self) -> None:
-        """End the long pull as a broker does when mail is waiting."""
-        self.session.take(BrokerMessage("", b"", mailbox.TOO_LARGE, "", self._numbers[False]))
+    def announce(self, unfilled: int = 1) -> None:
+        """End a pull as a broker does when the next message does not fit."""
+        self.session.take(
+            BrokerMessage("", b"", mailbox.TOO_LARGE, "", self._numbers[False], unfilled)
+        )
 
     async def deliver(self, subject: str, data: bytes, reply: str = "$JS.ACK.x.0") -> None:
         self.push(subject, data, reply)
@@ -435,3 +437,14 @@ async def test_status_names_stall_across_connections(autojump_clock, capsys, end
             assert (await me.service.status()).stalls
             await broker.deliver(subject(ME, ANN), letter("ann", task("ann", "m-1")[1]))
     assert not (await me.service.status()).stalls
+
+
+async def test_fetch_waits_for_messages_that_its_status_has_overtaken(autojump_clock) -> None:
+    me, broker = Mailer("me", ANN), HostileBroker()
+    async with me.at(broker.session):
+        broker.announce()
+        broker.announce(unfilled=mailbox.BATCH - 2)
+        await broker.deliver(subject(ME, ANN), b"first")
+        assert broker.pulls == 2
+        await broker.deliver(subject(ME, ANN), b"second")
+        assert (broker.pulls, len(broker.acknowledged)) == (3, 2)
