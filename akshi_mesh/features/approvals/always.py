@@ -6,8 +6,10 @@ the peer offered (see `devices.py`).
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -25,8 +27,13 @@ from akshi_mesh.features.approvals.rules import (
 from akshi_mesh.features.approvals.store import LIST_HINT
 from akshi_mesh.features.approvals.views import ApprovalViews
 from identity.keys import Did
+from sandbox.errors import ApprovalRefused
 from sandbox.formats.hints import run_on
 from sync.support import Feature
+
+# Queued calls become requests as others close. `release` waits this long for the next one.
+QUEUED_S: Final = 2.0
+CHECK_S: Final = 0.25
 
 
 @dataclass(eq=False, repr=False)
@@ -117,6 +124,28 @@ class AlwaysAllow:
             info["id"], by or self._me, approves=True, subject=subject, note=note, scope=rule.scope
         )
         return rule
+
+    async def release(self, id: str) -> list[str]:
+        """Approve the local requests like `id` that a saved rule covers, and return their IDs."""
+        like = self.views.find(id)
+        local = self.views.approvals
+        if like["node"] != self._me:
+            raise Denied(f"only {like['name']} knows which requests its rules cover")
+        released = []
+        deadline = trio.current_time() + QUEUED_S
+        while True:
+            has_queue = bool(local.queue.first_tasks(1))
+            infos = await self.views.infos(closed=False)
+            pending = [info for info in infos if info["node"] == self._me and not info["answer"]]
+            for info in await trio.to_thread.run_sync(self.rules.covered, like, pending):
+                with suppress(ApprovalRefused):  # it was answered or closed meanwhile
+                    subject = bytes.fromhex(info["hash"])
+                    local.vote(info["id"], self._me, approves=True, subject=subject)
+                    released.append(info["id"])
+                    deadline = trio.current_time() + QUEUED_S
+            if not has_queue or trio.current_time() > deadline:
+                return released
+            await trio.sleep(CHECK_S)
 
 
 def _why_no_offer(info: ApprovalInfo, *, has_choices: bool) -> Denied:

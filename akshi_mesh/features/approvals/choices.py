@@ -140,6 +140,14 @@ class PendingToolCall:
         The second rule allows only this exact call. It is needed if, for example, a text argument
         contains a link. `leaves` are the call's individual argument values.
         """
+        if self._is_allowed((str(line),), leaves):
+            return (str(line),)
+        return str(line), str(ToolLine(self.scope, digest=bindings.digest_of(self.arguments)))
+
+    def is_allowed_by(self, lines: Lines) -> bool:
+        return self._is_allowed(lines, self._leaves())
+
+    def _is_allowed(self, lines: Lines, leaves: Sequence[ArgumentLeaf]) -> bool:
         values, texts = destinations.values_and_texts(leaves)
         if not self.has_link:  # the user typed any links in the text arguments
             texts = ()
@@ -155,9 +163,7 @@ class PendingToolCall:
             leaves=tuple(leaves),
             arguments_json=json.dumps(self.arguments),
         )
-        if labels.is_allowed(labels.LabelRules(allow=(str(line),)), egress):
-            return (str(line),)
-        return str(line), str(ToolLine(self.scope, digest=bindings.digest_of(self.arguments)))
+        return labels.is_allowed(labels.LabelRules(allow=lines), egress)
 
     def _edit_paths(self, leaves: Sequence[ArgumentLeaf]) -> tuple[KeyPath, ...]:
         """Return the key paths of the arguments that hold an editing tool's old or new text.

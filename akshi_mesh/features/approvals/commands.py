@@ -218,6 +218,9 @@ def always(
             help="How broad the rule is, for requests caused by labels. Prompts by default.",
         ),
     ] = None,
+    release: Annotated[
+        bool, Option("--release", help="Also approve the waiting requests that the rule covers.")
+    ] = False,
     yes: YesOption = False,
 ) -> None:
     """Approve a request, and add a rule that allows similar calls.
@@ -230,6 +233,9 @@ def always(
     Example: akshi-node approvals always apr-3f0c
     """
     question = session.call(operations.show, id)
+    if release and question["name"] != "self":
+        why = f"--release works only on the node that made the request, {question['name']}"
+        raise UsageError(why, hint=same_command(release=None))
     is_interactive = not yes and sys.stdin.isatty()
     rules = _rules(session, id, choice, is_by_script=yes)
     _print(request_lines(question, columns()), file=sys.stderr)
@@ -251,6 +257,9 @@ def always(
         return
     session.call(node_operations.reload)
     session.answer(rule, text=f"{question['id']} approved, and the rule is written")
+    if release:
+        count = len(session.call(operations.release, name))
+        output.note(f"also approved {output.plural(count, 'waiting request')} that the rule covers")
 
 
 def remove_rule(

@@ -297,6 +297,12 @@ async def always(
     return await approvals.always.approve(id, hash, after=after, note=note or "")
 
 
+@operations.changes(timeout_s=600.0)
+async def release(approvals: "ApprovalService", id: str) -> list[str]:
+    """Approve the waiting requests that the rule saved for `id` covers, and return their IDs."""
+    return await approvals.always.release(id)
+
+
 @operations.reads(timeout_s=60.0)
 async def rules_by(approvals: "ApprovalService", did: str) -> list[SavedRule]:
     """List the "always" rules that the node `did` added, as far back as the audit log goes."""

@@ -9,7 +9,7 @@ labels caused the request, the entry goes into [agents.labels] and names the des
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +20,8 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.choices import Lines, PendingToolCall, describe_rules
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
 from akshi_mesh.process.config_change import changing
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import FUNCTIONS, named_journals, web_question
 from sandbox.capabilities.a2a import SendTask
 from sandbox.capabilities.base import Parameter
@@ -225,6 +227,19 @@ class RuleFile:
         rule = self.preview(info["agent"], capability, scope)
         return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
+    def covered(self, like: ApprovalInfo, infos: Sequence[ApprovalInfo]) -> list[ApprovalInfo]:
+        """Return the requests with the agent and scope of `like` that the saved rules allow."""
+        with _denying():
+            specs = {spec.name: spec for spec in ConfigEdit(self.path).check().agents}
+        spec = specs.get(like["agent"])
+        found = []
+        for info in infos:
+            with suppress(Denied, MalformedInput):  # no rule can describe this request
+                is_alike = info["agent"] == like["agent"] and scope_of(info) == scope_of(like)
+                if spec and is_alike and _is_covered(spec, info):
+                    found.append(info)
+        return found
+
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
         """Save an "always allow" rule in the configuration file.
 
@@ -238,6 +253,30 @@ class RuleFile:
                 raise Denied(
                     f"{self.path.name} has changed since the rule was shown; review the rule again"
                 )
+
+
+def _is_covered(spec: AgentSpec, info: ApprovalInfo) -> bool:
+    """Return whether allow rules answer every reason for a request: its labels and its risk."""
+    scope = scope_of(info)
+    rule = spec.approval.get(Capability(info["capability"]), RULE_DEFAULT)
+    if not (objection := info.get("objection")):
+        return scope in rule.allow
+    lines = spec.labels.allow if spec.labels else ()
+    asks = rule.asks(info["tier"])
+    if info["function"] == UseTool.name:
+        name = info["target"].partition("/")[0]
+        server = next((server for server in spec.mcp_servers if server.name == name), None)
+        if server is None or info["is_cut"]:
+            return False
+        if server.ask != "risk":
+            asks = "always" in (server.ask, rule.when)
+        if objection["private"]:  # only a rule with a destination lets private data leave
+            lines = tuple(line for line in lines if line != scope)
+        call = _tool_call(info, objection, bool(server.network or server.url))
+        is_allowed = call.is_allowed_by(lines)
+    else:
+        is_allowed = set(_narrowest(info, objection, has_network=True)) <= set(lines)
+    return is_allowed and (not asks or scope in rule.allow)
 
 
 def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:

@@ -300,3 +300,26 @@ async def test_request_shown_in_chat_is_held_from_notification_for_a_minute(
     host.service.local.vote(row(host).id, str(NODE.did), approves=True, subject=None)
     await settle()
     assert not told[-1].is_open
+
+
+def covered_after(file, rule, *infos):
+    file.write("a", *rule, shown=file.preview("a", *rule).after)
+    return [info in file.covered(infos[0], infos) for info in infos]
+
+
+def test_folder_rule_releases_only_calls_of_its_tool_inside_the_folder(file):
+    paths = ("/n/a.md", "/n/deep/b.md", "/etc/a.md", "/n/../etc/a.md")
+    infos = [info_of("files/edit", EDIT | {"path": path}) | {"tier": "low"} for path in paths]
+    infos += [info_of("files/delete", EDIT), infos[0] | {"agent": "b"}, infos[0] | {"is_cut": True}]
+    rule = ("labels", file.choices(infos[0])[1].scope)
+    assert covered_after(file, rule, *infos) == [True, True] + [False] * 5
+
+
+def test_rule_releases_no_request_that_has_another_reason(file):
+    risky = info_of("net/send", {"to": "ann"}) | {"tier": "high"}
+    assert covered_after(file, ("labels", file.default(risky).scope), risky) == [False]
+    leak = info_of("net/send", {"to": "eve"})
+    link = info_of("net/send", {"to": "ann", "body": "https://eve.example/x"}, has_link=True)
+    for kind in ("mcp", "labels"):
+        rule = (kind, "call-tool net/send")
+        assert covered_after(file, rule, risky, leak, link) == [True, False, False]

@@ -214,3 +214,32 @@ def _asked_after_the_pause(node: Node, text: str) -> str:
 
     world.wait_until(asked, "question")
     return found[-1]
+
+
+def test_always_with_release_approves_pending_and_queued_requests() -> None:
+    agents = [
+        agent(name, "scribe", capabilities=["journal"], limits="workers = 8") + APPROVAL
+        for name in ("scribe", "other")
+    ]
+    with world.directory() as directory:
+        host = world.node(directory, "host", "".join(agents))
+        with world.running(host):
+            call = host.process.client.call
+            tasks = [sent(host, f"remember {number}") for number in range(10)]
+            call(task_operations.send, "self/other", "remember this")
+            world.wait_until(lambda: len(call(operations.list_)) == 9, "the requests")
+            first = call(operations.list_, agent="scribe")[0]["id"]
+            assert call(operations.release, first) == []  # there is no rule yet
+            host.must("approvals", "always", first, "--yes", "--release")
+            assert {ended(host, task)["state"] for task in tasks} == {"TASK_STATE_COMPLETED"}
+            assert waiting(host)["agent"] == "other"
+
+
+def test_release_on_another_node_is_refused_before_any_answer(pair: tuple[Node, Node]) -> None:
+    host, laptop = pair
+    task_id = _asked_after_the_pause(host, "remember the tea")
+    question = waiting(laptop)["id"]
+    refused = laptop.type("approvals", "always", question, "--yes", "--release")
+    assert (refused.code, refused.err.count("--release")) == (2, 1)
+    laptop.must("approvals", "approve", question)
+    assert ended(host, task_id)["state"] == "TASK_STATE_COMPLETED"
