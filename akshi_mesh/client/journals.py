@@ -15,9 +15,11 @@ if TYPE_CHECKING:
         ErasureReport,
         FeedBatch,
         FeedEntry,
+        Note,
     )
 
 OnRemoved = Callable[[int], object]
+OnNote = Callable[["Note"], object]
 
 
 class JournalMixin:
@@ -40,7 +42,13 @@ class JournalMixin:
         return report
 
     def read(
-        self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False
+        self,
+        journal: str,
+        *,
+        since_ms: int = 0,
+        tag: str = "*",
+        latest: bool = False,
+        on_note: OnNote | None = None,
     ) -> "Iterator[EntryInfo]":
         """Yield a journal's entries in order. See `AsyncClient.read`."""
         from akshi_mesh.features.journal import operations
@@ -49,6 +57,7 @@ class JournalMixin:
         after = ""
         while after is not None:
             page = self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            _report(page["notes"], journal, on_note)
             yield from page["entries"]
             after = page["after"]
 
@@ -100,7 +109,13 @@ class AsyncJournalMixin:
         return report
 
     async def read(
-        self, journal: str, *, since_ms: int = 0, tag: str = "*", latest: bool = False
+        self,
+        journal: str,
+        *,
+        since_ms: int = 0,
+        tag: str = "*",
+        latest: bool = False,
+        on_note: OnNote | None = None,
     ) -> "AsyncIterator[EntryInfo]":
         """Yield all of a journal's entries in the order of their timestamps.
 
@@ -111,6 +126,8 @@ class AsyncJournalMixin:
             since_ms: Leave out the entries before this Unix time, in milliseconds.
             tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
             latest: Yield only the last entry of each tag, sorted by tag.
+            on_note: Called with each reason why entries are missing, a dict with `text` and `hint`.
+                The default is a `RuntimeWarning` if a fork or a future timestamp hides entries.
         """
         from akshi_mesh.features.journal import operations
 
@@ -118,6 +135,7 @@ class AsyncJournalMixin:
         after = ""
         while after is not None:
             page = await self.call(operation, journal, after=after, since_ms=since_ms, tag=tag)
+            _report(page["notes"], journal, on_note)
             for entry in page["entries"]:
                 yield entry
             after = page["after"]
@@ -207,6 +225,15 @@ class EntryStream:
     def close(self) -> None:
         """Close the connection of the stream."""
         self._batches.close()
+
+
+def _report(notes: "list[Note]", journal: str, on_note: OnNote | None) -> None:
+    for note in notes:
+        if on_note is not None:
+            on_note(note)
+        elif note.get("is_held_back"):
+            text = f"journal {journal!r}: {note['text']}; {note['hint']}"
+            warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
 def _all_entries(

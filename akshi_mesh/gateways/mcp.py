@@ -352,13 +352,13 @@ class McpServer:
         page = await self.api.call(
             caller, journal_operations.search, given["journal"], given["words"], limit=ENTRIES
         )
-        return [_entry(entry) for entry in page["entries"]]
+        return _entries(page)
 
     async def _read_journal(self, caller: Caller, given: Json) -> object:
         page = await self.api.call(
             caller, journal_operations.newest, given["journal"], limit=ENTRIES
         )
-        return [_entry(entry) for entry in page["entries"]]
+        return _entries(page)
 
     async def _list_approvals(self, caller: Caller, given: Json) -> object:
         fields = ["id", "hash", "summary", "agent", "name", "tier", "price", "request"]
@@ -541,6 +541,14 @@ def _hash(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError as malformed:
         raise BadRequest("hash: expected the hex digits from list_approvals") from malformed
+
+
+def _entries(page: journal_operations.EntryPage) -> _WholeResult:
+    """Return the entries as JSON, followed by a block for each reason that holds others back."""
+    result = tool_result(encode([_entry(entry) for entry in page["entries"]]))
+    held_back = (note for note in page["notes"] if note.get("is_held_back"))
+    result["content"] += [content_of({"text": note["text"]}) for note in held_back]
+    return _WholeResult(result)
 
 
 def _entry(entry: Mapping[str, Any]) -> Json:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from akshi_mesh.client import connect
 from akshi_mesh.features.journal import operations as journal
 from testnet.clock import ShiftedClock
 from tests.promises import world
@@ -55,3 +56,23 @@ def test_entry_with_old_date_is_kept_from_arrival_or_its_deletion_is_reported() 
             for clock in clocks:
                 clock.shift(2 * DAY_S)
             world.wait_until(lambda: not texts(base, "safe") + texts(board, "safe"), "the expiry")
+
+
+def test_entry_from_a_fast_clock_is_reported_and_never_becomes_the_latest() -> None:
+    with world.directory() as path:
+        board = world.node(path, "board")
+        clock = ShiftedClock(board.process)
+        clock.set_error(3_600)
+        with world.running(board), connect(home=board.home) as client:
+            client.append("jobs", "started", tag="pump")
+            clock.set_error(0)
+            client.append("jobs", "done", tag="pump")
+            with pytest.warns(RuntimeWarning, match="1 entries are hidden"):
+                assert [entry["text"] for entry in client.read("jobs")] == ["done"]
+            notes = []
+            list(client.read("jobs", latest=True, on_note=notes.append))
+            assert [note["is_held_back"] for note in notes] == [True]
+            assert "1 entry of 'jobs'" in status(board)
+            clock.shift(7_200)
+            assert [entry["text"] for entry in client.read("jobs", latest=True)] == ["done"]
+            assert "of 'jobs'" not in status(board)

@@ -145,3 +145,50 @@ def test_full_quota_is_named_until_the_entries_arrive() -> None:
             assert bob.must("peers", "--json").objects[0]["condition"] == "up_to_date"
             bob.must("journal", "remove", "log", "--yes")
             world.wait_until(lambda: "quota" not in shown(bob, "peers"), "the other entries")
+
+
+def test_acknowledged_gap_stays_quiet_and_a_new_one_is_reported() -> None:
+    with world.directory() as path:
+        base, ann, bob = (world.node(path, name) for name in ("base", "ann", "bob"))
+
+        def erase_new_entry_on_base() -> None:
+            entry = ann.must("journal", "append", "log", "private").out.strip()
+            world.wait_until(lambda: held(base, "log"), "the entry")
+            base.must("journal", "erase", "log", entry, "--yes")
+
+        with world.running(base, ann, bob):
+            link(ann, base, "journal:log")
+            erase_new_entry_on_base()
+            bob.trust(ann, "journal:log", address=False)
+            link(bob, base, "journal:log")
+            assert_reports(bob, "lacks 1 older entry of 'log'")
+            assert "journal acknowledge log" in shown(bob, "peers")
+            assert bob.type("journal", "acknowledge", "unknown").code == 2
+            assert "1 missing entry" in bob.must("journal", "acknowledge", "log").out
+            assert bob.peer(base.did)["gaps"] == []
+            assert "not here" in bob.must("journal", "read", "log").err
+
+            bob.must("stop")
+            erase_new_entry_on_base()
+            bob.start()
+            assert_reports(bob, "lacks 1 older entry of 'log'")
+            bob.must("journal", "remove", "log", "--yes")
+            assert "that it removed" in shown(bob, "peers")
+            bob.must("journal", "acknowledge", "log")
+            assert bob.peer(base.did)["gaps"] == []
+
+
+def test_remove_names_the_consumers_whose_backlog_it_discards() -> None:
+    with world.directory() as path:
+        source = path / "alarm.py"
+        source.write_text("def answer(task):\n    return 'ok'\n")
+        ann = world.node(path, "ann")
+        with world.running(ann):
+            ann.must("agents", "add", str(source), "--cap", "journal:log")
+            ann.must("schedule", "add", "alarm", "--on-journal", "log", "--entries")
+            ann.must("agents", "stop", "alarm")
+            append(ann, "log", 20)
+            append(ann, "other", 1)
+            assert "alarm" not in ann.must("journal", "remove", "other", "--yes").err
+            for said in (ann.type("journal", "remove", "log", *yes) for yes in ([], ["--yes"])):
+                assert "20 entries that the consumer alarm/" in said.err

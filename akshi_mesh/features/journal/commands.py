@@ -14,7 +14,7 @@ from typing import Annotated
 
 import click
 
-from akshi_mesh.api.shapes import JournalInfo
+from akshi_mesh.api.shapes import JournalGap, JournalInfo
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text, past_ms
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
@@ -48,7 +48,7 @@ def register(app: CommandGroup) -> None:
     app.headings = {
         "Entries": "append read follow search list writers erase",
         "Sharing": "share accept unshare",
-        "Maintenance": "verify refetch proof remove",
+        "Maintenance": "verify refetch acknowledge proof remove",
     }
     command(app, "append")(append)
     command(app, "read")(read)
@@ -62,6 +62,7 @@ def register(app: CommandGroup) -> None:
     derived_command(app, operations.accept, _show_shared)
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
     derived_command(app, operations.refetch, _show_refetched)
+    operation_command(app, operations.acknowledge, lambda done: output.print_lines(done["note"]))
     command(app, "proof")(proof)
     command(app, "drop")(drop)
     app.rename("drop", "remove")
@@ -132,16 +133,25 @@ def drop(
         question = (
             f"permanently remove {output.plural(known.get(journal, 0), 'entry')} from {journal}?"
         )
+        with suppress(OperatorError):  # the node may be stopped, or run an older release
+            _note_backlogs("this would discard", session.call(operations.backlogs, journal))
         if journal in known and not (sys.stdin.isatty() and click.confirm(question, err=True)):
             hint = f"akshi-node journal remove {journal} --yes"
             raise Refused("nothing was removed, because the removal was not confirmed", hint=hint)
     dropped = session.call(operations.drop, journal)
     session.answer(dropped, text=f"{journal}: {output.plural(dropped.entries, 'entry')} removed")
+    _note_backlogs("discarded", dropped.backlogs)
     for peer in () if session.as_json else dropped.shared_with:
         output.note(f"the journal is still shared with {peer}")
         output.hint(f"akshi-node journal unshare {journal} --with {shlex.quote(peer)}")
     if dropped.shared_with and not session.as_json:
         output.hint(f"to get back what peers still have: akshi-node journal refetch {journal}")
+
+
+def _note_backlogs(action: str, backlogs: dict[str, int]) -> None:
+    for consumer, count in backlogs.items():
+        entries = output.plural(count, "entry")
+        output.note(f"{action} {entries} that the consumer {consumer} has not handled")
 
 
 def _show_refetched(session: Session, result: operations.RefetchedJournal, _: Given) -> None:
@@ -414,7 +424,7 @@ def _entry_row(entry: EntryInfo, *, ids: bool) -> Sequence[str]:
     )
 
 
-def _print_notes(notes: Sequence[operations.Note]) -> None:
+def _print_notes(notes: Sequence[JournalGap]) -> None:
     for note in notes:
         output.note(note["text"])
         if note["hint"]:

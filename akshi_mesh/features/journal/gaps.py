@@ -12,19 +12,32 @@ from akshi_mesh.api.shapes import JournalGap
 from akshi_mesh.cli.output import plural
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.trusted_nodes import TrustedNodes
-from akshi_mesh.features.journal.notes import SHOWN_MAX
+from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
+from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
 from sync.clock import DAY_MS
 from sync.journal.engine import JournalEngine
 from sync.journal.erasures import DAILY_MAX
 from sync.journal.quota import RAISE_QUOTA, describe_quota
-from sync.journal.view import JournalView
+from sync.journal.view import AHEAD_MAX, JournalView
 from sync.storage.database import Database
 
 LOSS_SHOWN_MS: Final = 30 * DAY_MS  # long enough for a monthly look at an unattended node
 _SET: Final = "set {} in [[journals]] on this node, then: akshi-node reload"
 _SPARE: Final = _SET.format("keep_unsynced = true")
+_INCOMPLETE: Final = (
+    "WHERE (missing OR withheld) AND journal = (SELECT id FROM journal_names WHERE name = ?)"
+)
+# A new gap can only open beyond the size that its log had when the owner acknowledged the others.
+_UNACKNOWLEDGED: Final = f"""
+SELECT total(max(0, removed - known_removed)), total(
+    (SELECT total(max(0, stop - max(start, first))) FROM journal_holes WHERE log = l.id)
+    + (SELECT count(*) FROM journal_tombstones WHERE log = l.id AND seq >= first AND NOT is_erased))
+FROM (SELECT id, journal_logs.removed, coalesce(known.removed, 0) AS known_removed,
+    max(journal_logs.removed, coalesce(known.size, 0)) AS first
+    FROM journal_logs LEFT JOIN journal_known_gaps known USING (key) {_INCOMPLETE}) l
+"""  # noqa: S608 - a constant
 
 
 @dataclass(eq=False, repr=False)
@@ -50,7 +63,8 @@ class JournalGaps:
             gaps += self.removed(journal)
             if lacking := self._absent_from(journal)[1]:
                 text = f"this node lacks {plural(lacking, 'older entry')} of {journal!r}"
-                gaps.append({"text": text, "hint": ""})
+                hint = f"if no peer has them: akshi-node journal acknowledge {journal}"
+                gaps.append({"text": text, "hint": hint})
         strangers = [
             (journal, node)
             for journal, node in self.engine.peers.left_out(peer)
@@ -64,6 +78,19 @@ class JournalGaps:
         if len(strangers) > SHOWN_MAX:
             gaps.append({"text": "more authors are left out", "hint": ""})
         return gaps
+
+    def acknowledge(self, journal: str) -> str:
+        """Stop reporting the journal's present gaps and losses, and return a confirmation."""
+        with self.database.transaction():
+            logs = f"SELECT key, size, removed FROM journal_logs {_INCOMPLETE}"  # noqa: S608
+            for sql in (
+                f"REPLACE INTO journal_known_gaps {logs}",
+                "UPDATE journal_removals SET lost = 0, is_dropped = 0 WHERE journal = ?",
+                "DELETE FROM journal_late WHERE journal = ?",
+            ):
+                self.database.execute(sql, (journal,))
+        count = sum(JournalView(self.database).absent(journal))
+        return f"{journal}: {plural(count, 'missing entry')} acknowledged"
 
     def removed(self, journal: str) -> Iterator[JournalGap]:
         """Describe the entries that this node removed, unless its `keep` accounts for them."""
@@ -93,6 +120,11 @@ class JournalGaps:
     def status_lines(self) -> Iterator[str]:
         for gap in self._waiting_erasures(self.engine.store.journals()):
             yield f"{gap['text']}; {gap['hint']}"
+        view = JournalView(self.database)
+        for journal in view.journals():
+            if count := sum(view.not_due(journal, now_ms=wall_ms()).values()):
+                entries = f"{'at least ' if count == AHEAD_MAX else ''}{plural(count, 'entry')}"
+                yield f"reads omit {entries} of {journal!r} dated in the future; {COMPARE_CLOCKS}"
         for config in self.journals():
             for warning in self.warnings(config):
                 yield "; ".join(filter(None, (warning["text"], warning["hint"])))
@@ -141,7 +173,8 @@ class JournalGaps:
                 for config in self.journals()
             )
             text = f"keep deleted {lost} of {journal!r} that no peer had confirmed"
-            yield {"text": text, "hint": _SPARE if may_recur else ""}
+            hint = _SPARE if may_recur else f"akshi-node journal acknowledge {journal}"
+            yield {"text": text, "hint": hint}
 
     def _late(self, config: JournalConfig) -> Iterator[JournalGap]:
         sql = "SELECT entries FROM journal_late WHERE journal = ? AND at_ms > ?"
@@ -152,10 +185,11 @@ class JournalGaps:
             yield {"text": text, "hint": _SET.format('keep_from = "arrival"')}
 
     def _absent_from(self, journal: str) -> tuple[int, int]:
-        """Return `JournalView.absent`, which scans the logs, without repeating it for each peer."""
+        """Return the unacknowledged part of `JournalView.absent`, with one scan for all peers."""
         if self._counted_at != self.database.written:
             self._counted_at = self.database.written
             self._absent.clear()
         if journal not in self._absent:
-            self._absent[journal] = JournalView(self.database).absent(journal)
+            ((removed, lacking),) = self.database.rows(_UNACKNOWLEDGED, (journal,))
+            self._absent[journal] = (int(removed), int(lacking))
         return self._absent[journal]

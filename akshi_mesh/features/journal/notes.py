@@ -23,6 +23,7 @@ from sync.journal.view import JournalView
 from sync.storage.database import Database
 
 SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
+COMPARE_CLOCKS: Final = "compare the clocks of both machines: date"
 
 
 def stored_notes(
@@ -37,7 +38,8 @@ def stored_notes(
     for _, author, index in forks[:SHOWN_MAX]:
         who = name_of(author)
         text = f"{who} signed two versions of its log: entries from number {index} on are hidden"
-        notes.append({"text": text, "hint": f"akshi-node trust accept-fork {Did(author)}"})
+        hint = f"akshi-node trust accept-fork {Did(author)}"
+        notes.append({"text": text, "hint": hint, "is_held_back": True})
     if forks:
         command = f"akshi-node journal proof {journal} --output fork.tar.gz"
         notes.append(
@@ -62,7 +64,7 @@ def stored_notes(
         text = (
             f"{ahead[0]:,} entries are hidden: their timestamps are {minutes} minutes or more ahead"
         )
-        notes.append({"text": text, "hint": "compare the clocks of both machines: date"})
+        notes.append({"text": text, "hint": COMPARE_CLOCKS, "is_held_back": True})
     return notes
 
 

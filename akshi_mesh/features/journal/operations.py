@@ -1,8 +1,8 @@
 """Read, search and verify journals, and write entries."""
 
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller, Operations
@@ -56,10 +56,14 @@ class AppendedEntries(TypedDict):
 
 
 class Note(TypedDict):
-    """A note on why journal entries are missing from a result. `hint` may suggest a fix."""
+    """A note on why journal entries are missing from a result. `hint` may suggest a fix.
+
+    `is_held_back` is true if the node has the entries, but a fork or their timestamps hide them.
+    """
 
     text: str
     hint: str
+    is_held_back: NotRequired[bool]
 
 
 class EntryPage(TypedDict):
@@ -140,11 +144,15 @@ class SharedJournal:
 
 @dataclass(frozen=True, slots=True)
 class DroppedJournal:
-    """The result of dropping a journal. The peers in `shared_with` will still send new entries."""
+    """The result of dropping a journal. The peers in `shared_with` will still send new entries.
+
+    `backlogs` counts the discarded entries that each consumer had not handled.
+    """
 
     journal: str
     entries: int
     shared_with: tuple[str, ...]
+    backlogs: dict[str, int] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,6 +316,23 @@ async def unshare(
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
     """Remove a journal's entries from this node only."""
     return await journals.drop(journal)
+
+
+@operations.reads()
+async def backlogs(journals: "JournalService", journal: str) -> dict[str, int]:
+    """Count the entries that each consumer of a journal has yet to handle, if any."""
+    return journals.backlogs(journal)
+
+
+@operations.changes()
+async def acknowledge(journals: "JournalService", journal: str) -> Done:
+    """Stop warning about the entries that a journal now lacks or has lost.
+
+    The node still fetches missing entries if a peer has them, and reports any new gap.
+
+    Example: akshi-node journal acknowledge notes
+    """
+    return {"note": journals.acknowledge(journal)}
 
 
 @operations.reads(timeout_s=PATIENT_S)

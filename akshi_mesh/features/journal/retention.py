@@ -177,6 +177,7 @@ class JournalTrimmer:
         for start in range(0, len(keys), LOGS_MAX):
             with self.mesh.transaction():
                 for (key,) in keys[start : start + LOGS_MAX]:
+                    self._db.execute("DELETE FROM journal_known_gaps WHERE key = ?", (key,))
                     if found := engine.store.log(key):
                         engine.store.want_again(found)
             await trio.sleep(PAUSE_S)

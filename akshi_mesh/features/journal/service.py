@@ -201,21 +201,38 @@ class JournalService:
     def may_share(self, journal: str) -> bool:
         return self.sharing.may_share(journal)
 
+    def _require(self, journal: str) -> None:
+        if journal not in JournalView(self.database).journals():
+            raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
+
+    def acknowledge(self, journal: str) -> str:
+        assert self.gaps is not None, "the node runs"
+        self._require(journal)
+        return self.gaps.acknowledge(journal)
+
+    def backlogs(self, journal: str) -> dict[str, int]:
+        assert self.mesh is not None, "the node runs"
+        consumers = self.mesh.journals.consumers
+        return {
+            consumer.schedule: count
+            for consumer in consumers.all()
+            if consumer.journal == journal and (count := consumers.handled.backlog(consumer.name))
+        }
+
     async def drop(self, journal: str) -> DroppedJournal:
         """Remove all entries of `journal` from this node. Raises NotFound if it is unknown."""
         assert self.trimmer is not None, "the node runs"
-        if journal not in JournalView(self.database).journals():
-            raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
+        self._require(journal)
+        backlogs = self.backlogs(journal)
         entries = await self.trimmer.drop(journal)
         self.journal_search.wake()
         peers = (info["shared_with"] for info in self.listed() if info["name"] == journal)
-        return DroppedJournal(journal, entries, tuple(next(peers, ())))
+        return DroppedJournal(journal, entries, tuple(next(peers, ())), backlogs)
 
     async def refetch(self, journal: str) -> RefetchedJournal:
         """Fetch the entries that `journal` lacks. Raises NotFound, or Denied if it is local."""
         assert self.trimmer is not None, "the node runs"
-        if journal not in JournalView(self.database).journals():
-            raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
+        self._require(journal)
         if not self.is_shared(journal):
             why = f"could not refetch {journal!r}: it is not shared with any peer"
             raise Denied(why, hint=f"akshi-node journal accept {journal}")
@@ -355,7 +372,7 @@ class JournalService:
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
         )
-        removed: list[Note] = list(self.gaps.removed(journal)) if self.gaps else []
+        removed = [Note(**gap) for gap in self.gaps.removed(journal)] if self.gaps else []
         return (
             (removed if removed and self.is_shared(journal) else [])
             + upgrades

@@ -464,6 +464,7 @@ ELSEWHERE = {  # other tests run these as printed
     "journal unshare X --with X": "tests/promises/test_shared_journals.py",
     "journal follow X": "tests/promises/test_journal_feed.py",
     "journal erase X --from X": "tests/promises/test_journal_erasing.py",
+    "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",

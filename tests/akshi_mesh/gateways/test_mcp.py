@@ -232,3 +232,11 @@ async def test_tool_waits_as_long_as_its_description_says(name: str) -> None:
     await TOOLS[name].perform(McpServer(api, str), OWNER, {"agent": "a", "task": "1", "text": "b"})
     wait_s = api.calls[-1][1]["wait_s"]
     assert f"; {wait_s:g} if left out" in TOOLS[name].fields["seconds"]["description"]
+
+
+def test_journal_result_has_a_block_for_entries_that_are_held_back() -> None:
+    from akshi_mesh.gateways.mcp import _entries
+
+    notes = [{"text": "erased", "hint": ""}, {"text": "ahead", "hint": "", "is_held_back": True}]
+    result = _entries({"entries": [], "after": None, "notes": notes}).result
+    assert [block["text"] for block in result["content"]] == ["[]", "ahead"]
