@@ -30,6 +30,7 @@ from sandbox.errors import MalformedInput
 from sandbox.rules import destinations, own_documents
 from sandbox.rules.approvals import RULE_DEFAULT, SCOPES_MAX
 from sandbox.rules.labels import THE_WEB
+from sandbox.rules.objections import ITEMS_MAX
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
@@ -272,6 +273,8 @@ def _is_covered(spec: AgentSpec, info: ApprovalInfo) -> bool:
             asks = "always" in (server.ask, rule.when)
         if objection["private"]:  # only a rule with a destination lets private data leave
             lines = tuple(line for line in lines if line != scope)
+        if len(objection["values"]) >= ITEMS_MAX:  # an undeclared argument may have been cut off
+            objection = {**objection, "values": list(_arguments(info))}
         call = _tool_call(info, objection, bool(server.network or server.url))
         is_allowed = call.is_allowed_by(lines)
     else:

@@ -323,3 +323,34 @@ def test_rule_releases_no_request_that_has_another_reason(file):
     for kind in ("mcp", "labels"):
         rule = (kind, "call-tool net/send")
         assert covered_after(file, rule, risky, leak, link) == [True, False, False]
+
+
+def test_text_argument_counts_as_a_destination_if_the_values_were_cut(file):
+    arguments = {"to": "ann", "body": "eve"}
+    whole, cut = (
+        info_of("net/send", arguments, values=values) | {"tier": "low"}
+        for values in (("ann",), (*"123456789", "body"))
+    )
+    assert covered_after(file, ("labels", file.default(whole).scope), whole, cut) == [True, False]
+
+
+async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.approvals.always.QUEUED_S", 120)
+    service = Net().site(NODE).service
+    service.always.rules = file
+    local = service.local
+    await nursery.start(service.run)
+
+    async def call(number):
+        asked = asking("files/edit", EDIT)
+        subject = replace(asked.subject, nonce=question(number=number).subject.nonce)
+        await local.ask(replace(asked, subject=subject, number=number))
+        approval = local.table.last_of_call(asked.task_id, number)
+        local.consume(approval.id, subject.hash, now_ms=local.now_ms())
+
+    for number in range(12):
+        nursery.start_soon(call, number)
+    await eventually(lambda: len(local.queue.first_tasks(9)) == 4)
+    info = service.views.find(local.table.open()[0].id)
+    assert covered_after(file, ("labels", file.default(info).scope), info) == [True]
+    assert len(await service.always.release(info["id"])) == 12

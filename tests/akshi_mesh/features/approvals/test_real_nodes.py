@@ -216,7 +216,7 @@ def _asked_after_the_pause(node: Node, text: str) -> str:
     return found[-1]
 
 
-def test_always_with_release_approves_pending_and_queued_requests() -> None:
+def test_always_with_release_approves_the_requests_of_its_agent() -> None:
     agents = [
         agent(name, "scribe", capabilities=["journal"], limits="workers = 8") + APPROVAL
         for name in ("scribe", "other")
