@@ -192,7 +192,7 @@ class _LogOrder:
         sql = "SELECT log, low, high FROM json_each(?) CROSS JOIN times ON log = value"
         times = {row[0]: row[1:] for row in index.rows(sql, (json.dumps([*ids.values()]),))}
         self.backdated: list[int] = []  # the logs whose timestamps contradict their order
-        # Starting at the first logs leaves out any cycle that a malicious author has made.
+        # Starting at the first logs leaves out any cycle that a malicious author made.
         pending = [(log, -1) for log in ids.values() if log not in self._previous]
         while pending:
             log, newest = pending.pop()

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     )
 
 OnRemoved = Callable[[int], object]
-OnNote = Callable[["Note"], object]
 
 
 class JournalMixin:
@@ -48,7 +47,7 @@ class JournalMixin:
         since_ms: int = 0,
         tag: str = "*",
         latest: bool = False,
-        on_note: OnNote | None = None,
+        on_note: Callable[[str], object] | None = None,
     ) -> "Iterator[EntryInfo]":
         """Yield a journal's entries in order. See `AsyncClient.read`."""
         from akshi_mesh.features.journal import operations
@@ -115,7 +114,7 @@ class AsyncJournalMixin:
         since_ms: int = 0,
         tag: str = "*",
         latest: bool = False,
-        on_note: OnNote | None = None,
+        on_note: Callable[[str], object] | None = None,
     ) -> "AsyncIterator[EntryInfo]":
         """Yield all of a journal's entries in the order of their timestamps.
 
@@ -126,7 +125,7 @@ class AsyncJournalMixin:
             since_ms: Leave out the entries before this Unix time, in milliseconds.
             tag: A pattern for the entries' tags, in which ``*`` is a wildcard.
             latest: Yield only the last entry of each tag, sorted by tag.
-            on_note: Called with each reason why entries are missing, a dict with `text` and `hint`.
+            on_note: Called with each note that explains why entries are missing.
                 The default is a `RuntimeWarning` if a fork or a future timestamp hides entries.
         """
         from akshi_mesh.features.journal import operations
@@ -227,10 +226,10 @@ class EntryStream:
         self._batches.close()
 
 
-def _report(notes: "list[Note]", journal: str, on_note: OnNote | None) -> None:
+def _report(notes: "list[Note]", journal: str, on_note: Callable[[str], object] | None) -> None:
     for note in notes:
         if on_note is not None:
-            on_note(note)
+            on_note(note["text"])
         elif note.get("is_held_back"):
             text = f"journal {journal!r}: {note['text']}; {note['hint']}"
             warnings.warn(text, RuntimeWarning, stacklevel=3)

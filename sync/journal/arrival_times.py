@@ -122,8 +122,8 @@ class ArrivalTimes:
             " WHERE boot = ?1 AND wall_ms + ?3 < boot_ms + ?2",
             (self._boot, wall_ms - boot_ms, STEP_MS),
         )
-        # A mark without a journal records a time that the clock has shown. If a later mark has an
-        # earlier time, the clock was behind. Now that it has caught up, that mark starts anew.
+        # A mark without a journal records a time that the clock showed. If a later mark has an
+        # earlier time, the clock was behind. Now that it has caught up, that mark starts again.
         sql = "DELETE FROM journal_marks WHERE journal = '' AND wall_ms <= ? RETURNING id, wall_ms"
         for number, shown_ms in self._db.rows(sql, (wall_ms,)):
             self._db.execute(

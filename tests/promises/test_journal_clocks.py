@@ -71,7 +71,7 @@ def test_entry_from_a_fast_clock_is_reported_and_never_becomes_the_latest() -> N
                 assert [entry["text"] for entry in client.read("jobs")] == ["done"]
             notes = []
             list(client.read("jobs", latest=True, on_note=notes.append))
-            assert [note["is_held_back"] for note in notes] == [True]
+            assert ["hidden" in note for note in notes] == [True]
             assert "1 entry of 'jobs'" in status(board)
             clock.shift(7_200)
             assert [entry["text"] for entry in client.read("jobs", latest=True)] == ["done"]

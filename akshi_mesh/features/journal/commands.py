@@ -308,7 +308,7 @@ def follow(
     no_wait: Annotated[bool, Option("--no-wait", help="Exit after the last entry.")] = False,
     ids: Ids = False,
 ) -> None:
-    """Print all entries in the order of their arrival, and wait for more.
+    """Print all entries in order of arrival, and wait for more.
 
     Unlike a cursor of `read`, a position never skips an entry that syncs late.
 

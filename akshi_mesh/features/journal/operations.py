@@ -326,7 +326,7 @@ async def backlogs(journals: "JournalService", journal: str) -> dict[str, int]:
 
 @operations.changes()
 async def acknowledge(journals: "JournalService", journal: str) -> Done:
-    """Stop warning about the entries that a journal now lacks or has lost.
+    """Stop warning about a journal's missing entries.
 
     The node still fetches missing entries if a peer has them, and reports any new gap.
 

@@ -372,7 +372,8 @@ class JournalService:
             readers=sorted(map(self._peer_name, readers)),
             refusing=sorted(map(self._peer_name, refusing)),
         )
-        removed = [Note(**gap) for gap in self.gaps.removed(journal)] if self.gaps else []
+        gaps = self.gaps.removed(journal) if self.gaps else ()
+        removed = [Note(text=gap["text"], hint=gap["hint"]) for gap in gaps]
         return (
             (removed if removed and self.is_shared(journal) else [])
             + upgrades
