@@ -325,13 +325,14 @@ def test_rule_releases_no_request_that_has_another_reason(file):
         assert covered_after(file, rule, risky, leak, link) == [True, False, False]
 
 
-def test_text_argument_counts_as_a_destination_if_the_values_were_cut(file):
-    arguments = {"to": "ann", "body": "eve"}
+def test_argument_names_count_as_undeclared_if_the_values_were_cut(file):
+    arguments = {"to": "ann", "secret": None}
     whole, cut = (
         info_of("net/send", arguments, values=values) | {"tier": "low"}
-        for values in (("ann",), (*"123456789", "body"))
+        for values in (("ann",), (*"123456789", "secret"))
     )
-    assert covered_after(file, ("labels", file.default(whole).scope), whole, cut) == [True, False]
+    rule = ("labels", "call-tool net/send to ann")
+    assert covered_after(file, rule, whole, cut) == [True, False]
 
 
 async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monkeypatch):
